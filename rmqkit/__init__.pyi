@@ -2,7 +2,7 @@
 from rmqkit.artifacts.locate import locate
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.artifacts.store import read_store
-from rmqkit.checks import Thresholds, VerdictStatus, judge, lost_ids
+from rmqkit.checks import Thresholds, VerdictStatus, judge, judge_clients, lost_ids, traces
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
@@ -13,6 +13,7 @@ from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topi
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, OffsetRecord, load_history, query, record_history
@@ -58,7 +59,9 @@ __all__ = [
     "TransactionProducer",
     "VerdictStatus",
     "attach_cluster",
+    "intercept",
     "judge",
+    "judge_clients",
     "load_history",
     "load_report",
     "locate",
@@ -80,6 +83,7 @@ __all__ = [
     "run_schedule",
     "shrink_run",
     "start_cluster",
+    "traces",
     "write_report",
 ]
 __version__: str

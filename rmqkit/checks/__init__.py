@@ -14,7 +14,8 @@ from rmqkit.checks.availability import (
     timelines,
 )
 from rmqkit.checks.rules import LENIENT_THRESHOLDS, Finding, Thresholds
-from rmqkit.checks.verdict import LOST, Verdict, VerdictStatus, judge, lost_ids
+from rmqkit.checks.traffic import Trace, Traffic, traces, traffic_of
+from rmqkit.checks.verdict import LOST, Verdict, VerdictStatus, judge, judge_clients, lost_ids
 
 __all__ = [
     "LENIENT_THRESHOLDS",
@@ -25,13 +26,18 @@ __all__ = [
     "Outage",
     "Thresholds",
     "Timeline",
+    "Trace",
+    "Traffic",
     "Verdict",
     "VerdictStatus",
     "fault_intervals",
     "judge",
+    "judge_clients",
     "longest_gap_s",
     "lost_ids",
     "outages",
     "timeline_lines",
     "timelines",
+    "traces",
+    "traffic_of",
 ]

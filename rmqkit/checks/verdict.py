@@ -16,6 +16,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any
 
 from rmqkit.checks.availability import AckGap, insert_faults, query_ack_gaps
+from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.checks.rules import (
     DOUBT,
     MACROS,
@@ -48,7 +49,9 @@ _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
 """The kinds of violations that :func:`lost_ids` covers."""
 
-ADVICE = {rule.kind: installed_paths(rule.advice) for rule in RULES if rule.advice} | {
+ADVICE = {
+    rule.kind: installed_paths(rule.advice) for rule in (*RULES, *CLIENT_RULES, *EVIDENCE_RULES) if rule.advice
+} | {
     "outage": "compare it with the fault's timeline; if the failover was faster, check the client's timeouts and route",
     "outage-not-over": "keep sending until every client is served again (SteadyTraffic.wait_all_served)",
     "incomplete": "repeat the run, and let it finish",
@@ -126,9 +129,26 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
         pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
         counts, findings = _evaluate_rules(history, db, pool, thresholds)
     ack_gaps = pending_gaps.result()
-    violations = [*findings[VIOLATION], *_outage_violations(ack_gaps, bound_s)]
-    doubts = [*findings[DOUBT], *_open_outage_doubts(ack_gaps, bound_s)]
-    notes = findings[NOTE]
+    findings[VIOLATION] += _outage_violations(ack_gaps, bound_s)
+    findings[DOUBT] += _open_outage_doubts(ack_gaps, bound_s)
+    return _conclude(history, findings, counts, ack_gaps)
+
+
+def judge_clients(history: History) -> Verdict:
+    """Judge the clients whose traffic the interceptor recorded. This says nothing about the brokers or the handlers."""
+    rules, thresholds = (*CLIENT_RULES, *EVIDENCE_RULES), Thresholds()
+    with _open_pool(history) as (db, pool):
+        results = [pool.submit(_run_rule, rule, {}, thresholds, all_examples=False) for rule in rules]
+        pool.wait()
+        events = {row[0]: row[1] for row in execute(db, "SELECT kind, count(*) FROM client_events GROUP BY kind")}
+    counts = {"sent": events.get("send", 0), "received": events.get("deliver", 0), "hits": events.get("hit", 0)}
+    return _conclude(history, _findings(rules, results, thresholds, counts), counts)
+
+
+def _conclude(
+    history: History, findings: dict[Severity, list[Finding]], counts: dict[str, int], ack_gaps: tuple[AckGap, ...] = ()
+) -> Verdict:
+    violations, doubts, notes = findings[VIOLATION], findings[DOUBT], findings[NOTE]
     if history.incomplete:
         doubts.insert(0, Finding("incomplete", 1, f"the history is incomplete: {history.incomplete}"))
         # The missing part may explain the violations.
@@ -171,24 +191,32 @@ def _evaluate_rules(
     for table in TABLES:
         inputs = _inputs(f"{table.name} {table.sql}", tasks)
         tasks[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
+    rules = (*RULES, *CLIENT_RULES) if history.client_event_count else RULES
     results = [
-        pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in RULES
+        pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in rules
     ]
     pool.wait()
     counts = _counts(history, db)
-    values = {**asdict(thresholds), **counts}
-    findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
-    for rule, result in zip(RULES, results, strict=True):
-        for about, count, examples in result.result():
-            text = _PluralFormatter().format(rule.text, about=about, count=count, **values)
-            severity = NOTE if rule.only_note(thresholds) else rule.severity
-            findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ())))
+    findings = _findings(rules, results, thresholds, counts)
     if any(finding.kind == "several-broker-groups" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted(
             [finding for finding in findings[VIOLATION] if finding.kind in _COMPARES_REPLICAS]
         )
         findings[VIOLATION] = [finding for finding in findings[VIOLATION] if finding.kind not in _COMPARES_REPLICAS]
     return counts, findings
+
+
+def _findings(
+    rules: Sequence[Rule], results: Sequence[Task[Any]], thresholds: Thresholds, counts: Mapping[str, int]
+) -> dict[Severity, list[Finding]]:
+    values = {**asdict(thresholds), **counts}
+    findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
+    for rule, result in zip(rules, results, strict=True):
+        for about, count, examples in result.result():
+            text = _PluralFormatter().format(rule.text, about=about, count=count, **values)
+            severity = NOTE if rule.only_note(thresholds) else rule.severity
+            findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ())))
+    return findings
 
 
 def _inputs(sql: str, tasks: _Inputs) -> _Inputs:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
@@ -39,6 +39,9 @@ from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, 
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
+
+if TYPE_CHECKING:
+    from rmqkit.interceptor.server import Interceptor
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +94,8 @@ class Cluster:
         self.unnamed_nameservers = tuple(unnamed_nameservers)
         self._process_ids = dict(process_ids or {})
         self.start_times: StartTimes | None = None
+        self.interceptor: Interceptor | None = None
+        """Set during the block of ``intercept``."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()

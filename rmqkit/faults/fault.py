@@ -31,6 +31,19 @@ Revert = Callable[[], int | Reaction | None]
 It must return quickly, because signals are deferred meanwhile, and be harmless if nothing is left to revert.
 """
 
+
+@dataclass(frozen=True, slots=True)
+class CountedRevert:
+    """The :data:`Revert` of a fault that counts its ``hits``. ``wait`` waits for those that are under way."""
+
+    hits: Callable[[], int]
+    wait: Callable[[], None]
+    undo: Callable[[], None]
+
+    def __call__(self) -> None:
+        self.undo()
+
+
 ROLES: Final = ("leader", "follower", "minority", "majority", "all")
 ROLE_TEXT: Final = {
     "leader": "the leader",

@@ -20,7 +20,7 @@ from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError
-from rmqkit.faults.fault import Fault, Reaction, Revert, ensure_reverted
+from rmqkit.faults.fault import CountedRevert, Fault, Reaction, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
 from rmqkit.history.history import (
@@ -188,6 +188,11 @@ class Injection:
     _reaction: Reaction | None = None
 
     @property
+    def hits(self) -> int | None:
+        """How often a message fault has hit so far; None for other faults."""
+        return self._revert.hits() if isinstance(self._revert, CountedRevert) else None
+
+    @property
     def victim(self) -> Peer:
         """The first peer that the fault was applied to. Raises LookupError if it was not applied to a peer."""
         if not self.targets:
@@ -254,6 +259,8 @@ class Injection:
         lasted_s = (time.monotonic_ns() - self.started_ns) / 1e9
         self._reaction = self.fault.wait_for_reaction(cluster, self.targets, lasted_s=lasted_s)
         self.fault.wait_before_revert(cluster, self.targets)
+        if isinstance(self._revert, CountedRevert):
+            self._revert.wait()
 
     def revert(self, cluster: Cluster, groups: Iterable[str]) -> None:
         """Revert the fault. Called by :func:`inject`."""
@@ -263,7 +270,7 @@ class Injection:
         for group in groups:
             cluster.mark_recovering(group)
         needs_check = self._revert is not None and Reaction.SEEN not in (effect, self._reaction)
-        if self.packets == 0 or (needs_check and not self._was_noticeable(cluster, ended_ns)):
+        if 0 in (self.packets, self.hits) or (needs_check and not self._was_noticeable(cluster, ended_ns)):
             self.record(NO_EFFECT)
         if any(event.step == INJECTED for event in self.events):
             self.record(FAULT_UNDONE)
@@ -312,7 +319,7 @@ def inject(
     cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
-    history = history if history is not None else History()
+    history = history or (cluster.interceptor.history if cluster.interceptor else History())
     if not history.peers:
         record_peers(history, cluster.peers)
     with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
@@ -336,7 +343,7 @@ def inject(
             injection.wait_before_revert(cluster)
         for group in groups if wait else []:
             cluster.wait_caught_up(group, timeout_s=timeout_s)
-    if wait:
+    if wait and groups:
         injection.record(CAUGHT_UP)
 
 

@@ -11,11 +11,12 @@ from difflib import get_close_matches
 from itertools import groupby
 from pathlib import Path
 from random import Random
+from types import ModuleType
 from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
-from rmqkit.faults import disk_clock, network, process
+from rmqkit.faults import disk_clock, message, network, process
 from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
 
@@ -27,21 +28,22 @@ _SEED_ORDER: Final = (
 """The schedule of a seed depends on the order of the faults. A new fault needs no entry here: it comes after these."""
 
 
-def _find_faults() -> dict[str, type[Fault]]:
+def _find_faults(*modules: ModuleType, first: str = "") -> dict[str, Any]:
     found = {
         item.kind: item
-        for module in (process, network, disk_clock)
+        for module in modules
         for item in vars(module).values()
         if isinstance(item, type) and issubclass(item, Fault) and "kind" in vars(item)
     }
-    return {kind: found[kind] for kind in (*_SEED_ORDER.split(), *found)}
+    return {kind: found[kind] for kind in (*first.split(), *found)}
 
 
-FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults()
-"""Every fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
+FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(process, network, disk_clock, first=_SEED_ORDER)
+"""Every cluster fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
+MESSAGE_FAULTS: Final[Mapping[str, type[message.MessageFault]]] = _find_faults(message)
 ALIASES: Final = {"partition": network.Isolate.kind}
 ALL_FAULTS: Final = "all"
-NAMES: Final = (*sorted({*FAULTS, *ALIASES}),)
+NAMES: Final = (*sorted({*FAULTS, *MESSAGE_FAULTS, *ALIASES}),)
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
@@ -58,7 +60,7 @@ def parse_kind(name: str) -> type[Fault]:
         matches = get_close_matches(name, NAMES, n=1, cutoff=0.8)
         suggestion = f"did you mean {matches[0]}? " if matches else ""
         raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(NAMES)}")
-    return FAULTS[ALIASES.get(name, name)]
+    return MESSAGE_FAULTS.get(name) or FAULTS[ALIASES.get(name, name)]
 
 
 def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault]]:
@@ -77,7 +79,7 @@ def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault
     return list(kinds)
 
 
-def create_fault(kind: str, **values: object) -> Fault:
+def create_fault(kind: str, /, **values: object) -> Fault:
     """Create a fault from plain values, as a schedule has them.
 
     Raises UsageError for an unknown kind or field, and for a value whose type differs from the default's.
@@ -146,6 +148,8 @@ class Step:
             raise UsageError(
                 f"fault={self.fault!r} of a step is not a fault", hint='for example Kill(), or create_fault("kill")'
             )
+        if self.failover and isinstance(self.fault, message.MessageFault):
+            raise UsageError(f"{self.fault.kind} causes no failover", hint="leave failover out")
         for name, value in (("gap_s", self.gap_s), ("hold_s", self.hold_s)):
             if not 0 <= value < 1e6:
                 what = f"{name}={reprlib.repr(value)} of {self.fault} is not a number of seconds"

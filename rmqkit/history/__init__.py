@@ -7,7 +7,9 @@ from rmqkit.history.files import load_history, record_history, save_history
 from rmqkit.history.history import (
     COMMIT,
     HALF,
+    NO_ANSWER,
     ROLLBACK,
+    ClientEvent,
     ConsumerEnd,
     Event,
     History,
@@ -24,7 +26,9 @@ from rmqkit.history.table import execute, insert, query_memory
 __all__ = [
     "COMMIT",
     "HALF",
+    "NO_ANSWER",
     "ROLLBACK",
+    "ClientEvent",
     "ConsumerEnd",
     "Event",
     "History",

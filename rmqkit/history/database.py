@@ -70,6 +70,11 @@ CREATE TABLE receives (
 CREATE TABLE committed_offsets (
   consumer_group names, topic names, queue BIGINT, committed_offset BIGINT, start_ns BIGINT, end_ns BIGINT,
   deliberate BOOLEAN, seq BIGINT);
+CREATE TABLE client_events (
+  seq BIGINT, at_ns BIGINT, kind VARCHAR, connection BIGINT, address VARCHAR, client VARCHAR, client_group VARCHAR,
+  broker_group VARCHAR, topic VARCHAR, queue BIGINT, queue_offset BIGINT, reached BIGINT, message_id VARCHAR,
+  keys VARCHAR, body VARCHAR, checksum BIGINT, attempt BIGINT, code BIGINT, fault VARCHAR, detail VARCHAR,
+  label AS (trim(message_id || ' ' || if(keys = '', body[:60], keys))));
 CREATE TABLE ranges (
   replica names, topic names, queue BIGINT, first_offset BIGINT, end_offset BIGINT, at_ns BIGINT, log_start BIGINT,
   reads_before BIGINT, seq BIGINT);
@@ -107,6 +112,10 @@ _INSERTS = {
           split_part(consumer, '/', 1)
         FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""",
     "offsets": "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
+    "client_events": f"""
+        INSERT INTO client_events BY NAME SELECT * EXCLUDE (id_stem, id_number, "offset"), "offset" AS queue_offset,
+          {JOINED_ID} AS message_id, row_number() OVER () AS seq
+        FROM ({{client_events}})""",
 }
 
 _UNKNOWN_STEP = "SELECT transaction FROM ({sends}) WHERE transaction NOT IN {steps} LIMIT 1"

@@ -28,6 +28,7 @@ from typing import Any, get_args, get_type_hints
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import (
     FORMAT,
+    ClientEvent,
     Event,
     History,
     OffsetRecord,
@@ -254,6 +255,7 @@ def _field_types() -> dict[str, Mapping[str, Any]]:
         "read": ReadRecord,
         "receive": ReceiveRecord,
         "offset": OffsetRecord,
+        "client_event": ClientEvent,
         "range": RangeRecord,
         "peer": History.add_peer,
         "reader": History.add_read_end,
@@ -308,6 +310,7 @@ def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),
         "offset": lambda **record: history.add_offset(OffsetRecord(**record)),
+        "client_event": lambda **record: history.add_client_event(ClientEvent(**record)),
         "range": lambda **record: history.add_range(RangeRecord(**record)),
         "peer": history.add_peer,
         "reader": history.add_read_end,

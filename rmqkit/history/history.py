@@ -146,6 +146,44 @@ class ConsumerEnd:
     at_ns: int = 0
 
 
+NO_ANSWER = -1
+"""The :attr:`ClientEvent.code` of a request that was not answered."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientEvent:
+    """Something that the interceptor saw a client do. docs/message-faults.md lists the values of ``kind``.
+
+    * ``connection`` numbers the connections to the interceptor, and ``address`` is where this one was made.
+    * ``client`` is the client id, if the connection had a heartbeat. ``client_group`` is a producer or consumer group.
+    * ``body`` is the beginning of a message's body, and ``checksum`` the CRC-32 of all of it.
+    * ``attempt`` counts the deliveries of a message that was sent back, from 1.
+    * ``code`` is the response code that the client got, or :data:`NO_ANSWER`.
+    * ``reached``, of a commit, is the highest offset that the group had reached or looked up; -1 if it is unknown.
+    * ``fault`` is the message fault that caused or changed the event.
+    """
+
+    at_ns: int
+    kind: str
+    connection: int = 0
+    client: str = ""
+    client_group: str = ""
+    broker_group: str = ""
+    topic: str = ""
+    queue: int = -1
+    offset: int = -1
+    message_id: str = ""
+    keys: str = ""
+    body: str = ""
+    checksum: int = 0
+    attempt: int = 0
+    code: int = 0
+    fault: str = ""
+    detail: str = ""
+    address: str = ""
+    reached: int = -1
+
+
 def driver_of(sender: str) -> str:
     """Return the driver in :attr:`SendRecord.sender`."""
     return sender.partition("/")[0]
@@ -260,6 +298,7 @@ class History:
         self._reads = Table("reads", ReadRecord, self.storage)
         self._receives = Table("receives", ReceiveRecord, self.storage)
         self._offsets = Table("offsets", OffsetRecord, self.storage)
+        self._client_events = Table("client_events", ClientEvent, self.storage)
 
     # -- Recording what clients did
 
@@ -282,6 +321,10 @@ class History:
     def add_receive(self, record: ReceiveRecord) -> None:
         """Record a message that a consumer received."""
         self._receives.append(record)
+
+    def add_client_event(self, event: ClientEvent) -> None:
+        """Record something that the interceptor saw."""
+        self._client_events.append(event)
 
     def add_consumer_end(
         self,
@@ -384,7 +427,7 @@ class History:
 
     @property
     def row_count(self) -> int:
-        """The number of sends, reads, deliveries and committed offsets together."""
+        """The number of rows in all :attr:`tables`."""
         return sum(map(len, self.tables))
 
     @property
@@ -430,6 +473,14 @@ class History:
         return self._offsets.records()
 
     @property
+    def client_event_count(self) -> int:
+        return len(self._client_events)
+
+    def client_events(self) -> Iterator[ClientEvent]:
+        """Return everything that the interceptor saw, in order."""
+        return self._client_events.records()
+
+    @property
     def tables(self) -> tuple[Table[Any], ...]:
-        """The tables of sends, reads, receives and committed offsets."""
-        return (self._sends, self._reads, self._receives, self._offsets)
+        """The tables of sends, reads, receives, committed offsets and events of clients."""
+        return (self._sends, self._reads, self._receives, self._offsets, self._client_events)

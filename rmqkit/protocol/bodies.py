@@ -301,6 +301,41 @@ def _subscription(topic: str, item: Any) -> Subscription:
 
 
 @dataclass(frozen=True, slots=True)
+class ConsumerData:
+    """One consumer in a heartbeat."""
+
+    consumer_group: str
+    subscriptions: tuple[Subscription, ...]
+    is_push: bool
+    is_broadcast: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """The producers and consumers of one client (HeartbeatData.java)."""
+
+    client_id: str
+    producer_groups: frozenset[str]
+    consumers: tuple[ConsumerData, ...]
+
+
+@_parser("a heartbeat")
+def parse_heartbeat(value: Any) -> Heartbeat:
+    """Parse the body of 34 HEART_BEAT. The C++ client writes enums as numbers."""
+    consumers = (
+        ConsumerData(
+            str(item["groupName"]),
+            tuple(_subscription(str(data["topic"]), data) for data in item.get("subscriptionDataSet") or ()),
+            is_push=item.get("consumeType") in ("CONSUME_PASSIVELY", 1),
+            is_broadcast=str(item.get("messageModel")).upper() in ("BROADCASTING", "0"),
+        )
+        for item in value.get("consumerDataSet") or ()
+    )
+    producers = frozenset(str(item["groupName"]) for item in value.get("producerDataSet") or ())
+    return Heartbeat(str(value["clientID"]), producers, tuple(consumers))
+
+
+@dataclass(frozen=True, slots=True)
 class RunningInfo:
     """What a member of a consumer group reports about itself (ConsumerRunningInfo.java).
 

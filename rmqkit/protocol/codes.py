@@ -11,6 +11,7 @@ class RequestCode(IntEnum):
     Some peers do not answer a request whose code they do not know.
     """
 
+    SEND_MESSAGE = 10
     PULL_MESSAGE = 11
     QUERY_MESSAGE = 12
     QUERY_CONSUMER_OFFSET = 14
@@ -20,6 +21,7 @@ class RequestCode(IntEnum):
     UPDATE_BROKER_CONFIG = 25
     GET_BROKER_CONFIG = 26
     GET_BROKER_RUNTIME_INFO = 28
+    SEARCH_OFFSET_BY_TIMESTAMP = 29
     GET_MAX_OFFSET = 30
     GET_MIN_OFFSET = 31
     VIEW_MESSAGE_BY_ID = 33
@@ -52,6 +54,7 @@ class RequestCode(IntEnum):
     SEND_MESSAGE_V2 = 310
     SEND_BATCH_MESSAGE = 320
     QUERY_CONSUME_QUEUE = 321
+    LITE_PULL_MESSAGE = 361  # since 5.0
     GET_BROKER_HA_STATUS = 907  # since 5.0
     CONTROLLER_ELECT_MASTER = 1002  # since 5.0; to controllers, as are the next two
     CONTROLLER_GET_METADATA_INFO = 1005  # since 5.0

@@ -32,6 +32,8 @@ FLAG_ONEWAY = 2
 
 _NO_EXT: Mapping[str, str] = MappingProxyType({})
 
+_LANGUAGES = {0: "JAVA", 1: "CPP", 2: "DOTNET", 3: "PYTHON", 9: "GO"}  # LanguageCode
+
 _LENGTHS = struct.Struct(">II")
 _BINARY_FIXED = struct.Struct(">hBhiii")
 _INT = struct.Struct(">i")
@@ -111,6 +113,19 @@ def encode(command: Command, *, opaque: int | None = None) -> bytes:
         header["remark"] = command.remark
     if command.ext:
         header["extFields"] = dict(command.ext)
+    return join_frame(_to_json(header).encode("ascii"), command.body)
+
+
+def encode_like(original: bytes, command: Command) -> bytes:
+    """Encode a changed command with the language and version of its ``original`` frame, because peers act on both."""
+    if original[4] == 0:
+        header = json.loads(original[8 : 8 + int.from_bytes(original[5:8])])
+    else:
+        _, language, version, *_ = _BINARY_FIXED.unpack_from(original, 8)
+        header = {"language": _LANGUAGES.get(language, "OTHER"), "version": version}
+    header |= {"code": command.code, "opaque": command.opaque, "flag": command.flag, "extFields": dict(command.ext)}
+    if command.remark or "remark" in header:
+        header["remark"] = command.remark
     return join_frame(_to_json(header).encode("ascii"), command.body)
 
 
@@ -194,7 +209,7 @@ def _decode_json(header: bytes, body: bytes) -> Command:
     try:
         text = header.decode()
         fields, end = _raw_json(text)
-        if end != len(text):
+        if end != len(text) and not text[end:].isspace():  # the C++ client adds a line break
             raise ValueError(f"something follows the object at {end}")
         get = fields.get
         ext, remark = get("extFields"), get("remark")

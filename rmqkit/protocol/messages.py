@@ -10,7 +10,7 @@ import json
 import re
 import struct
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from json.encoder import encode_basestring_ascii as _json_string
 from types import MappingProxyType
@@ -227,6 +227,49 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
     return tuple(messages)
 
 
+def split_records(data: bytes) -> Iterator[bytes]:
+    """Yield the records of stored messages, or of a batch. Raises :class:`DamagedMessageError`."""
+    at = 0
+    while at < len(data):
+        size = int.from_bytes(data[at : at + 4])
+        if not _LENGTH_AND_MAGIC.size <= size <= len(data) - at:
+            raise DamagedMessageError(f"a message at byte {at} announces {size} bytes, but {len(data) - at} are left")
+        yield data[at : at + size]
+        at += size
+
+
+def replace_store_host(data: bytes, host: bytes) -> bytes:
+    """Return stored messages with another broker's IPv4 address and port (8 bytes). No checksum covers them."""
+    records = list(map(bytearray, split_records(data)))
+    for record in records:
+        if len(record) > _FIXED_V4.size:  # not a filler
+            flags = _FIXED_V4.unpack_from(record)[7]
+            at = 76 if flags & FLAG_BORN_HOST_V6 else 64
+            address = bytes(10) + b"\xff\xff" + host if flags & FLAG_STORE_HOST_V6 else host
+            record[at : at + len(address)] = address
+    return b"".join(records)
+
+
+def encode_record(
+    body: bytes,
+    properties: str,
+    *,
+    topic: str,
+    queue_id: int,
+    queue_offset: int = 0,
+    physical_offset: int,
+    sys_flag: int = 0,
+    born_ms: int = 0,
+    host: bytes,
+) -> bytes:
+    """Return a message as the broker at ``host`` (IPv4 address and port, 8 bytes) would store it."""
+    name, text = topic.encode(), properties.encode()
+    rest = b"".join((body, bytes([len(name)]), name, _SHORT.pack(len(text)), text))
+    start = (_FIXED_V4.size + len(rest), MAGIC_V1, zlib.crc32(body) & 0x7FFFFFFF)
+    place = (queue_id, 0, queue_offset, physical_offset, sys_flag & ~_HOST_FLAGS_V6)
+    return _FIXED_V4.pack(*start, *place, born_ms, host, born_ms, host, 0, 0, len(body)) + rest
+
+
 # -- Properties and ids
 
 
@@ -347,3 +390,10 @@ def encode_batch(messages: Iterable[tuple[bytes, str]]) -> bytes:
         size = _BATCH_HEAD.size + len(body) + _SHORT.size + len(text)
         parts += (_BATCH_HEAD.pack(size, 0, 0, 0, len(body)), body, _SHORT.pack(len(text)), text)
     return b"".join(parts)
+
+
+def decode_batch(data: bytes) -> Iterator[tuple[bytes, str]]:
+    """Yield the pairs that :func:`encode_batch` takes. Raises :class:`DamagedMessageError`."""
+    for record in split_records(data):
+        body_end = _BATCH_HEAD.size + int.from_bytes(record[_BATCH_HEAD.size - 4 : _BATCH_HEAD.size])
+        yield record[_BATCH_HEAD.size : body_end], record[body_end + _SHORT.size :].decode(errors="replace")

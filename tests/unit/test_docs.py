@@ -16,9 +16,10 @@ import pytest
 import typer
 import yaml
 
+from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.checks.rules import DOUBT, RULES
 from rmqkit.cli.app import app
-from rmqkit.faults import FAULTS
+from rmqkit.faults import FAULTS, MESSAGE_FAULTS
 from rmqkit.fixtures import plugin
 from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
@@ -319,6 +320,10 @@ def test_every_fault_and_every_violation_and_note_is_described() -> None:
     doubts = {rule.kind for rule in RULES if rule.severity is DOUBT}
     missing = [rule.kind for rule in RULES if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
     assert not missing, "describe them in docs/verdict.md, under Rules"
+    page = (ROOT / "docs" / "message-faults.md").read_text(encoding="utf-8")
+    missing = [kind for kind in MESSAGE_FAULTS if f"| `{kind}` |" not in page]
+    missing += [rule.kind for rule in (*CLIENT_RULES, *EVIDENCE_RULES) if f"| **{rule.kind}** |" not in page]
+    assert not missing, "describe them in docs/message-faults.md"
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())

@@ -1,0 +1,140 @@
+"""Summarize what the interceptor recorded, and follow single messages from their send to their commit."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import asdict, dataclass, fields
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+from rmqkit.errors import printable
+from rmqkit.history import NO_ANSWER, ClientEvent, History, execute, open_database
+from rmqkit.protocol.codes import response_name
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """What clients did, as far as it decides which faults can hit them. ``sends`` counts each message of a batch."""
+
+    connected: bool = False
+    sends: int = 0
+    deliveries: int = 0
+    send_backs: int = 0
+    half_messages: int = 0
+    committed_transactions: int = 0
+    divides_queues: bool = False
+    """Whether a group whose members divide the queues among themselves got a message."""
+    unconsumed_topics: tuple[str, ...] = ()
+
+
+_TRAFFIC = """
+SELECT count(*) > 0, count(*) FILTER (kind = 'send'), count(*) FILTER (kind = 'deliver'),
+  count(*) FILTER (kind = 'send-back' AND detail = ''), count(*) FILTER (kind = 'send' AND detail = 'half'),
+  count(*) FILTER (kind = 'end-transaction' AND detail = 'commit'),
+  EXISTS (
+    SELECT client_group FROM client_events WHERE kind = 'deliver' AND detail = ''
+    INTERSECT SELECT client_group FROM client_events WHERE kind = 'subscribe' AND detail NOT LIKE 'broadcast of %'),
+  ARRAY(
+    SELECT topic FROM client_events WHERE kind = 'send'
+    EXCEPT SELECT topic FROM client_events WHERE kind = 'deliver' ORDER BY topic)
+FROM client_events
+"""
+
+
+def traffic_of(history: History) -> Traffic:
+    """Summarize the events of clients in a history."""
+    with open_database(history) as db:
+        ((*values, topics),) = execute(db, _TRAFFIC)
+    return Traffic(*[*values, tuple(topics)])
+
+
+@dataclass(frozen=True, slots=True)
+class Trace:
+    """One message and its events, in order. ``body`` is the beginning of the body. Times count from ``since_ns``."""
+
+    message_id: str
+    topic: str
+    keys: str
+    body: str
+    events: tuple[ClientEvent, ...]
+    since_ns: int = 0
+
+    def lines(self) -> list[str]:
+        """Return a heading, and a line for each event."""
+        keys = f", keys {self.keys}" if self.keys else ""
+        heading = f"message {self.message_id or 'without an id'} in {self.topic}{keys}: {self.body[:60]!r}"
+        steps = (f"  {self._seconds(event):7.3f} s  {describe_event(event)}" for event in self.events)
+        return [printable(line).replace("\n", " ") for line in (heading, *steps)]
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain values for JSON."""
+        message = {"message_id": self.message_id, "topic": self.topic, "keys": self.keys, "body": self.body}
+        shown = ("kind", "client", "client_group", "topic", "queue", "offset", "attempt", "code", "fault", "detail")
+        events = [
+            {"at_s": self._seconds(event), "text": describe_event(event), **{key: values[key] for key in shown}}
+            for event, values in zip(self.events, map(asdict, self.events), strict=True)
+        ]
+        return {**message, "events": events}
+
+    def _seconds(self, event: ClientEvent) -> float:
+        return round((event.at_ns - self.since_ns) / 1e9, 3)
+
+
+def describe_event(event: ClientEvent) -> str:
+    """Return an event of a trace as a sentence."""
+    group = event.client_group
+    answer = "no answer" if event.code == NO_ANSWER else f"answer {response_name(event.code)}" if event.code else ""
+    place = f"as a {event.detail} message" if event.detail else f"in queue {event.queue} at offset {event.offset}"
+    stored = f"stored {place}" if event.offset >= 0 else "not stored" if event.fault else ""
+    parts = {
+        "send": (f"sent by {group}", stored, answer),
+        "deliver": (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
+        "commit": (f"committed by {group}",),
+        "ack": (f"acknowledged by {group}", answer),
+        "send-back": (f"failed in {group}", f"sent back {event.detail}".rstrip(), answer),
+        "dead-letter": (f"moved to the dead-letter topic of {group}",),
+        "end-transaction": (f"transaction ended by {group}: {event.detail}", "lost" if answer else ""),
+        "check-back": (f"checked back with {group}",),
+    }.get(event.kind, (event.kind,))
+    return ", ".join(filter(None, parts)) + (f" [{event.fault}]" if event.fault else "")
+
+
+_COLUMNS = ", ".join("queue_offset" if item.name == "offset" else item.name for item in fields(ClientEvent))
+_TRACES = f"""
+-- Some messages have no id, and some share one. The checksum of the body tells them apart.
+WITH chosen AS (
+  SELECT message_id, checksum, min(seq) AS first_seq FROM client_events WHERE kind IN ('send', 'deliver')
+  GROUP BY ALL
+  HAVING bool_or($topic IN ('', topic)) AND bool_or(regexp_matches(concat_ws(' ', message_id, keys, body), $pattern))
+  ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit),
+own AS (
+  FROM client_events JOIN chosen USING (message_id, checksum)
+  WHERE kind IN ('send', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back')),
+commits AS (
+  SELECT first_seq, min(later.seq) AS seq
+  FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)
+  WHERE own.kind = 'deliver' AND own.fault = '' AND later.kind = 'commit'
+    AND later.seq > own.seq AND later.queue_offset > own.queue_offset
+  GROUP BY first_seq, own.seq)
+SELECT first_seq, {_COLUMNS}
+FROM (SELECT first_seq, seq FROM own UNION FROM commits) JOIN client_events USING (seq) ORDER BY first_seq, seq
+"""
+
+
+def traces(history: History, *, key: str | None = None, topic: str | None = None, limit: int = 100) -> list[Trace]:
+    """Return the messages of ``topic`` whose id, keys or first 200 characters have ``key`` as a whole word.
+
+    They are in the order in which they were first seen. If there are more than ``limit``, those that met a fault, an
+    error or a retry are preferred.
+    """
+    escaped = re.sub(r"[!-/:-@\[-`{-~]", r"\\\g<0>", key or "")
+    pattern = f"(^|[^[:alnum:]]){escaped}($|[^[:alnum:]])" if key else ""
+    with open_database(history) as db:
+        rows = execute(db, _TRACES, {"topic": topic or "", "pattern": pattern, "limit": limit})
+    found = []
+    for _, group in groupby(rows, key=itemgetter(0)):
+        events = tuple(ClientEvent(*row[1:]) for row in group)
+        first = events[0]
+        found.append(Trace(first.message_id, first.topic, first.keys, first.body, events, history.start_ns))
+    return found

@@ -1,0 +1,110 @@
+"""Put an interceptor in front of a cluster."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from ipaddress import IPv4Address
+from typing import Final
+
+from rmqkit.client.nameserver import NameServerClient
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ports import exposure_warning, reserve_block
+from rmqkit.cluster.start import print_to_stderr
+from rmqkit.errors import NotSupportedError, RmqkitError, UsageError
+from rmqkit.history import History
+from rmqkit.interceptor.connection import Endpoint
+from rmqkit.interceptor.server import Interceptor
+from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
+from rmqkit.timing import FAST
+from rmqkit.transport.pool import ChannelPool
+
+_PORTS_PER_SERVER: Final = VIP_OFFSET + 1
+_POLL_INTERVAL_S: Final = 0.1
+
+
+@contextmanager
+def intercept(
+    cluster: Cluster,
+    *,
+    history: History | None = None,
+    stable_address: bool | None = None,
+    advertise: str = LOOPBACK,
+    grpc: bool = False,
+    say: Callable[[str], None] = print_to_stderr,
+) -> Iterator[Interceptor]:
+    """Run an interceptor in front of a cluster. During the block, it is also ``cluster.interceptor``.
+
+    The traffic of clients that use its ``namesrv_addr`` is recorded in ``history``, and message faults can hit it.
+    With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
+    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` starts a proxy for gRPC clients in front of it.
+    ``say`` is called with warnings.
+
+    Raises UsageError for an invalid address or a second interceptor, and NotSupportedError for a cluster with TLS.
+    """
+    if cluster.interceptor is not None:
+        raise UsageError("this cluster already has an interceptor", hint="use cluster.interceptor")
+    if cluster.security.tls is not None:
+        raise NotSupportedError("the interceptor cannot read TLS", hint="use a cluster without TLS for message faults")
+    if not check_advertise(advertise).is_loopback:
+        info = cluster.build_info()
+        say(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
+    is_stable = cluster.timing == FAST if stable_address is None else stable_address
+    servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
+    for group in cluster.peer_set.groups:
+        addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
+        servers += [(addresses, group)] if is_stable else [((address,), group) for address in addresses]
+    with ExitStack() as stack:
+        first_port = stack.enter_context(reserve_block(_PORTS_PER_SERVER * len(servers))).base + VIP_OFFSET
+        endpoints = [
+            Endpoint(advertise, first_port + _PORTS_PER_SERVER * number, addresses, group, is_stable and bool(group))
+            for number, (addresses, group) in enumerate(servers)
+        ]
+        interceptor = stack.enter_context(Interceptor(endpoints, history=history or History(), say=say))
+        if any(len(endpoint.servers) > 1 for endpoint in endpoints):
+            stack.enter_context(_following_masters(cluster, interceptor))
+        cluster.interceptor = interceptor
+        try:
+            yield interceptor
+        finally:
+            cluster.interceptor = None
+
+
+def check_advertise(text: str) -> IPv4Address:
+    """Parse the address of an interceptor. Raises UsageError. Message ids and the Go client need an IP address."""
+    with suppress(ValueError):
+        if not (address := IPv4Address(text)).is_unspecified:
+            return address
+    hint = "use an IPv4 address of this machine that the clients can reach, such as that of Docker's bridge"
+    raise UsageError(f"the interceptor cannot advertise {text!r}", hint=hint)
+
+
+@contextmanager
+def _following_masters(cluster: Cluster, interceptor: Interceptor) -> Iterator[None]:
+    """During the block, point each stable address at the master that the first NameServer to answer lists."""
+    stopping = threading.Event()
+
+    def update() -> None:
+        for address in cluster.nameservers:
+            with suppress(RmqkitError):
+                brokers = NameServerClient(pool, address, timeout_s=1.0).cluster_info().brokers
+                for broker in brokers.values():
+                    if broker.master:
+                        interceptor.set_master(broker.name, broker.master)
+                if brokers:  # a NameServer that was restarted lists none
+                    return
+
+    def follow() -> None:
+        while not stopping.wait(_POLL_INTERVAL_S):
+            update()
+
+    with ChannelPool(security=cluster.security) as pool:
+        update()
+        thread = threading.Thread(target=follow, name="rmqkit-masters", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopping.set()
+            thread.join()

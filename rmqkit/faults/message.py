@@ -1,0 +1,416 @@
+"""Message faults: the interceptor changes single sends, deliveries and other requests of clients."""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Self
+
+from rmqkit.checks import Traffic
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import Peer
+from rmqkit.errors import UsageError, plural
+from rmqkit.faults.fault import CountedRevert, Fault, Revert
+from rmqkit.interceptor.addresses import RouteQuery
+from rmqkit.interceptor.consumers import Delivery, OffsetQuery, Pull, SendBack
+from rmqkit.interceptor.exchange import Exchange, Trigger
+from rmqkit.interceptor.producers import EndTransaction, Send
+from rmqkit.protocol.codes import ResponseCode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MessageFault(Fault):
+    """A fault that hits ``times`` requests or messages, from the ``nth`` on. With 0, it hits all until it is undone.
+
+    Only those of ``topic`` count; None stands for every topic.
+    """
+
+    subject: ClassVar[type[Exchange]]
+    """The kind of request that :meth:`hit` gets."""
+    needs: ClassVar[str]
+    """What clients must do so that the fault can hit."""
+    advice: ClassVar[str]
+    """The real situation, and what a correct service does."""
+    outlasts_block: ClassVar[bool] = False
+    """Whether it hits after a call of the client has returned. If so, the revert waits for what was sent until then."""
+    topic: str | None = None
+    nth: int = 1
+    times: int = 0
+
+    def __post_init__(self) -> None:
+        if self.nth < 1:
+            raise UsageError(f"nth={self.nth} of fault {self.kind!r} is less than 1", hint="1 hits the next request")
+        if self.times < 0:
+            hint = "0 hits every request until the fault is undone"
+            raise UsageError(f"times={self.times} of fault {self.kind!r} is negative", hint=hint)
+
+    @classmethod
+    @abc.abstractmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        """Return the fault to try on clients that had this traffic without a fault; None if it could not hit them."""
+
+    @abc.abstractmethod
+    def hit(self, exchange: Any, /) -> None:
+        """Handle a request of the type ``subject``. This runs in the interceptor's thread, and must not block."""
+
+    def can_hit(self, _exchange: Any, /) -> bool:
+        """Return whether a request of the type ``subject`` counts."""
+        return True
+
+    @property
+    def client_group(self) -> str | None:
+        """The producer or consumer group whose requests count; None for all."""
+        return None
+
+    def trigger(self) -> Trigger:
+        """Return a new trigger, which applies this fault in an interceptor."""
+        return Trigger(
+            fault=self.kind,
+            subject=self.subject,
+            action=self.hit,
+            applies=self.can_hit,
+            topic=self.topic,
+            client_group=self.client_group,
+            nth=self.nth,
+            times=self.times,
+        )
+
+    def unsupported_reason(self, cluster: Cluster) -> str:
+        if cluster.interceptor is None:
+            return "the cluster has no interceptor; use the fixture rmq_interceptor, or intercept(cluster)"
+        return Fault.unsupported_reason(self, cluster)
+
+    def groups(self, cluster: Cluster) -> tuple[str, ...]:  # noqa: ARG002
+        """Return none: no broker has to recover, and the fault can be combined with one that breaks a broker."""
+        return ()
+
+    def targets(self, cluster: Cluster) -> tuple[Peer, ...]:  # noqa: ARG002
+        return ()
+
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002
+        return ",".join(filter(None, (self.topic, self.client_group))) or "clients"
+
+    def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
+        interceptor, trigger = cluster.interceptor, self.trigger()
+        assert interceptor is not None
+        interceptor.add_trigger(trigger)
+        return CountedRevert(
+            hits=lambda: trigger.hits,
+            wait=lambda: interceptor.finish_trigger(trigger) if self.outlasts_block else None,
+            undo=lambda: interceptor.remove_trigger(trigger),
+        )
+
+    def describe(self) -> str:
+        limits = {
+            f"in {self.topic}": self.topic,
+            f"for {self.client_group}": self.client_group,
+            plural(self.times, "time"): self.times,
+            f"from number {self.nth} on": self.nth > 1,
+        }
+        return " ".join([f"inject {self.kind}", *(text for text, is_set in limits.items() if is_set)])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsumerFault(MessageFault):
+    """A fault that hits consumers: those of ``consumer_group``, or all."""
+
+    subject: ClassVar[type[Exchange]] = Delivery
+    needs: ClassVar[str] = "a delivery"
+    outlasts_block: ClassVar[bool] = True
+    consumer_group: str | None = None
+
+    @property
+    def client_group(self) -> str | None:
+        return self.consumer_group
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.deliveries else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerFault(MessageFault):
+    """A fault that hits producers: those of ``producer_group``, or all. A client's own retries count as sends."""
+
+    subject: ClassVar[type[Exchange]] = Send
+    needs: ClassVar[str] = "a send"
+    producer_group: str | None = None
+
+    @property
+    def client_group(self) -> str | None:
+        return self.producer_group
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.sends else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Redeliver(ConsumerFault):
+    """Deliver a message a second time, after the consumer has committed it."""
+
+    kind: ClassVar[str] = "redeliver"
+    advice: ClassVar[str] = (
+        "RocketMQ delivers a message again after a rebalance or a failover. Make the handler idempotent."
+    )
+
+    def hit(self, delivery: Delivery, /) -> None:
+        delivery.deliver_again_later()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeliverConcurrently(ConsumerFault):
+    """Deliver two copies of a message at the same time. An orderly consumer drops one of them."""
+
+    kind: ClassVar[str] = "deliver-concurrently"
+    advice: ClassVar[str] = (
+        "During a rebalance, two handlers can have the same message at the same time. Check for a duplicate and do the "
+        "work in one atomic step, for example with a unique key."
+    )
+
+    def hit(self, delivery: Delivery, /) -> None:
+        delivery.deliver(with_copies=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DuplicateSend(ProducerFault):
+    """Store a message twice, with the same id."""
+
+    kind: ClassVar[str] = "duplicate-send"
+    needs: ClassVar[str] = "a send outside a transaction"
+    advice: ClassVar[str] = (
+        "A client sends again if an answer is lost or is an error, so a message can be stored twice. Make the handler "
+        "idempotent."
+    )
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.sends > traffic.half_messages else None
+
+    def can_hit(self, send: Send, /) -> bool:
+        return not send.is_half
+
+    def hit(self, send: Send, /) -> None:
+        send.store_twice(new_ids=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DuplicateSendNewId(DuplicateSend):
+    """Store a message twice, with different ids."""
+
+    kind: ClassVar[str] = "duplicate-send-new-id"
+    advice: ClassVar[str] = (
+        "If a service or the C++ client sends a message again, the copy has a new message id. Recognize duplicates by "
+        "a business key, such as the order number."
+    )
+
+    def unsupported_reason(self, cluster: Cluster) -> str:
+        if cluster.security.credentials is not None:
+            return "brokers with access control refuse a request whose id was changed; use a cluster without it"
+        return MessageFault.unsupported_reason(self, cluster)
+
+    def hit(self, send: Send, /) -> None:
+        send.store_twice(new_ids=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostAck(ProducerFault):
+    """Store a message, and drop the answer."""
+
+    kind: ClassVar[str] = "lost-ack"
+    advice: ClassVar[str] = (
+        "A send can time out although the message is stored. Do not treat a timeout as a refusal: send again, and make "
+        "the handler idempotent."
+    )
+    times: int = 1
+
+    def hit(self, send: Send, /) -> None:
+        send.store(send.drop_answer)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SlowAck(ProducerFault):
+    """Store a message, and answer ``delay_s`` seconds later. Consumers get it at once."""
+
+    kind: ClassVar[str] = "slow-ack"
+    advice: ClassVar[str] = (
+        "A consumer can get a message before its send returns. Commit your own data before you send, or use a "
+        "transactional message. Wait for asynchronous sends before you exit."
+    )
+    times: int = 3
+    delay_s: float = 1.0
+
+    def __post_init__(self) -> None:
+        MessageFault.__post_init__(self)
+        if not 0 < self.delay_s <= 60:
+            hint = "clients time out after 3 s by default; lost-ack never answers"
+            raise UsageError(f"delay_s={self.delay_s:g} of fault 'slow-ack' is not between 0 and 60", hint=hint)
+
+    def hit(self, send: Send, /) -> None:
+        send.store(lambda answer: send.reply_after(self.delay_s, answer))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Busy(ProducerFault):
+    """Refuse a send with SYSTEM_BUSY. Clients that retry this make three attempts."""
+
+    kind: ClassVar[str] = "busy"
+    advice: ClassVar[str] = (
+        "An overloaded broker refuses sends, and clients give up after at most three attempts. Send again after a "
+        "pause, or report the failure to your caller."
+    )
+    times: int = 3
+
+    def hit(self, send: Send, /) -> None:
+        send.answer(ResponseCode.SYSTEM_BUSY, "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FlushTimeout(ProducerFault):
+    """Answer a send with the status FLUSH_DISK_TIMEOUT. With ``lost``, the message is gone, as after a crash."""
+
+    kind: ClassVar[str] = "flush-timeout"
+    code: ClassVar[int] = ResponseCode.FLUSH_DISK_TIMEOUT
+    advice: ClassVar[str] = (
+        "A broker with a slow disk answers FLUSH_DISK_TIMEOUT, and usually keeps the message. Send again unless the "
+        "status is SEND_OK, and make the handler idempotent."
+    )
+    times: int = 1
+    lost: bool = False
+
+    def hit(self, send: Send, /) -> None:
+        if self.lost:
+            send.answer_with_receipt(self.code)
+        else:
+            send.store(lambda answer: send.reply(answer.changed(code=int(self.code))))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaTimeout(FlushTimeout):
+    """Answer a send with the status FLUSH_SLAVE_TIMEOUT. With ``lost``, the message is gone, as after a failover."""
+
+    kind: ClassVar[str] = "replica-timeout"
+    code: ClassVar[int] = ResponseCode.FLUSH_SLAVE_TIMEOUT
+    advice: ClassVar[str] = (
+        "A master that cannot reach its replicas answers FLUSH_SLAVE_TIMEOUT, and a failover then loses the message. "
+        "The Java and Go clients report no error. Send again unless the status is SEND_OK."
+    )
+    lost: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RefuseSendBack(ConsumerFault):
+    """Refuse a consumer's request to retry a message whose handler failed."""
+
+    kind: ClassVar[str] = "refuse-send-back"
+    subject: ClassVar[type[Exchange]] = SendBack
+    needs: ClassVar[str] = "a handler that fails"
+    advice: ClassVar[str] = (
+        "A broker can refuse to take a failed message back, and the Go and C++ clients then drop it. Retry inside the "
+        "handler, or use a client without this bug (docs/known-bugs.md)."
+    )
+    times: int = 1
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.send_backs else None
+
+    def hit(self, send_back: SendBack, /) -> None:
+        send_back.answer(ResponseCode.SERVICE_NOT_AVAILABLE, "service not available now")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostCommit(ProducerFault):
+    """Drop the commit of a transaction. A producer of the group gets a check-back a second later."""
+
+    kind: ClassVar[str] = "lost-commit"
+    subject: ClassVar[type[Exchange]] = EndTransaction
+    needs: ClassVar[str] = "a committed transaction"
+    outlasts_block: ClassVar[bool] = True
+    advice: ClassVar[str] = (
+        "A commit is never acknowledged, so it can be lost. The broker then asks any producer of the group. Answer "
+        "that check-back from your database, and answer UNKNOWN while the transaction is running."
+    )
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.committed_transactions else None
+
+    def can_hit(self, end: EndTransaction, /) -> bool:
+        return end.decision == "commit" and end.half is not None and not end.answers_check
+
+    def hit(self, end: EndTransaction, /) -> None:
+        end.lose()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rebalance(ConsumerFault):
+    """Right after a delivery, take a group's queues away for 2 s. It then gets that delivery again."""
+
+    kind: ClassVar[str] = "rebalance"
+    needs: ClassVar[str] = "a delivery to a group that divides its queues"
+    advice: ClassVar[str] = (
+        "Queues move whenever a member joins or leaves. Deliveries pause, and uncommitted messages come again. Make "
+        "the handler idempotent, and keep no state for a queue in memory."
+    )
+    times: int = 1
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.divides_queues else None
+
+    def can_hit(self, delivery: Delivery, /) -> bool:
+        return delivery.can_rebalance
+
+    def hit(self, pull: Pull, /) -> None:
+        pull.deliver_and_rebalance()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NoRoute(MessageFault):
+    """Answer that a topic has no route. A client that already has one keeps it."""
+
+    kind: ClassVar[str] = "no-route"
+    subject: ClassVar[type[Exchange]] = RouteQuery
+    needs: ClassVar[str] = "a topic that is sent to, but not consumed"
+    advice: ClassVar[str] = (
+        "A restarted NameServer has no routes for up to 30 s. The first sends of a new producer fail, and a new "
+        "consumer starts late. Send again after a pause."
+    )
+    times: int = 3
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        """Spare consumers: they ask again only after 30 s, which would fail the tests of a correct service."""
+        return cls(topic=traffic.unconsumed_topics[0]) if traffic.unconsumed_topics else None
+
+    def can_hit(self, query: RouteQuery, /) -> bool:
+        return not query.topic.startswith(RETRY_PREFIX)
+
+    def hit(self, query: RouteQuery, /) -> None:
+        query.answer(ResponseCode.TOPIC_NOT_EXIST, f"No topic route info in name server for the topic: {query.topic}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NoOffset(ConsumerFault):
+    """Tell a group, once for each queue, that it has no stored offset. It asks when a member gets the queue."""
+
+    kind: ClassVar[str] = "no-offset"
+    subject: ClassVar[type[Exchange]] = OffsetQuery
+    needs: ClassVar[str] = "a group that stores its offsets in the broker"
+    advice: ClassVar[str] = (
+        "A new or renamed group has no stored offset. By default, it then skips the backlog, unless the topic is as "
+        "new as in a test. Consume from the first offset, or start the consumer before anything is sent."
+    )
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.divides_queues else None
+
+    def can_hit(self, query: OffsetQuery, /) -> bool:
+        return not query.topic.startswith(RETRY_PREFIX) and query.progress.hidden_by not in query.shared.triggers
+
+    def hit(self, query: OffsetQuery, /) -> None:
+        query.hide_offset()

@@ -1,0 +1,116 @@
+"""Replace the brokers' addresses in routes and messages, so that no connection goes around the interceptor."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.interceptor.connection import Connection, Endpoint, Frame
+from rmqkit.interceptor.exchange import Exchange, Queue, Shared
+from rmqkit.protocol.bodies import READ_PERMISSION, WRITE_PERMISSION, parse_cluster_info, parse_route
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command
+from rmqkit.protocol.messages import replace_store_host
+
+_ADDRESS_TABLE = re.compile(rb'("brokerAddrs"\s*:\s*)\{([^}]*)\}')
+_ENTRY = re.compile(rb'("?)(-?\d+)"?\s*:\s*"([^"]*)"')
+
+
+def with_own_routes(answer: Frame, endpoints: Sequence[Endpoint]) -> Frame:
+    """Replace the addresses in a NameServer's answer. Brokers without an endpoint are left out.
+
+    This edits the text, because clients need their own dialect of JSON: ``{0:"…"}`` or ``{"0":"…"}``.
+    """
+    by_server = {server.encode(): endpoint for endpoint in endpoints for server in endpoint.servers}
+
+    def replace(table: re.Match[bytes]) -> bytes:
+        entries = {
+            quote + (b"0" if endpoint.is_stable else broker_id) + quote: endpoint.address.encode()
+            for quote, broker_id, server in _ENTRY.findall(table[2])
+            if (endpoint := by_server.get(server))
+        }
+        return b"%s{%s}" % (table[1], b",".join(b'%s:"%s"' % entry for entry in entries.items()))
+
+    return answer.changed(body=_ADDRESS_TABLE.sub(replace, answer.command.body))
+
+
+def with_own_store_host(frame: Frame, endpoint: Endpoint) -> Frame:
+    """Replace the address in the stored messages of a frame. The C++ client sends failed messages back to it."""
+    if not (body := frame.command.body):
+        return frame
+    return frame.changed(body=replace_store_host(body, endpoint.packed))
+
+
+def with_own_ids(answer: Frame, endpoint: Endpoint) -> Frame:
+    """Replace the address in the ids of a send's answer. Java's ``viewMessage`` connects to it."""
+    if not (ids := answer.command.ext.get("msgId")):
+        return answer
+    host = endpoint.packed.hex().upper()
+    return answer.with_ext(msgId=",".join(host + one[-16:] for one in ids.split(",")))
+
+
+class ClusterQuery(Exchange):
+    """A request for all brokers."""
+
+    def reply(self, answer: Frame) -> None:
+        super().reply(with_own_routes(answer, self.shared.endpoints))
+
+
+class MessageQuery(Exchange):
+    """A request for messages by id or key."""
+
+    def reply(self, answer: Frame) -> None:
+        super().reply(with_own_store_host(answer, self.connection.endpoint))
+
+
+class RouteQuery(ClusterQuery):
+    """A request for the route of a topic."""
+
+    def __init__(self, shared: Shared, connection: Connection, request: Frame) -> None:
+        super().__init__(shared, connection, request)
+        self.topic = self.ext["topic"]
+
+    def proceed(self) -> None:
+        self.forward(self._on_route)
+
+    def _on_route(self, answer: Frame) -> None:
+        if answer.command.code == ResponseCode.TOPIC_NOT_EXIST and self.topic.startswith(RETRY_PREFIX):
+            brokers = self.connection.renumbered(Frame.of(Command.request(RequestCode.GET_BROKER_CLUSTER_INFO)))
+            self.connection.ask(brokers, lambda info: self.reply(_retry_route(info.command, missing=answer)))
+        else:
+            self.reply(answer)
+
+    def reply(self, answer: Frame) -> None:
+        if answer.command.code == ResponseCode.SUCCESS:
+            self.shared.queues[self.topic] = [
+                Queue(data.broker_name, self.topic, number)
+                for data in parse_route(answer.command.body).queues
+                if data.is_readable
+                for number in range(data.read_queues)
+            ]
+        self.record("route", code=answer.command.code, fault=self.record_hit(self.trigger))
+        super().reply(answer)
+
+
+def _retry_route(cluster_info: Command, *, missing: Frame) -> Frame:
+    """Return the route that a retry topic has once the first heartbeat of its group has created it.
+
+    A new consumer asks for it before that heartbeat, and would otherwise miss its retries for 10 to 40 s.
+    """
+    brokers = list(parse_cluster_info(cluster_info.body).brokers.values()) if cluster_info.body else []
+    if not brokers:
+        return missing
+    queue = {"perm": READ_PERMISSION | WRITE_PERMISSION, "readQueueNums": 1, "writeQueueNums": 1, "topicSysFlag": 0}
+    route: dict[str, object] = {
+        "brokerDatas": [
+            {"brokerAddrs": dict(broker.addresses), "brokerName": broker.name, "cluster": broker.cluster}
+            for broker in brokers
+        ],
+        "filterServerTable": {},
+        "queueDatas": [{"brokerName": broker.name, **queue} for broker in brokers],
+    }
+    # Every client reads numeric keys, because NameServers of RocketMQ 4 write them.
+    body = re.sub(r'"(-?\d+)":', r"\1:", json.dumps(route, separators=(",", ":")))
+    return missing.changed(code=int(ResponseCode.SUCCESS), remark="", body=body.encode())

@@ -1,0 +1,109 @@
+"""The interceptor without its sockets: it turns the bytes of each connection into exchanges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import count
+
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.errors import WireError
+from rmqkit.history import History
+from rmqkit.interceptor import addresses, consumers, producers
+from rmqkit.interceptor.connection import Connection, Endpoint, Frame, Write
+from rmqkit.interceptor.exchange import Clock, Exchange, Shared
+from rmqkit.interceptor.groups import ConsumerGroups
+from rmqkit.protocol.bodies import parse_heartbeat
+from rmqkit.protocol.codes import RequestCode, request_name
+from rmqkit.protocol.messages import decode_messages
+
+
+class Dispatcher:
+    """Handles the bytes of all connections. After a :class:`WireError`, disconnect the connection that caused it."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], clock: Clock, history: History) -> None:
+        self.shared = shared = Shared(endpoints, clock, history)
+        self.groups = groups = ConsumerGroups(shared)
+        self.transactions = producers.Transactions(shared)
+        self._numbers = count(1)
+        self._other = partial(Exchange, shared)
+        self._exchanges: dict[int, Callable[[Connection, Frame], Exchange]] = {
+            RequestCode.GET_ROUTEINTO_BY_TOPIC: partial(addresses.RouteQuery, shared),
+            RequestCode.GET_BROKER_CLUSTER_INFO: partial(addresses.ClusterQuery, shared),
+            RequestCode.VIEW_MESSAGE_BY_ID: partial(addresses.MessageQuery, shared),
+            RequestCode.QUERY_MESSAGE: partial(addresses.MessageQuery, shared),
+            RequestCode.SEND_MESSAGE: self._send,
+            RequestCode.SEND_MESSAGE_V2: self._send,
+            RequestCode.SEND_BATCH_MESSAGE: self._send,
+            RequestCode.END_TRANSACTION: partial(producers.EndTransaction, self.transactions),
+            RequestCode.HEART_BEAT: self._heartbeat,
+            RequestCode.UNREGISTER_CLIENT: self._unregister,
+            RequestCode.GET_CONSUMER_LIST_BY_GROUP: partial(consumers.MemberQuery, groups),
+            RequestCode.PULL_MESSAGE: partial(consumers.Pull, groups),
+            RequestCode.LITE_PULL_MESSAGE: partial(consumers.Pull, groups),
+            RequestCode.QUERY_CONSUMER_OFFSET: partial(consumers.OffsetQuery, groups),
+            RequestCode.UPDATE_CONSUMER_OFFSET: partial(consumers.Commit, groups),
+            RequestCode.GET_MAX_OFFSET: partial(consumers.OffsetLookup, groups),
+            RequestCode.SEARCH_OFFSET_BY_TIMESTAMP: partial(consumers.OffsetLookup, groups),
+            RequestCode.CONSUMER_SEND_MSG_BACK: partial(consumers.SendBack, groups),
+        }
+
+    def connect(self, endpoint: Endpoint, to_client: Write) -> Connection:
+        connection = Connection(next(self._numbers), endpoint, to_client)
+        self.shared.connections.append(connection)
+        return connection
+
+    def disconnect(self, connection: Connection) -> None:
+        self.shared.connections.remove(connection)
+        connection.close()
+        self.groups.on_close(connection)
+
+    def from_client(self, connection: Connection, data: bytes) -> None:
+        for request in connection.from_client(data):
+            code = request.command.code
+            try:
+                self._exchanges.get(code, self._other)(connection, request).begin()
+            except (KeyError, ValueError) as error:
+                raise WireError(f"a field of {request_name(code)} is missing or invalid: {error}") from error
+
+    def from_server(self, connection: Connection, data: bytes) -> None:
+        for request in connection.from_server(data):
+            if request.command.code != RequestCode.CHECK_TRANSACTION_STATE:
+                connection.to_client(request.raw)
+                continue
+            for message in decode_messages(request.command.body):
+                group = message.properties.get("PGROUP", "")
+                self.shared.record("check-back", connection, client_group=group, **consumers.fields_of(message))
+            connection.to_client(addresses.with_own_store_host(request, connection.endpoint).raw)
+
+    def record_to(self, history: History) -> None:
+        self.shared.history = history
+        for group in self.groups.select(None):
+            for connection in group.members:
+                group.record_member(connection)
+
+    def unfinished(self, consumer_group: str | None) -> Iterator[str]:
+        """Describe everything that keeps a group, or with None any group, from having consumed all messages."""
+        yield from self.transactions.unfinished()
+        for group in self.groups.select(consumer_group):
+            yield from group.unfinished()
+
+    def _send(self, connection: Connection, request: Frame) -> Exchange:
+        fields = producers.SendFields(request)
+        if fields.topic.startswith(RETRY_PREFIX):
+            return consumers.RetrySend(self.groups, connection, request, fields)
+        return producers.Send(self.transactions, connection, request, fields)
+
+    def _heartbeat(self, connection: Connection, request: Frame) -> Exchange:
+        heartbeat = parse_heartbeat(request.command.body)
+        connection.client_id, connection.producer_groups = heartbeat.client_id, heartbeat.producer_groups
+        connection.heartbeat = request
+        self.groups.on_heartbeat(connection, heartbeat)
+        return self._other(connection, request)
+
+    def _unregister(self, connection: Connection, request: Frame) -> Exchange:
+        connection.producer_groups -= {request.command.ext.get("producerGroup", "")}
+        if name := request.command.ext.get("consumerGroup"):
+            connection.heartbeat = None  # it would make the client a member again
+            self.groups.get(name).leave(connection)
+        return self._other(connection, request)

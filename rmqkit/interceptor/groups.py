@@ -1,0 +1,231 @@
+"""The members of consumer groups, and their progress in each queue."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol
+
+from cachetools import LRUCache
+
+from rmqkit.client.message import RETRY_PREFIX, retry_topic
+from rmqkit.errors import plural
+from rmqkit.interceptor.connection import Connection
+from rmqkit.interceptor.exchange import MAX_ENTRIES, Queue, Shared, Trigger, is_internal
+from rmqkit.protocol.bodies import ConsumerData, Heartbeat
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command
+from rmqkit.protocol.messages import StoredMessage
+
+REBALANCE_S: Final = 2.0
+"""How long a group has no queues in a forced rebalance. Java clients of 5.x rebalance at most once per second."""
+_MAX_GROUPS: Final = 1000
+
+
+class OpenPull(Protocol):
+    """A connection's last pull of a queue."""
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the broker serves it."""
+
+    def end_wait(self) -> None:
+        """Answer "nothing new" if it still waits for messages. The client then asks again, with its commit."""
+
+
+@dataclass(frozen=True)
+class Copy:
+    """Messages with their records, to be delivered again in answer to a pull at ``next_offset``."""
+
+    trigger: Trigger
+    messages: list[tuple[StoredMessage, bytes]]
+    next_offset: int
+
+
+@dataclass
+class Progress:
+    """How far a consumer group is in one queue. Offsets are -1 until they are known."""
+
+    position: int = -1
+    """Where the last pull began."""
+    reached: int = -1
+    """The highest offset that the group has pulled at, or was told to go on from."""
+    committed: int = -1
+    delivered_end: int = -1
+    delivered_at: float = 0.0
+    has_no_offset: bool = False
+    """Whether the group was told that it has no stored offset, and has not pulled since."""
+    hidden_by: Trigger | None = None
+    """The last trigger that hid the stored offset."""
+    rewind_to: int = -1
+    copy: Copy | None = None
+    pulls: dict[Connection, OpenPull] = field(default_factory=dict)
+
+
+class ConsumerGroup:
+    """A consumer group. A client is a member once for each broker that it is connected to."""
+
+    def __init__(self, name: str, shared: Shared) -> None:
+        self.name = name
+        self.members: dict[Connection, ConsumerData] = {}
+        self.is_push = self.is_broadcast = False
+        self.rebalance: Trigger | None = None
+        """The trigger that has taken the group's queues away."""
+        self.has_noticed_rebalance = False
+        self.busy_until = 0.0
+        """Until when handlers may be working on copies, whose end no commit shows."""
+        self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
+        """The ids and checksums of messages that were sent back, and not yet delivered again."""
+        self._progress: LRUCache[tuple[Queue, str], Progress] = LRUCache(MAX_ENTRIES)
+        self._shared = shared
+
+    @property
+    def client_ids(self) -> tuple[str, ...]:
+        return tuple(sorted({connection.client_id for connection in self.members}))
+
+    def progress(self, queue: Queue, connection: Connection) -> Progress:
+        """Return the progress of the group; for a broadcast, that of one member."""
+        return self._progress.setdefault((queue, connection.client_id if self.is_broadcast else ""), Progress())
+
+    def join(self, connection: Connection, data: ConsumerData) -> None:
+        before = self.members.get(connection)
+        if before is not None and not data.subscriptions:  # the second version of heartbeats does not repeat them
+            return
+        if self.members and connection.client_id not in self.client_ids:
+            # Members discard the answers for queues that they gave up, which would be recorded as deliveries.
+            self._shared.clock.call_later(0.5, self.end_waits)
+        self.members[connection] = data
+        self.is_push, self.is_broadcast = data.is_push, data.is_broadcast
+        if before is None or _describe(before) != _describe(data):
+            self.record_member(connection)
+
+    def record_member(self, connection: Connection) -> None:
+        data = self.members[connection]
+        self._shared.record("subscribe", connection, client_group=self.name, detail=_describe(data))
+
+    def leave(self, connection: Connection) -> None:
+        for progress in self._progress.values():
+            progress.pulls.pop(connection, None)
+        if self.members.pop(connection, None):
+            self._shared.record("leave", connection, client_group=self.name)
+            self.end_waits()
+
+    def end_waits(self) -> None:
+        """End the pulls that wait for messages. Members repeat them only for the queues that they still have."""
+        for progress in list(self._progress.values()):
+            pulls, progress.pulls = progress.pulls, {}
+            for pull in pulls.values():
+                pull.end_wait()
+
+    def force_rebalance(self, trigger: Trigger) -> None:
+        """Let other members take all queues for :data:`REBALANCE_S`."""
+
+        def give_back() -> None:
+            self.rebalance = None
+            self.end_waits()
+            self._notify_members()
+
+        self.rebalance, self.has_noticed_rebalance = trigger, False
+        self._notify_members()
+        self._shared.clock.call_later(REBALANCE_S, give_back)
+
+    def _notify_members(self) -> None:
+        request = Command.request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext={"consumerGroup": self.name})
+        # Once for each client: the C++ consumer stops if it is notified by several brokers at the same time.
+        for connection in {member.client_id: member for member in self.members}.values():
+            connection.notify(request)
+
+    # -- Each of these methods describes what a caller still has to wait for.
+
+    def unread(self, *, members: int = 1) -> Iterator[str]:
+        """Describe why fewer than ``members`` members read, or why a queue has no reader."""
+        if len(self.client_ids) < members:
+            yield f"{self.name} has {plural(len(self.client_ids), 'member')}"
+        topics = self._topics()
+        for topic in topics:
+            if topic not in self._shared.queues:
+                yield f"{self.name} subscribes to {topic}, which has no route"
+        readers: set[str] = set()
+        for queue, progress in self._queues(topics):
+            if not (reading := {other.client_id for other, pull in progress.pulls.items() if pull.is_accepted}):
+                yield f"no member of {self.name} reads {queue}"
+            readers |= reading
+        if len(readers) < min(members, max((len(self._shared.queues.get(topic, ())) for topic in topics), default=0)):
+            yield f"only {len(readers)} of the members of {self.name} have a queue"
+
+    def undelivered(self, ends: dict[Queue, int]) -> Iterator[str]:
+        """Describe the queues in which the group has not received everything before ``ends``."""
+        for queue, progress in self._queues(self._topics()):
+            if (behind := ends.get(queue, 0) - max(progress.position, progress.committed, 0)) > 0:
+                yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
+
+    def under_fault(self) -> Iterator[str]:
+        """Describe the copies that are still due, and a rebalance that is not over."""
+        if self.rebalance:
+            yield f"{self.name} is rebalancing"
+        for queue, progress in self._queues(self._topics()):
+            if progress.copy or progress.rewind_to >= 0:
+                yield f"messages in {queue} are still to be delivered to {self.name} again"
+        if self.busy_until > self._shared.clock.time():
+            yield f"{self.name} is handling copies"
+
+    def unfinished(self) -> Iterator[str]:
+        """Describe everything that the group has not consumed."""
+        yield from self.unread()
+        yield from self.undelivered(dict(self._shared.ends))
+        for queue, progress in self._queues([*self._topics(), retry_topic(self.name)]):
+            if progress.committed < progress.delivered_end and not self.is_broadcast:
+                yield f"{self.name} has not committed offset {max(progress.committed, 0)} in {queue}"
+        if self.retrying:
+            yield f"{self.name} waits for the retry of {plural(len(self.retrying), 'message')}"
+        yield from self.under_fault()
+
+    def _topics(self) -> list[str]:
+        topics = {item.topic for data in self.members.values() for item in data.subscriptions}
+        return sorted(topics - {retry_topic(self.name)})
+
+    def _queues(self, topics: list[str]) -> Iterator[tuple[Queue, Progress]]:
+        for member in list(self.members)[: None if self.is_broadcast else 1]:
+            for topic in topics:
+                for queue in self._shared.queues.get(topic, ()):
+                    yield queue, self.progress(queue, member)
+
+
+def _describe(data: ConsumerData) -> str:
+    """Return the same text for all equal subscriptions, such as ``orders (paid || new), refunds (*)``."""
+    own = (item for item in data.subscriptions if not item.topic.startswith(RETRY_PREFIX))
+    text = ", ".join(sorted(f"{item.topic} ({item.meaning})" for item in own))
+    return f"broadcast of {text}" if data.is_broadcast else text
+
+
+class ConsumerGroups:
+    """All consumer groups, and the messages that were delivered last."""
+
+    def __init__(self, shared: Shared) -> None:
+        self.shared = shared
+        self.delivered: LRUCache[tuple[str, int], tuple[str, dict[str, Any]]] = LRUCache(MAX_ENTRIES)
+        """The original topic and the fields of each delivery, by broker group and position in the log."""
+        self.looked_up: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
+        """The highest offset that any client has looked up, for example to seek to it."""
+        self._groups: LRUCache[str, ConsumerGroup] = LRUCache(_MAX_GROUPS)
+
+    def get(self, name: str) -> ConsumerGroup:
+        if name not in self._groups:
+            self._groups[name] = ConsumerGroup(name, self.shared)
+        return self._groups[name]
+
+    def select(self, name: str | None) -> list[ConsumerGroup]:
+        """Return the group with this name, or with None all groups that have members."""
+        return [self.get(name)] if name else [group for group in self._groups.values() if group.members]
+
+    def on_heartbeat(self, connection: Connection, heartbeat: Heartbeat) -> None:
+        listed = {data.consumer_group: data for data in heartbeat.consumers if not is_internal(data.consumer_group)}
+        for name, data in listed.items():
+            self.get(name).join(connection, data)
+        for group in self.select(None):  # the Go client does not unregister
+            if connection in group.members and group.name not in listed:
+                group.leave(connection)
+
+    def on_close(self, connection: Connection) -> None:
+        for group in list(self._groups.values()):
+            group.leave(connection)

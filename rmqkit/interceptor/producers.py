@@ -1,0 +1,277 @@
+"""Sends, and the ends and check-backs of transactions."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import zlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from cachetools import LRUCache
+
+from rmqkit.history import NO_ANSWER
+from rmqkit.interceptor.addresses import with_own_ids
+from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
+from rmqkit.interceptor.exchange import Exchange, Queue, Shared, is_internal, parse_int
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command
+from rmqkit.protocol.messages import (
+    FLAG_COMPRESSED,
+    KEYS,
+    UNIQUE_KEY,
+    decode_batch,
+    decode_properties,
+    encode_batch,
+    encode_record,
+)
+
+BODY_CHARACTERS: Final = 200
+"""How much of a body is recorded."""
+CHECK_BACK_S: Final = 1.0
+_MAX_CHECK_BACKS: Final = 15  # the default of transactionCheckMax
+_CHECK_TIMEOUT_S: Final = 5.0
+_MAX_HALF_BYTES: Final = 64 << 20
+_SHORT_NAMES: Final = {
+    "producerGroup": "a",
+    "topic": "b",
+    "queueId": "e",
+    "sysFlag": "f",
+    "bornTimestamp": "g",
+    "properties": "i",
+    "reconsumeTimes": "j",
+    "maxReconsumeTimes": "l",
+    "batch": "m",
+}
+"""The names of fields in SendMessageRequestHeaderV2."""
+_DECISIONS: Final = {"8": "commit", "12": "rollback"}
+_END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
+
+
+def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) -> dict[str, Any]:
+    """Return the fields of a ``ClientEvent`` that describe a message. ``body`` may be compressed."""
+    size = 4 * BODY_CHARACTERS  # in UTF-8
+    try:
+        start = zlib.decompressobj().decompress(body, size) if sys_flag & FLAG_COMPRESSED else body[:size]
+    except zlib.error:
+        start = b"(compressed)"
+    return {
+        "message_id": properties.get(UNIQUE_KEY, "")[:BODY_CHARACTERS],
+        "keys": properties.get(KEYS, "").strip()[:BODY_CHARACTERS],
+        "body": start.decode(errors="replace")[:BODY_CHARACTERS],
+        "checksum": zlib.crc32(body),
+    }
+
+
+class SendFields:
+    """The fields of a request that sends a message or a batch, in either of its two spellings."""
+
+    def __init__(self, request: Frame) -> None:
+        self._request = request
+        self.topic, self.queue_id = self.get("topic"), parse_int(self.get("queueId"))
+        self.sys_flag = parse_int(self.get("sysFlag"))
+        self.properties = decode_properties(self.get("properties"))
+        self.is_batch = self.get("batch") == "true"
+        body = request.command.body
+        parts = [(part, decode_properties(text)) for part, text in decode_batch(body)] if self.is_batch else None
+        self.messages = [message_fields(*part, self.sys_flag) for part in parts or [(body, self.properties)]]
+
+    def get(self, name: str) -> str:
+        return self._request.command.ext.get(self._key(name), "")
+
+    def with_properties(self, text: str) -> Frame:
+        return self._request.with_ext(**{self._key("properties"): text})
+
+    def with_new_ids(self) -> Frame:
+        def renew(properties: str) -> str:
+            return _END_OF_ID.sub(lambda match: match[1] + secrets.token_hex(8).upper(), properties)
+
+        request = self.with_properties(renew(self.get("properties")))
+        if not self.is_batch:
+            return request
+        parts = decode_batch(request.command.body)
+        return request.changed(body=encode_batch((body, renew(text)) for body, text in parts))
+
+    def _key(self, name: str) -> str:
+        return name if self._request.command.code == RequestCode.SEND_MESSAGE else _SHORT_NAMES[name]
+
+
+class Send(Exchange):
+    """A request that sends a message or a batch."""
+
+    def __init__(self, transactions: Transactions, connection: Connection, request: Frame, fields: SendFields) -> None:
+        super().__init__(transactions.shared, connection, request)
+        self.fields = fields
+        self.topic, self.client_group = fields.topic, fields.get("producerGroup")
+        self.is_half = fields.properties.get("TRAN_MSG") == "true"
+        self._is_delayed = fields.properties.get("DELAY", "0") != "0" or "TIMER_DEL" in " ".join(fields.properties)
+        self._transactions = transactions
+        self._receipt: Mapping[str, str] = {}
+
+    def proceed(self) -> None:
+        self.store(self.reply)
+
+    def store(self, then: OnAnswer) -> None:
+        """Let the broker store the message, and call ``then`` with its answer. A refusal goes to the client instead."""
+
+        def on_answer(answer: Frame) -> None:
+            self._receipt = answer.command.ext
+            answer = with_own_ids(answer, self.connection.endpoint)
+            if answer.command.code != ResponseCode.SUCCESS:
+                self.trigger = None
+                self.reply(answer)
+                return
+            if self.is_half:
+                self._transactions.open(self)
+            then(answer)
+
+        self.forward(on_answer)
+
+    def store_twice(self, *, new_ids: bool) -> None:
+        """Let the broker store the message twice. The client gets the first answer."""
+        copy = self.connection.renumbered(self.fields.with_new_ids() if new_ids else self.request)
+
+        def finish(first: Frame, second: Command) -> None:
+            trigger, self.trigger = self.trigger, None
+            self._record(self.fields, first.command.code, self._receipt)
+            if second.code == ResponseCode.SUCCESS:
+                self.trigger = trigger
+                self._record(SendFields(copy), second.code, second.ext)
+            Exchange.reply(self, first)
+
+        self.store(lambda first: self.connection.ask(copy, lambda second: finish(first, second.command)))
+
+    def drop_answer(self, _answer: Frame) -> None:
+        self._record(self.fields, NO_ANSWER, self._receipt)
+
+    def reply_after(self, delay_s: float, answer: Frame) -> None:
+        self._record(self.fields, answer.command.code, self._receipt)
+        self.shared.clock.call_later(delay_s, lambda: Exchange.reply(self, answer))
+
+    def answer_with_receipt(self, code: int) -> None:
+        """Answer with a status that comes with a receipt, although nothing was stored."""
+        queue = Queue(self.connection.endpoint.group, self.topic, self.fields.queue_id)
+        beyond_log = f"{self.connection.endpoint.packed.hex().upper()}{1 << 48:016X}"
+        self.answer(code, msgId=beyond_log, queueId=queue.queue, queueOffset=self.shared.ends.get(queue, 0))
+
+    def reply(self, answer: Frame) -> None:
+        self._record(self.fields, answer.command.code if self.connection.is_open else NO_ANSWER, self._receipt)
+        super().reply(answer)
+
+    def _record(self, fields: SendFields, code: int, receipt: Mapping[str, str]) -> None:
+        if is_internal(self.topic):
+            return
+        self.shared.active_at = self.shared.clock.time()
+        queue, first = int(receipt.get("queueId", fields.queue_id)), int(receipt.get("queueOffset", -1))
+        kinds = {"half": self.is_half, "delayed": self._is_delayed, "one-way": self.request.command.is_oneway}
+        detail = next((kind for kind, applies in kinds.items() if applies), "")
+        if first >= 0 and not detail:  # other receipts name an internal queue
+            self.shared.note_end(Queue(self.connection.endpoint.group, self.topic, queue), first + len(fields.messages))
+        fault = self.record_hit(self.trigger, **fields.messages[0])
+        for number, message in enumerate(fields.messages):
+            offset = first + number if first >= 0 else -1
+            self.record("send", queue=queue, offset=offset, code=code, fault=fault, detail=detail, **message)
+
+
+@dataclass
+class _Half:
+    send: Send
+    check_backs: int = 0
+    awaited_until: float = 0.0
+
+
+class Transactions:
+    """The half messages whose transactions are open.
+
+    Brokers check them back after 30 to 60 s, and create duplicates with much shorter intervals. So the interceptor asks
+    the producer itself.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        self.shared = shared
+        self.halves: LRUCache[str, _Half] = LRUCache(_MAX_HALF_BYTES, lambda half: len(half.send.request.raw) + 4096)
+
+    def open(self, send: Send) -> None:
+        self.halves[send.fields.messages[0]["message_id"]] = _Half(send)
+
+    def unfinished(self) -> Iterator[str]:
+        """Describe the transactions that wait for a check-back or its answer."""
+        for message_id, half in self.halves.items():
+            if half.awaited_until > self.shared.clock.time():
+                yield f"the transaction of {message_id} is being checked back"
+
+
+class EndTransaction(Exchange):
+    """A producer's decision about a half message: commit, rollback or unknown."""
+
+    def __init__(self, transactions: Transactions, connection: Connection, request: Frame) -> None:
+        super().__init__(transactions.shared, connection, request)
+        self._halves, self._message_id = transactions.halves, self.ext.get("msgId", "")
+        self.half = self._halves.get(self._message_id)
+        self.topic = self.half.send.topic if self.half else self.ext.get("topic", "")
+        self.client_group = self.ext["producerGroup"]
+        self.decision = _DECISIONS.get(self.ext["commitOrRollback"], "unknown")
+        self.answers_check = self.ext.get("fromTransactionCheck") == "true"
+        self._position = {name: parse_int(self.ext[name]) for name in ("commitLogOffset", "tranStateTableOffset")}
+        self._message = self.half.send.fields.messages[0] if self.half else {"message_id": self._message_id}
+
+    def proceed(self) -> None:
+        self.record("end-transaction", detail=self.decision, **self._message)
+        if self.decision == "unknown" or not self.connection.has_server:
+            self._schedule_check()
+        elif (half := self._halves.pop(self._message_id, None)) and self.decision == "commit":
+            queue = Queue(self.connection.endpoint.group, self.topic, half.send.fields.queue_id)
+            self.shared.note_end(queue, self.shared.ends.get(queue, 0) + 1)
+        super().proceed()
+
+    def lose(self) -> None:
+        """Keep the decision from the broker. No client waits for an answer."""
+        fault = self.record_hit(self.trigger, **self._message)
+        self.record("end-transaction", detail=self.decision, code=NO_ANSWER, fault=fault, **self._message)
+        self._schedule_check()
+
+    def _schedule_check(self) -> None:
+        if self.half is not None and self.half.check_backs < _MAX_CHECK_BACKS:
+            self.half.check_backs += 1
+            self.half.awaited_until = self.shared.clock.time() + CHECK_BACK_S + _CHECK_TIMEOUT_S
+            self.shared.clock.call_later(CHECK_BACK_S, self._check_back)
+
+    def _check_back(self) -> None:
+        if (half := self._halves.get(self._message_id)) is None:
+            return
+        if (producer := self._choose_producer()) is None:
+            self._schedule_check()
+            return
+        fields, host = half.send.fields, producer.endpoint.packed
+        record = encode_record(
+            half.send.request.command.body,
+            fields.get("properties"),
+            topic=self.topic,
+            queue_id=fields.queue_id,
+            physical_offset=self._position["commitLogOffset"],
+            sys_flag=fields.sys_flag,
+            born_ms=int(fields.get("bornTimestamp")),
+            host=host,
+        )
+        ext = {
+            **self._position,
+            "msgId": self._message_id,
+            "transactionId": self._message_id,
+            "offsetMsgId": f"{host.hex().upper()}{self._position['commitLogOffset']:016X}",
+            "topic": self.topic,
+            "bname": producer.endpoint.group,
+        }
+        self.shared.record("check-back", producer, topic=self.topic, client_group=self.client_group, **self._message)
+        producer.notify(Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=record))
+
+    def _choose_producer(self) -> Connection | None:
+        """Prefer another producer of the group: a broker asks any of them (ProducerManager.getAvailableChannel)."""
+        others = (
+            other
+            for other in reversed(self.shared.connections)
+            if other is not self.connection
+            and other.endpoint == self.connection.endpoint
+            and self.client_group in other.producer_groups
+        )
+        return next(others, self.connection if self.connection.is_open else None)

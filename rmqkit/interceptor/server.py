@@ -1,0 +1,381 @@
+"""``Interceptor``: the sockets around the dispatcher, which an event loop serves in one thread."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import struct
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+from rmqkit.errors import MachineError, UsageError, WaitTimeoutError, WireError, printable
+from rmqkit.history import History
+from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
+from rmqkit.interceptor.consumers import COMMIT_TIMEOUT_S
+from rmqkit.interceptor.dispatcher import Dispatcher
+from rmqkit.interceptor.exchange import Trigger
+from rmqkit.interceptor.producers import Send
+from rmqkit.resources import Closing
+from rmqkit.signals import signals_deferred
+from rmqkit.transport.connect import parse_address
+from rmqkit.waiting import Pending, wait_until
+
+T = TypeVar("T")
+
+NAMESRV_VARIABLES: Final = ("NAMESRV_ADDR", "ROCKETMQ_NAME_SERVER", "SPRING_CLOUD_STREAM_ROCKETMQ_BINDER_NAME_SERVER")
+"""The variables of the Java, Go and C++ clients, of the Spring Boot starter, and of Spring Cloud Stream."""
+_VIP_OFFSET: Final = 2
+_CONNECT_TIMEOUT_S: Final = 3.0
+_RECONNECT_S: Final = 0.1
+_QUIET_S: Final = 0.3
+"""A message that was stored without the interceptor is delivered within this time."""
+_MAX_WARNINGS: Final = 10
+
+
+class Interceptor(Closing):
+    """Stands between clients and a cluster. Get one from ``intercept``. Any thread may call its methods.
+
+    ``say`` is called with the reason if a connection is closed because its bytes cannot be read.
+    """
+
+    def __init__(self, endpoints: Sequence[Endpoint], *, history: History, say: Callable[[str], None]) -> None:
+        self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
+        """The address to give to clients, in place of the NameServers'."""
+        self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
+        self.grpc_endpoint = ""
+        self._loop = asyncio.new_event_loop()
+        self._dispatcher = Dispatcher(endpoints, self._loop, history)
+        self._shared, self._groups = self._dispatcher.shared, self._dispatcher.groups
+        self._listeners = [_Listener(endpoint, self._dispatcher, say) for endpoint in endpoints]
+        self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
+        self._thread.start()
+        try:
+            for listener in self._listeners:
+                self._run(listener.open())
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        with signals_deferred():
+            if self._loop.is_closed():
+                return
+            for listener in self._listeners:
+                self._run(listener.close())
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.join()
+            self._loop.close()
+
+    @property
+    def history(self) -> History:
+        return self._shared.history
+
+    @property
+    def addressing(self) -> str:
+        """How clients find a new master, as a line for results."""
+        if self.stable_address:
+            return "stable (clients follow a new master at once; in production they need up to 30 s)"
+        return "one for each broker (clients need up to 30 s to find a new master, as in production)"
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment variables that point clients at the interceptor."""
+        grpc = {"ROCKETMQ_ENDPOINTS": self.grpc_endpoint} if self.grpc_endpoint else {}
+        return dict.fromkeys(NAMESRV_VARIABLES, self.namesrv_addr) | grpc
+
+    def record_to(self, history: History) -> None:
+        """Record in another history from now on. It begins with the present members of consumer groups."""
+        self._call(lambda: self._dispatcher.record_to(history))
+
+    def set_master(self, group: str, address: str) -> None:
+        """Let the stable address of a broker group stand for the broker at ``address``."""
+        for listener in self._listeners:
+            if listener.endpoint.group == group and address in listener.endpoint.servers:
+                self._call(partial(listener.switch_to, address))
+
+    def members(self, consumer_group: str) -> tuple[str, ...]:
+        """Return the client ids of the connected members of a consumer group."""
+        return self._call(lambda: self._groups.get(consumer_group).client_ids)
+
+    def wait_consuming(self, consumer_group: str | None = None, *, members: int = 1, timeout_s: float = 30.0) -> None:
+        """Wait until a consumer group has ``members`` members that read all its queues. Raises WaitTimeoutError.
+
+        None stands for all connected groups, of which there must be at least one.
+        """
+
+        def unread() -> Iterator[str]:
+            if not (groups := self._groups.select(consumer_group)):
+                yield "no consumer has connected"
+            for group in groups:
+                yield from group.unread(members=members)
+
+        hint = f"check that the consumer runs, that its NameServer is {self.namesrv_addr}, and that its topics exist"
+        self._wait(unread, f"{consumer_group or 'every consumer group'} reads its queues", timeout_s, hint)
+
+    def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = 30.0) -> None:
+        """Wait until a consumer group (None: every connected one) has committed all messages.
+
+        This includes retries, check-backs and the copies of faults, but not delayed messages. No commit shows the end
+        of a copy, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
+        """
+        began = time.monotonic()
+
+        def unfinished() -> Iterator[str]:
+            yield from self._dispatcher.unfinished(consumer_group)
+            if time.monotonic() < max(began, self._shared.active_at) + _QUIET_S:
+                yield "messages are still being sent or delivered"
+
+        hint = "stop sending first; check whether a handler hangs or keeps failing"
+        self._wait(unfinished, f"{consumer_group or 'every consumer group'} has consumed everything", timeout_s, hint)
+
+    # -- For faults
+
+    def add_trigger(self, trigger: Trigger) -> None:
+        self._call(lambda: self._shared.triggers.append(trigger))
+
+    def remove_trigger(self, trigger: Trigger) -> None:
+        """Let a trigger take nothing more. Does nothing if it was removed before."""
+        with suppress(ValueError):
+            self._call(lambda: self._shared.triggers.remove(trigger))
+
+    def finish_trigger(self, trigger: Trigger) -> None:
+        """Give connected consumers some seconds to get what was sent so far, and what the trigger then owes them."""
+        began, ends = time.monotonic(), self._call(lambda: dict(self._shared.ends))
+
+        def undelivered() -> Iterator[str]:
+            if time.monotonic() < began + _QUIET_S:
+                yield "messages may be on their way"
+            for group in self._groups.select(trigger.client_group):
+                yield from group.undelivered(ends)
+
+        def under_fault() -> Iterator[str]:
+            for group in self._groups.select(trigger.client_group):
+                yield from group.under_fault()
+
+        with suppress(WaitTimeoutError):  # the number of hits shows what did not happen
+            self._wait(undelivered, "deliveries", COMMIT_TIMEOUT_S)
+        self.remove_trigger(trigger)
+        with suppress(WaitTimeoutError):
+            self._wait(under_fault, "copies", COMMIT_TIMEOUT_S + 1)
+
+    @contextmanager
+    def holding_send(self, nth: int = 1) -> Iterator[threading.Event]:
+        """Keep the ``nth`` send from the broker until the block ends. The event is set when that send has arrived."""
+        arrived = threading.Event()
+        held: list[Send] = []
+
+        def hold(send: Send) -> None:
+            held.append(send)
+            arrived.set()
+
+        self.add_trigger(trigger := Trigger(fault="", subject=Send, action=hold, nth=nth, times=1))
+        try:
+            yield arrived
+        finally:
+            self.remove_trigger(trigger)
+            for send in held:
+                self._call(send.begin)
+
+    def _wait(self, reasons: Callable[[], Iterable[str]], label: str, timeout_s: float, hint: str = "") -> None:
+        def probe() -> bool | Pending:
+            return next(map(Pending, reasons()), True)
+
+        wait_until(lambda: self._call(probe), label=label, timeout_s=timeout_s, hint=hint)
+
+    def _call(self, function: Callable[[], T]) -> T:
+        """Call a function in the interceptor's thread, which owns all state."""
+
+        async def call() -> T:
+            return function()
+
+        if self._loop.is_closed():
+            raise UsageError("the interceptor is closed", hint="use it inside the block of intercept()")
+        return self._run(call())
+
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        with signals_deferred():  # an interruption can leave the lock of the future held
+            return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+
+class _Socket(asyncio.Protocol):
+    """One end of a connection. It is not read before :meth:`read_into`."""
+
+    def __init__(self, on_connect: Callable[[_Socket], None] = lambda _socket: None) -> None:
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._on_connect = on_connect
+        self._receive: Callable[[bytes], None] | None = None
+        self._early = b""
+        self._is_full = False
+        self._partner = self
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        self._on_connect(self)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self.closed.set_result(None)
+
+    def data_received(self, data: bytes) -> None:
+        if self._receive:
+            self._receive(data)
+        else:
+            self._early += data
+            self.transport.pause_reading()
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+        self._adjust_reading()
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        self._adjust_reading()
+
+    def _adjust_reading(self) -> None:
+        if self._is_full:
+            self._partner.transport.pause_reading()
+        else:
+            self._partner.transport.resume_reading()
+
+    def read_into(self, receive: Callable[[bytes], None], partner: _Socket) -> None:
+        """Pass all bytes to ``receive``. ``partner`` is not read while this socket cannot be written."""
+        self._receive, self._partner = receive, partner
+        self._adjust_reading()
+        if early := self._early:
+            self._early = b""
+            receive(early)
+
+    def write(self, data: bytes) -> None:
+        if self.transport.get_write_buffer_size() > MAX_WAITING_BYTES:  # our own answers to a client that reads none
+            self.reset()
+        if not self.transport.is_closing():
+            self.transport.write(data)
+
+    def reset(self) -> None:
+        """Close with a TCP reset, as the socket of a killed process does. Clients notice that sooner."""
+        if not self.closed.done():
+            connection = self.transport.get_extra_info("socket")
+            with suppress(OSError):
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.transport.abort()
+
+
+class _Listener:
+    """Accepts the clients of one endpoint, and gives each its own connection to the server."""
+
+    def __init__(self, endpoint: Endpoint, dispatcher: Dispatcher, say: Callable[[str], None]) -> None:
+        self.endpoint = endpoint
+        self._dispatcher = dispatcher
+        self._say = say
+        self._warnings: set[str] = set()
+        self._server_address = endpoint.servers[0]
+        self._ports: list[asyncio.Server] = []
+        self._to_server: set[_Socket] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._server_failed = asyncio.Event()
+
+    async def open(self) -> None:
+        try:
+            await self._open_ports()
+        except OSError as error:
+            what = f"the interceptor cannot listen on {self.endpoint.address}: {error}"
+            raise MachineError(what, hint="advertise an address of this machine") from error
+        self._start(self._close_ports_while_down())
+
+    async def close(self) -> None:
+        self._close_ports()
+        await asyncio.sleep(0)  # lets the tasks of the last clients start, so that they clean up
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._close_ports()
+
+    def switch_to(self, address: str) -> None:
+        if address != self._server_address:
+            self._server_address = address
+            for server in self._to_server:
+                server.reset()
+
+    def _start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self._tasks.add(task := asyncio.create_task(coroutine))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _open_ports(self) -> None:
+        accept = partial(_Socket, lambda client: self._start(self._serve(client)))
+        host, port = self.endpoint.host, self.endpoint.port
+        for number in (port, port - _VIP_OFFSET) if self.endpoint.group else (port,):
+            self._ports.append(await asyncio.get_running_loop().create_server(accept, host, number))
+
+    def _close_ports(self) -> None:
+        while self._ports:
+            self._ports.pop().close()
+
+    async def _close_ports_while_down(self) -> None:
+        """Refuse connections while the server does. Clients wait for seconds on one that is accepted and closed."""
+        while await self._server_failed.wait():
+            self._server_failed.clear()
+            while not await self._is_up():
+                self._close_ports()
+                await asyncio.sleep(_RECONNECT_S)
+            if not self._ports:
+                await self._open_ports()
+
+    async def _is_up(self) -> bool:
+        async with self._connected() as server:
+            # A forwarded port accepts every connection, and closes it if the server is down.
+            return server is not None and not (await asyncio.wait([server.closed], timeout=_RECONNECT_S))[0]
+
+    @asynccontextmanager
+    async def _connected(self) -> AsyncIterator[_Socket | None]:
+        address = self._server_address
+        try:
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                _, server = await asyncio.get_running_loop().create_connection(_Socket, *parse_address(address))
+        except OSError:
+            yield None
+            return
+        self._to_server.add(server)
+        try:
+            yield server if address == self._server_address else None
+        finally:
+            self._to_server.remove(server)
+            server.transport.close()
+
+    async def _serve(self, client: _Socket) -> None:
+        dispatcher = self._dispatcher
+        connection = dispatcher.connect(self.endpoint, client.write)
+        from_client = partial(self._feed, dispatcher.from_client, connection, client)
+        try:
+            while not client.closed.done():
+                async with self._connected() as server:
+                    if server is not None:
+                        connection.server_connected(server.write)
+                        server.read_into(partial(self._feed, dispatcher.from_server, connection, client), client)
+                        client.read_into(from_client, server)
+                        await asyncio.wait([client.closed, server.closed], return_when=asyncio.FIRST_COMPLETED)
+                if client.closed.done():
+                    return
+                if not self.endpoint.is_stable:
+                    self._server_failed.set()
+                    return
+                connection.server_lost()
+                client.read_into(from_client, client)
+                await asyncio.sleep(_RECONNECT_S)
+        finally:
+            client.reset()
+            dispatcher.disconnect(connection)
+
+    def _feed(
+        self, handle: Callable[[Connection, bytes], None], connection: Connection, client: _Socket, data: bytes
+    ) -> None:
+        try:
+            handle(connection, data)
+        except Exception as error:  # noqa: BLE001 - even a bug must be in the history, or the user's tests get the blame
+            reason = error.what[:300] if isinstance(error, WireError) else f"a bug in rmqkit: {error!r:.300}"
+            self._dispatcher.shared.record("rejected", connection, detail=reason)
+            client.reset()
+            if reason not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+                self._warnings.add(reason)
+                self._say(f"warning: the interceptor closed a connection: {printable(reason)}")

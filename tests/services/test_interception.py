@@ -1,0 +1,47 @@
+"""The interceptor in front of every replication mode, on both backends."""
+
+from __future__ import annotations
+
+import pytest
+
+import rmqkit
+from rmqkit.errors import FaultError
+from rmqkit.faults import Busy, DuplicateSend, inject
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"backend": "process", "version": "4.9.8", "mode": "single", "groups": 2, "nameservers": 2},
+        {"backend": "docker", "version": "store_with_dledger", "mode": "dledger"},
+        pytest.param({"backend": "process", "version": "4.9.8", "mode": "master-slave"}, marks=pytest.mark.long),
+        pytest.param({"backend": "docker", "version": "5.5.1", "mode": "controller"}, marks=pytest.mark.long),
+    ],
+    ids=lambda options: f"{options['mode']}-{options['backend']}",
+)
+def test_all_traffic_passes_through_the_interceptor(options) -> None:
+    bodies = [f"order-{number}".encode() for number in range(16)]
+    with rmqkit.start_cluster(**options) as cluster:
+        rmqkit.RmqAdmin(cluster).create_topic("orders")
+        with pytest.raises(FaultError, match="no interceptor"), inject(cluster, Busy()):
+            pass
+        with (
+            rmqkit.intercept(cluster) as interceptor,
+            rmqkit.RmqProducer(interceptor.namesrv_addr.split(";")) as producer,
+            rmqkit.RmqConsumer(interceptor.namesrv_addr.split(";"), topic="orders") as consumer,
+        ):
+            with inject(cluster, DuplicateSend()) as injection:
+                for body in bodies:
+                    producer.send_acked("orders", body)
+            consumer.drain()
+            verdict = rmqkit.judge_clients(interceptor.history)
+            assert (verdict.status, injection.hits) == ("PASSED", 16), verdict
+            delivered = [event for event in interceptor.history.client_events() if event.kind == "deliver"]
+            assert sorted(event.body.encode() for event in delivered) == sorted(bodies * 2)
+            assert {event.broker_group for event in delivered} == set(cluster.peer_set.groups)
+
+            with inject(cluster, Busy(topic="another")):
+                producer.send_acked("orders", b"unharmed")
+            assert [doubt.kind for doubt in rmqkit.judge_clients(interceptor.history).doubts] == ["fault-without-hit"]

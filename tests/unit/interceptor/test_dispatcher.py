@@ -1,0 +1,309 @@
+"""The interceptor's logic together with the rules that read its record. The tests play client, broker and clock."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from rmqkit.checks import judge, judge_clients, traces, traffic_of
+from rmqkit.errors import UsageError, WireError
+from rmqkit.faults import MESSAGE_FAULTS, Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
+from rmqkit.history import History, load_history, query, save_history
+from rmqkit.interceptor import connection
+from rmqkit.interceptor.connection import Endpoint
+from rmqkit.interceptor.dispatcher import Dispatcher
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.frames import Command, FrameDecoder, encode, join_frame
+from rmqkit.protocol.messages import decode_messages, encode_record
+
+NAMESERVER = Endpoint("127.0.0.1", 20002, ("ns:9876",))
+MASTER = Endpoint("127.0.0.1", 20005, ("b0:1",), "g")
+FOLLOWER = Endpoint("127.0.0.1", 20008, ("b1:1",), "g")
+STABLE = Endpoint("127.0.0.1", 20005, ("b0:1", "b1:1"), "g", is_stable=True)
+QUEUE = {"consumerGroup": "billing", "topic": "orders", "queueId": 0}
+
+
+class Wire:
+    """A dispatcher and its clock."""
+
+    def __init__(self, *faults: MessageFault, brokers: tuple[Endpoint, ...] = (MASTER, FOLLOWER)) -> None:
+        self.now = 0.0
+        self.timers: list[tuple[float, Callable[[], object]]] = []
+        self.history = History()
+        self.history.start_ns = 0
+        self.dispatcher = Dispatcher([NAMESERVER, *brokers], self, self.history)
+        self.dispatcher.shared.triggers += [fault.trigger() for fault in faults]
+
+    def time(self) -> float:
+        return self.now
+
+    def call_later(self, delay: float, callback: Callable[[], object]) -> None:
+        self.timers.append((self.now + delay, callback))
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+        for timer in [timer for timer in self.timers if timer[0] <= self.now]:
+            self.timers.remove(timer)
+            timer[1]()
+
+    def findings(self) -> dict[str, str]:
+        verdict = judge_clients(self.history)
+        by_severity = {"violation": verdict.violations, "doubt": verdict.doubts, "note": verdict.notes}
+        return {finding.kind: severity for severity, findings in by_severity.items() for finding in findings}
+
+
+class Client:
+    """One connection, with what has arrived at both ends."""
+
+    def __init__(self, wire: Wire, endpoint: Endpoint = MASTER) -> None:
+        self.dispatcher = wire.dispatcher
+        self.got: list[Command] = []
+        self.forwarded: list[bytes] = []
+        self.requests = 0
+        self.connection = self.dispatcher.connect(endpoint, lambda data: self.got.extend(FrameDecoder().feed(data)))
+        self.connection.server_connected(self.forwarded.append)
+
+    def ask(self, code: int, body: bytes = b"", **ext: object) -> bool:
+        """Send a request, and return whether it reached the server."""
+        before, self.requests = len(self.forwarded), self.requests + 1
+        self.dispatcher.from_client(self.connection, Command.request(code, ext=ext, body=body).frame(self.requests))
+        return len(self.forwarded) > before
+
+    def serve(self, code: int = 0, body: bytes = b"", **ext: object) -> None:
+        """Answer the last request as the server."""
+        (request,) = FrameDecoder().feed(self.forwarded[-1])
+        self.dispatcher.from_server(self.connection, encode(Command.answer(request, code=code, ext=ext, body=body)))
+
+    def send(self, body: str = "order-0", *, topic: str = "orders", group: str = "desk") -> int:
+        if self.ask(310, body.encode(), a=group, b=topic, e=0, f=0, i=f"UNIQ_KEY\x01id-{body}\x02"):
+            self.serve(msgId="0" * 32, queueId=0, queueOffset=0)
+        return self.got[-1].code
+
+    def join(self, client_id: str = "a", tags: str = "*", model: str = "CLUSTERING") -> Client:
+        consumer = {"groupName": "billing", "consumeType": "CONSUME_PASSIVELY", "messageModel": model}
+        data = [{**consumer, "subscriptionDataSet": [{"topic": "orders", "subString": tags}]}]
+        self.ask(34, json.dumps({"clientID": client_id, "consumerDataSet": data}).encode())
+        self.serve()
+        return self
+
+    def pull(self, offset: int, *, commit: int = 0) -> bool:
+        return self.ask(11, **QUEUE, queueOffset=offset, commitOffset=commit, sysFlag=int(commit > 0))
+
+    def receive(self) -> Client:
+        """Pull the first message of the queue."""
+        self.pull(0)
+        place = {"topic": "orders", "queue_id": 0, "physical_offset": 70, "host": bytes(8)}
+        self.serve(
+            body=encode_record(b"order-0", "UNIQ_KEY\x01id-order-0\x02", **place), nextBeginOffset=1, maxOffset=1
+        )
+        return self
+
+    def send_back(self, *, level: int = 0, **ext: object) -> None:
+        if self.ask(36, group="billing", offset=70, delayLevel=level, **ext):
+            self.serve()
+
+
+@pytest.mark.parametrize(
+    ("brokers", "table", "expected"),
+    [
+        ((MASTER, FOLLOWER), '{0:"b0:1",2:"b1:1"}', '{0:"127.0.0.1:20005",2:"127.0.0.1:20008"}'),
+        ((MASTER,), '{"0":"b0:1","-1":"stranger:1"}', '{"0":"127.0.0.1:20005"}'),
+        ((STABLE,), '{1:"b0:1",2:"b1:1"}', '{0:"127.0.0.1:20005"}'),
+    ],
+)
+@pytest.mark.parametrize("code", [105, 106])
+def test_routes_lead_only_to_the_interceptor(brokers, table, expected, code) -> None:
+    client, route = Client(Wire(brokers=brokers), NAMESERVER), '{"brokerDatas":[{"brokerAddrs":%s,"brokerName":"g"}]}'
+    client.ask(code, topic="orders")
+    client.serve(body=(route % table).encode())
+    assert client.got[-1].body.decode() == route % expected
+
+
+def test_ids_and_messages_lead_to_the_interceptor() -> None:
+    client = Client(Wire())
+    client.send()
+    (message,) = decode_messages(client.receive().got[-1].body)
+    assert client.got[0].ext["msgId"][:16] == message.broker_message_id[:16] == "7F00000100004E25"
+    assert message.body_is_intact
+
+
+def test_a_request_keeps_its_bytes_however_they_arrive() -> None:
+    client, frame = Client(Wire()), join_frame(b'{"code":999, "opaque":1,"extFields":{"n":1}}\n', b"\x16")
+    for byte in frame * 2:
+        client.dispatcher.from_client(client.connection, bytes([byte]))
+    assert client.forwarded == [frame, frame]
+
+
+def test_a_retry_is_shortened_unless_that_would_break_its_signature() -> None:
+    client = Client(Wire())
+    client.send_back()
+    client.send_back(level=-1)
+    client.send_back(Signature="x")
+    assert [sent.ext["delayLevel"] for sent in FrameDecoder().feed(b"".join(client.forwarded))] == ["1", "-1", "0"]
+
+
+def test_a_fault_counts_only_what_passes_its_filters() -> None:
+    wire = Wire(Busy(topic="orders", producer_group="desk", nth=2, times=2))
+    client = Client(wire)
+    rounds = [(client.send(topic="other"), client.send(group="other"), client.send()) for _ in range(4)]
+    assert rounds == [(0, 0, 0), (0, 0, 2), (0, 0, 2), (0, 0, 0)]
+    assert judge_clients(wire.history).counts["hits"] == 2
+
+
+@pytest.mark.parametrize("fields", [{"nth": 0}, {"times": -1}, {"delay_s": -1}, {"delay_s": float("nan")}])
+def test_an_invalid_field_of_a_fault_is_refused(fields) -> None:
+    with pytest.raises(UsageError, match=next(iter(fields))):
+        create_fault("slow-ack", **fields)
+
+
+@pytest.mark.parametrize(("commit", "after_s"), [(1, 1), (0, 11)])
+def test_a_copy_waits_for_the_commit_but_not_forever(commit, after_s) -> None:
+    wire = Wire(Redeliver())
+    client = Client(wire).join().receive()
+    original = client.got[-1].body
+    assert not client.pull(1)
+    wire.advance(after_s)
+    assert client.got[-1].code == 19
+    assert not client.pull(1, commit=commit)
+    assert client.got[-1].body == original
+    assert client.pull(1, commit=1)
+
+
+def test_a_new_master_gets_the_last_heartbeat_before_any_request() -> None:
+    client = Client(Wire(brokers=(STABLE,)), STABLE).join()
+    client.ask(38, consumerGroup="billing")
+    client.connection.server_lost()
+    client.connection.server_connected(client.forwarded.append)
+    client.send()
+    assert b"clientID" in client.forwarded[-1]
+    client.serve()
+    client.send()
+    assert [answer.code for answer in client.got] == [0, 1, 1, 0]
+
+
+def test_unanswered_requests_cannot_take_all_memory(monkeypatch) -> None:
+    monkeypatch.setattr(connection, "MAX_WAITING_BYTES", 1 << 20)
+    client = Client(Wire())
+    for _ in range(3):
+        client.send("x" * (1 << 20))
+    client.ask(999, bytes(1 << 20))
+    with pytest.raises(WireError, match="had no answer"):
+        client.ask(999)
+
+
+NAMES = [*"abefgijlm", *QUEUE, "queueOffset", "commitOffset", "sysFlag", "group", "offset", "delayLevel"]
+
+
+@settings(deadline=None, max_examples=60)
+@given(
+    st.dictionaries(st.sampled_from(NAMES), st.sampled_from(["", "-1", "true", "9" * 30, "%RETRY%x", "\ud800"])),
+    st.sampled_from([b"", b"{}", b"[]", b'{"clientID":1,"consumerDataSet":[1]}', bytes([0, 0, 0, 8] * 4)]),
+)
+def test_invalid_fields_cause_no_other_error_and_leave_the_history_readable(fields, body) -> None:
+    wire = Wire()
+    for code in RequestCode:
+        client = Client(wire)
+        with suppress(WireError):
+            client.ask(code, body, **(dict.fromkeys(NAMES, "1") | fields))
+        wire.dispatcher.disconnect(client.connection)
+    wire.history.write()
+    assert len(list(wire.history.client_events())) == wire.history.client_event_count
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "endpoint", "expected"),
+    [
+        (("a", "x || y"), ("b", "y||x"), MASTER, {}),
+        (("a", "x"), ("b", "y"), MASTER, {"different-subscriptions": "violation"}),
+        (("a",), ("a",), MASTER, {"duplicate-client-id": "violation"}),
+        (("a",), ("a",), FOLLOWER, {}),
+        (("a", "*", "BROADCASTING"), ("a", "*", "BROADCASTING"), MASTER, {}),
+    ],
+)
+@pytest.mark.parametrize("together", [True, False])
+def test_members_are_compared_only_if_they_run_together(first, second, endpoint, expected, together) -> None:
+    wire = Wire()
+    one, two = Client(wire).join(*first), Client(wire, endpoint).join(*second)
+    if not together:
+        wire.dispatcher.disconnect(one.connection)
+    wire.advance(1)
+    two.receive()
+    assert wire.findings() == (expected if together else {})
+    assert {finding.kind for finding in judge(wire.history).violations} == wire.findings().keys()
+
+
+@pytest.mark.parametrize(("commit", "looked_up", "found"), [(1, 0, False), (5, 0, True), (5, 5, False)])
+def test_a_commit_beyond_the_deliveries_is_a_violation_unless_it_is_a_seek(commit, looked_up, found) -> None:
+    wire = Wire()
+    client = Client(wire).join().receive()
+    client.ask(30, **QUEUE)
+    client.serve(offset=looked_up)
+    client.ask(15, **QUEUE, commitOffset=commit)
+    assert wire.findings() == ({"commit-beyond-delivery": "violation"} if found else {})
+
+
+@pytest.mark.parametrize(
+    ("levels", "after_s", "expected"),
+    [
+        ([0], 0.1, {"lost-after-send-back": "violation"}),
+        ([0], 5, {"send-back-refused": "note"}),
+        ([0, 0], 0.1, {}),
+        ([0, -1], 0.1, {"dead-letter": "note"}),
+    ],
+)
+def test_a_refused_send_back_is_a_loss_if_the_client_goes_on_at_once(levels, after_s, expected) -> None:
+    wire = Wire(RefuseSendBack())
+    client = Client(wire).join().receive()
+    for level in levels:
+        client.send_back(level=level)
+    wire.advance(after_s)
+    client.pull(1, commit=1)
+    assert wire.findings() == expected
+
+
+def test_a_verdict_needs_messages_and_notes_what_may_be_intended() -> None:
+    wire = Wire(Busy(times=1))
+    assert wire.findings() == {"no-client": "doubt"}
+    lookup, client = Client(wire, NAMESERVER), Client(wire)
+    lookup.ask(105, topic="ordres")
+    lookup.serve(17)
+    assert wire.findings() == {"no-messages": "doubt", "unknown-topic": "note"}
+    client.send()
+    client.ask(14, **QUEUE)
+    client.serve(22)
+    client.pull(3)
+    assert wire.findings() == dict.fromkeys(["unknown-topic", "send-given-up", "skipped-backlog"], "note")
+    client.send()
+    assert "send-given-up" not in wire.findings()
+
+
+def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path: Path) -> None:
+    wire = Wire(Busy(times=1), Redeliver())
+    client = Client(wire).join()
+    for body in ("order-0", "order-0", "order-01"):
+        client.send(body)
+    client.receive()
+    wire.advance(1)
+    client.pull(1, commit=1)
+    save_history(wire.history, tmp_path / "run")
+    saved = load_history(tmp_path / "run")
+    (trace,) = traces(saved, key="order-0")
+    assert trace.lines() == [
+        "message id-order-0 in orders: 'order-0'",
+        "    0.000 s  sent by desk, not stored, answer 2 SYSTEM_BUSY [busy]",
+        "    0.000 s  sent by desk, stored in queue 0 at offset 0",
+        "    0.000 s  delivered to billing",
+        "    1.000 s  committed by billing",
+        "    1.000 s  delivered to billing [redeliver]",
+    ]
+    assert traces(saved, key="order.(订单") == traces(saved, topic="other") == []
+    assert query(saved, "select count(*) from client_events where kind = 'hit'")[1] == [(2,)]
+    traffic = traffic_of(saved)
+    unfit = {kind for kind, fault in MESSAGE_FAULTS.items() if fault.for_traffic(traffic) is None}
+    assert unfit == {"refuse-send-back", "lost-commit", "no-route"}

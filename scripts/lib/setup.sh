@@ -239,3 +239,11 @@ java_ensure() {
         die "clusters of plain processes need a JDK and Maven, and one of them is not in the PATH" "$advice"
     _engine_apt default-jdk-headless maven
 }
+
+# go_ensure: makes sure that Go is installed, for the tests with RocketMQ's Go client.
+go_ensure() {
+    local advice
+    ! command -v go >/dev/null || return 0
+    advice=$(_engine_may_install Go) || die "the tests of the Go client need Go, which is not in the PATH" "$advice"
+    _engine_apt golang-go
+}

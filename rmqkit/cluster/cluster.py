@@ -96,6 +96,7 @@ class Cluster:
         self.start_times: StartTimes | None = None
         self.interceptor: Interceptor | None = None
         """Set during the block of ``intercept``."""
+        self._redirected_to: Interceptor | None = None
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()
@@ -350,7 +351,16 @@ class Cluster:
     @property
     def namesrv_addr(self) -> str:
         """The addresses of the NameServers in the format of RocketMQ's clients: ``host:port;host:port``."""
-        return ";".join(self.nameservers)
+        return self._redirected_to.namesrv_addr if self._redirected_to else ";".join(self.nameservers)
+
+    @contextmanager
+    def redirecting_clients(self) -> Iterator[None]:
+        """During the block, :attr:`namesrv_addr` is the interceptor's. rmqkit's own clients use ``nameservers``."""
+        before, self._redirected_to = self._redirected_to, self.interceptor
+        try:
+            yield
+        finally:
+            self._redirected_to = before
 
     @property
     def grpc_endpoint(self) -> str:

@@ -86,15 +86,24 @@ def _stat(pid: int) -> tuple[str, str, str]:
 
 
 def bound_to_parent(
-    parent: int, limits: Mapping[str, int], *, timer_slack_ns: int = 0, uid: int | None = None, reads_all: bool = False
+    parent: int,
+    limits: Mapping[str, int],
+    *,
+    timer_slack_ns: int = 0,
+    uid: int | None = None,
+    reads_all: bool = False,
+    network: int | None = None,
 ) -> Callable[[], None]:
     """Return a function that prepares a child process before it executes its program.
 
     The child is killed when ``parent`` exits, and gets the resource limits. The kernel may wake its threads up to
     ``timer_slack_ns`` late (0: the kernel's default). With ``uid`` it runs as that user; see :func:`_switch_user`.
+    ``network`` is the descriptor of a network namespace that it enters.
     """
 
     def prepare() -> None:
+        if network is not None and _LIBC.setns(network, _CLONE_NEWNET) != 0:
+            raise OSError(ctypes.get_errno(), "setns")
         if uid is not None:
             _switch_user(uid, reads_all=reads_all)
         # After changing the user, because the kernel then clears this setting.
@@ -264,6 +273,7 @@ class Child:
                     timer_slack_ns=self.plan.get("timer_slack_ns", 0),
                     uid=uid,
                     reads_all=self.plan.get("reads_all", False),
+                    network=self.plan.get("network"),
                 ),
             )
         self.started_at, self.finished_at = _now(), ""
@@ -325,6 +335,8 @@ class Supervisor:
         self.children = {name: Child(service) for name, service in plan["services"].items()}
         self.held = list(held)
         """The descriptors of locks and of the machine's ports."""
+        self.machine_network: int | None = None
+        """The descriptor of the machine's network namespace, if the supervisor has left it."""
         self.finished = False
 
     def serve(self, listener: socket.socket) -> None:
@@ -365,7 +377,8 @@ class Supervisor:
             self.owner = None
             return True
         if verb == "add":  # a sidecar, which is not part of the cluster and may exit
-            self.children[request["service"]] = Child(request["plan"])
+            network = self.machine_network if request["plan"].get("in_machine_network") else None
+            self.children[request["service"]] = Child({**request["plan"], "network": network})
         if verb == "stop-disks":
             self._stop_disks(request["services"], flush_config=request["flush_config"])
             return True
@@ -449,6 +462,7 @@ def serve(folder: Path) -> int:
         disks = {service: Disk(disk) for service, disk in plan.get("disks", {}).items()}
         supervisor = Supervisor(plan, folder, locks, disks)
         if network := plan.get("network"):
+            supervisor.machine_network = os.open("/proc/self/ns/net", os.O_RDONLY)
             proxy = supervisor.children[PORT_PROXY] = start_port_proxy(folder, network["host"], network["ports"])
             supervisor.held += proxy.plan["descriptors"]
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -492,7 +506,10 @@ def _exit_on_sigterm(_number: int, _frame: object) -> None:
 
 
 def run_bound(pid: int, started: str, command: Sequence[str]) -> int:
-    """Run a command; kill it and all its children when the process ``pid`` exits or this process receives SIGTERM."""
+    """Run a command; kill it and all its children when the process ``pid`` exits or this process receives SIGTERM.
+
+    SIGUSR1 asks for a clean shutdown: the command gets SIGTERM.
+    """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, _exit_on_sigterm)
     parent = os.getpid()
@@ -505,6 +522,7 @@ def run_bound(pid: int, started: str, command: Sequence[str]) -> int:
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     child = subprocess.Popen(command, start_new_session=True, preexec_fn=prepare)  # noqa: PLW1509 - it has no threads
     try:
+        signal.signal(signal.SIGUSR1, lambda *_: child.terminate())
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
         while child.poll() is None and start_time(pid) == started:
             time.sleep(0.05)

@@ -1,0 +1,69 @@
+"""A service that charges each order once. It uses RocketMQ's own client for Python, which is based on the C++ client.
+
+The service is correct, unless the variable MISTAKE switches on one of the mistakes in README.md.
+"""
+
+import os
+import signal
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+from rocketmq.client import PushConsumer
+
+MISTAKE = os.environ.get("MISTAKE")
+PAYMENT_S = 0.2
+
+background = ThreadPoolExecutor(max_workers=1)
+cancelled = threading.Event()
+
+
+class ConsumeLaterError(Exception):
+    """Asks RocketMQ to deliver the message again."""
+
+    def __bool__(self):
+        # rocketmq 0.4.4 reports a failure only if the exception is false. Otherwise the handler's result is undefined.
+        return False
+
+
+def charge(order, key):
+    """Charge an order, unless there is a charge with this key."""
+    if cancelled.wait(PAYMENT_S):  # stands for a call to the payment provider
+        print(f"cancelled {order}")
+        return
+    with closing(sqlite3.connect(os.environ["DATABASE"])) as database, database:
+        added = database.execute("INSERT OR IGNORE INTO charges VALUES (?, ?)", (key, order)).rowcount
+    print(f"charged {order}" if added else f"ignored a copy of {order}")
+
+
+def handle(message):
+    """Handle a message. RocketMQ regards it as done when this function returns."""
+    order = message.body.decode()
+    key = message.id if MISTAKE == "message-id" else order
+    if MISTAKE == "early-ack":
+        background.submit(charge, order, key)
+        return
+    try:
+        charge(order, key)
+    except sqlite3.Error as error:
+        print(f"could not charge {order}: {error}")
+        if MISTAKE != "swallowed-failure":
+            raise ConsumeLaterError from error
+
+
+def main():
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # for sigwait, before any thread starts
+    consumer = PushConsumer(os.environ["CONSUMER_GROUP"])
+    consumer.set_namesrv_addr(os.environ["NAMESRV_ADDR"])
+    consumer.set_thread_count(2)
+    consumer.subscribe(os.environ["TOPIC"], handle)
+    consumer.start()
+    signal.sigwait({signal.SIGTERM})
+    if MISTAKE == "unclean-shutdown":
+        cancelled.set()
+    consumer.shutdown()  # waits for the running handlers, and commits
+
+
+if __name__ == "__main__":
+    main()

@@ -104,6 +104,8 @@ FORMAT = 1
 MANIFEST, SUMMARY, HISTORY = "report.json", "summary.json", "history"
 VERDICT, VERDICT_TEXT = "verdict.json", "verdict.md"
 CHECKSUMS = "SHA256SUMS"
+TRIALS = "trials.json"
+"""The result of ``rmqkit run``, whose folder has no manifest."""
 _RESERVED_NAMES = (MANIFEST, SUMMARY, HISTORY, CHECKSUMS, VERDICT, VERDICT_TEXT, "index.html", "plots")
 _COPY_HINT = "copy the whole folder again from where it was written"
 
@@ -272,12 +274,24 @@ def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, besid
         (folder / VERDICT_TEXT).write_text(render_markdown(verdict, saved), "utf-8", "backslashreplace")
 
 
+def refuse_trials(path: Path) -> None:
+    """Raise UsageError for the folder of ``rmqkit run`` or a part of it, which only ``rmqkit sql`` reads."""
+    for folder in (path, *path.absolute().parents[:2]):
+        if os.path.isfile(folder / TRIALS) and (folder / "none").is_dir():  # noqa: PTH113 - never raises
+            raise UsageError(
+                f"{folder} is a result of `rmqkit run`, with a folder for each fault",
+                hint=f"{VERDICT_TEXT} there has the verdict, and the command that repeats each failure. To query a "
+                f'history: rmqkit sql {shlex.quote(str(folder / "none"))} "from client_events"',
+            )
+
+
 def load(directory: Path, *, history: History | None = None, incomplete_ok: bool = False) -> SavedRun:
     """Read the data that :func:`save` wrote. If ``history`` is given, it is used instead of the saved one.
 
     Raises UsageError if a file is missing, damaged or a link. For ``incomplete_ok`` see
     :func:`~rmqkit.history.load_history`.
     """
+    refuse_trials(directory)
     if (directory / MANIFEST).exists():  # any other folder may be huge, and gets a better error below
         refuse_links(directory)
     try:

@@ -29,6 +29,9 @@ class Subcommand(NamedTuple):
 
 
 COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
+    "Test your service": {
+        "run": Subcommand("trials", "run", "Run your tests against a cluster, and repeat them under faults."),
+    },
     "Test a failover": {
         "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
         "chaos": Subcommand("runs", "chaos", "Inject random faults and check for lost messages."),

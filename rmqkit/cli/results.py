@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from rmqkit.artifacts.locate import LocationReport
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.checks import Outage, Timeline, Verdict
 from rmqkit.cli.output import say, table
-from rmqkit.errors import plural
+from rmqkit.errors import UsageError, plural
 from rmqkit.report import render_report
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.runs.options import command_line
@@ -54,6 +55,21 @@ def _describe_outage(outage: Outage) -> str:
         return f"{fault}: too few messages were sent, so the length of the outage is unknown"
     sends = f"{plural(outage.refused, 'send')} refused in between, {outage.unknown} with unknown outcome"
     return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
+
+
+def check_markdown_file(markdown: Path | None) -> None:
+    """Raise UsageError for an invalid ``--markdown``."""
+    if markdown is not None and (markdown.is_dir() or not markdown.parent.is_dir()):
+        raise UsageError(f"--markdown {markdown} is not a file in a folder that exists", hint="name a file")
+
+
+def append_markdown(markdown: Path, text: str) -> None:
+    """Append to the file, because the steps of a CI job share it. Never raises: the exit code is the verdict."""
+    try:
+        with markdown.open("a", encoding="utf-8", errors="replace") as file:
+            file.write(text)
+    except OSError as error:
+        say(f"rmqkit: {markdown} cannot be written: {error.strerror}")
 
 
 def draw_page(run: RunFolder | None) -> None:

@@ -14,12 +14,12 @@ import typer
 
 from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.artifacts.locate import locate as locate_messages
-from rmqkit.artifacts.run_folder import HISTORY, SavedRun, render_markdown
+from rmqkit.artifacts.run_folder import HISTORY, TRIALS, SavedRun, refuse_trials, render_markdown
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Verdict, lost_ids
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
-from rmqkit.cli.results import detail_lines, result_lines
+from rmqkit.cli.results import append_markdown, check_markdown_file, detail_lines, result_lines
 from rmqkit.cli.running import connect
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
@@ -52,8 +52,7 @@ def check(
     as_json: AsJson = False,
 ) -> int:
     """Needs no cluster. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
-    if markdown is not None and (markdown.is_dir() or not markdown.parent.is_dir()):
-        raise UsageError(f"--markdown {markdown} is not a file in a folder that exists", hint="name a file")
+    check_markdown_file(markdown)
     checked = recheck_run(path, max_outage_s=max_outage)
     if as_json:
         show_json(checked.as_dict())
@@ -67,11 +66,7 @@ def check(
     for remark in checked.remarks:
         say(f"rmqkit: {marked_breaks(remark)}")
     if markdown is not None:
-        try:
-            with markdown.open("a", encoding="utf-8", errors="replace") as file:  # the steps of a CI job share it
-                file.write(render_markdown(checked.verdict, checked.saved, remarks=checked.remarks))
-        except OSError as error:  # the verdict still decides the exit code
-            say(f"rmqkit: {markdown} cannot be written: {error.strerror}")
+        append_markdown(markdown, render_markdown(checked.verdict, checked.saved, remarks=checked.remarks))
     return checked.verdict.exit_code
 
 
@@ -84,6 +79,8 @@ def sql(
     """Runs an SQL query with DuckDB. See docs/verdict.md for the tables."""
     if path.is_dir():
         refuse_links(path, HISTORY)
+        if (path / TRIALS).exists():
+            refuse_trials(path)
     history = load_history(path / HISTORY if (path / HISTORY).is_dir() else path, incomplete_ok=True)
     names, rows = query(history, statement)
     if as_json:

@@ -191,7 +191,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
             files |= save_figure(f"plots/{block.name}", block.figure)
             drawing = files[f"plots/{block.name}.svg"].decode()
             drawings.append((block, inline_svg(drawing, label=block.title)))
-    template = templates(finalize=_escape_controls).get_template("page.html.jinja")
+    template = templates(finalize=escape_controls).get_template("page.html.jinja")
     html = template.render(
         style=Markup(style()),  # noqa: S704 - our own file
         saved=saved,
@@ -235,7 +235,7 @@ def style() -> str:
     return text.replace("/*light*/", light).replace("/*dark*/", dark)
 
 
-def _escape_controls(value: Any) -> Any:
+def escape_controls(value: Any) -> Any:
     """Replace control characters in text of the run, because HTML must not contain them."""
     return sanitize_text(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 

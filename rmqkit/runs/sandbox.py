@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
-from typing import Annotated, Any, Final
+from dataclasses import dataclass, fields, replace
+from typing import Annotated, Any, Final, Self
 
 from rmqkit.client.broker import MESSAGE_TYPES
 from rmqkit.client.message import check_topic
@@ -84,6 +84,11 @@ class SandboxPlan:
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""
         return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
+
+    def complete(self) -> Self:
+        """Return a copy with the values that the environment sets, for a command that repeats a run elsewhere."""
+        settings, names = self.settings(), ("version", "backend", "mode", "timing", "proxy")
+        return replace(self, **{name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")})
 
     def settings(self, faults: Sequence[Fault] = ()) -> Settings:
         """Return the settings of the environment, overridden by this plan. Faults of brokers get a DLedger group."""

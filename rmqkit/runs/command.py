@@ -1,0 +1,164 @@
+"""Run the user's command, and find out which of its tests failed."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import xml.etree.ElementTree as ET
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final, Self
+
+from rmqkit.runs import guard
+from rmqkit.signals import INTERRUPTS, Terminated, signals_handled
+
+TAIL_LINES: Final = 20
+_MAX_TEXT: Final = 300
+_MAX_DEPTH: Final = 8
+_COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
+_GO_FAILURE: Final = re.compile(r"\s*--- FAIL: (\S+) \([0-9.]+s\)()")
+_PYTEST_FAILURE: Final = re.compile(r"(?:FAILED|ERROR) (\S+\.py::[^\s\[]+(?:\[.*?\])?)(?: - (.*))?")
+_XML_FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
+"""Surefire calls a failure flaky if its own rerun passes. By then, a counted fault is used up."""
+
+
+class Command:
+    """A running command, whose output goes to the file ``log``. Its process tree ends with the ``with`` block.
+
+    It has a session of its own, so Ctrl-C reaches it only through this class. ``on_line`` gets each line of output.
+    """
+
+    def __init__(
+        self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float, on_line: Callable[[str], None]
+    ) -> None:
+        self.timed_out = False
+        self.duration_s = 0.0
+        self.tail: deque[str] = deque(maxlen=TAIL_LINES)
+        self.failed_tests: dict[str, str] = {}
+        """The failures that pytest or ``go test`` printed, with their messages."""
+        self._on_line, self._limit_s, self._started = on_line, limit_s, time.monotonic()
+        with log.open("ab") as output:
+            self._guard = subprocess.Popen(
+                [sys.executable, "-I", "-S", guard.__file__, *argv],
+                env=env,
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+                bufsize=0,
+                start_new_session=True,
+            )
+        self._log, self._unfinished = log.open("rb"), b""
+
+    @property
+    def exit_code(self) -> int | None:
+        return self._guard.poll()
+
+    def wait(self, until: Callable[[], bool] = lambda: False) -> bool:
+        """Wait for the end of the command, its time limit, or ``until``. Returns True only for the last of these."""
+        while self.exit_code is None:
+            self.timed_out = time.monotonic() - self._started > self._limit_s
+            if self.timed_out or until():
+                return not self.timed_out
+            if not self._read():
+                time.sleep(0.01)
+        return False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        is_ctrl_c = isinstance(error, KeyboardInterrupt) and not isinstance(error, Terminated)
+        arrived = []
+
+        def hurry(number: int, _frame: object) -> None:
+            arrived.append(number)
+            if number == signal.SIGINT:  # the others often come in pairs
+                self._send(number)
+
+        with signals_handled(*INTERRUPTS, handler=hurry), self._log:
+            self._send(signal.SIGINT if is_ctrl_c else signal.SIGTERM)
+            self._guard.wait()
+            self._guard.communicate()
+            self.duration_s = time.monotonic() - self._started
+            while self._read():
+                pass
+            if self._unfinished:
+                self._add_line(self._unfinished)
+        if arrived and not isinstance(error, KeyboardInterrupt):
+            signal.raise_signal(arrived[0])
+
+    def _send(self, number: int) -> None:
+        assert self._guard.stdin is not None
+        with suppress(OSError, ValueError):  # the guard has exited
+            self._guard.stdin.write(bytes([number]))
+
+    def _read(self) -> bool:
+        data = self._log.read(1 << 16)
+        *lines, self._unfinished = (self._unfinished[-(1 << 20) :] + data).split(b"\n")
+        for line in lines:
+            self._add_line(line)
+        return bool(data)
+
+    def _add_line(self, data: bytes) -> None:
+        line = _COLOUR.sub("", data.decode(errors="replace")).rstrip()
+        self._on_line(line)
+        self.tail.append(line[:_MAX_TEXT])
+        if match := _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line):
+            self.failed_tests[_one_line(match[1])] = _one_line(match[2] or "")
+
+
+def uncached_environment() -> dict[str, str]:
+    """Return this process's environment, in which ``go test`` does not answer from its cache."""
+    flags = os.environ.get("GOFLAGS", "")
+    if not flags and shutil.which("go"):  # the variable hides what `go env -w` has saved
+        with suppress(OSError, subprocess.SubprocessError):
+            flags = subprocess.check_output(["go", "env", "GOFLAGS"], cwd="/", text=True, timeout=10)
+    return {**os.environ, "GOFLAGS": f"-count=1 {flags}".strip()}
+
+
+def find_reports(patterns: Sequence[str]) -> set[tuple[str, int]]:
+    """Return each JUnit XML file with the time of its last change. The default is what Maven and Gradle write."""
+    named = (path for pattern in patterns for path in glob.iglob(pattern, recursive=True))  # noqa: PTH207 - absolute, too
+    found = set()
+    for path in named if patterns else _default_reports():
+        with suppress(OSError):
+            found.add((path, Path(path).stat().st_mtime_ns))
+    return found
+
+
+def _default_reports() -> Iterator[str]:
+    for folder, folders, files in os.walk("."):
+        is_deepest = folder.count("/") >= _MAX_DEPTH
+        folders[:] = [name for name in folders if not (is_deepest or name.startswith(".") or name == "node_modules")]
+        yield from (f"{folder}/{name}" for name in files if fnmatchcase(name, "TEST-*.xml"))
+
+
+def read_reports(paths: Iterable[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the message of each failed test in JUnit XML files, and a line for each file that cannot be read."""
+    failed, problems = {}, []
+    for path in sorted(paths):
+        try:
+            cases = ET.parse(path).iter("testcase")  # noqa: S314 - the user's own command wrote it
+        except (ET.ParseError, OSError, LookupError, ValueError) as error:
+            problems.append(f"{path} cannot be read as JUnit XML: {error}")
+            continue
+        for case in cases:
+            owner = re.split(r"[./]", case.get("classname", ""))[-1]
+            name = _one_line(".".join(filter(None, (owner, case.get("name") or "unnamed"))))
+            for child in case:
+                if child.tag in _XML_FAILURES:
+                    failed[name] = _one_line(child.get("message") or child.text or "")
+    return failed, problems
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.split())[:_MAX_TEXT].rstrip()

@@ -9,53 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster_hooks import pytest_collection_modifyitems, same_cache  # noqa: F401 - pytest finds them here
 from load_command import LoadCommand
 from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import PROCESS
-from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.topics import create_topic
-from rmqkit.drivers import GRPC, JAVA
 from rmqkit.errors import RemoteError
 from rmqkit.fixtures.helpers import RmqAdmin
-from rmqkit.fixtures.plugin import read_settings
-from rmqkit.settings import DEFAULT_MODE, Settings
 from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
-
-NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the tests that need something that the cluster of this run does not have."""
-    settings = read_settings(config)
-    missing = {
-        "dledger": settings.mode != DEFAULT_MODE,
-        "proxy": not settings.proxy,
-        "docker": settings.backend == PROCESS,
-    }
-
-    def cannot_run(item: pytest.Item) -> bool:
-        needs = {mark.name for mark in item.iter_markers()} | {NEEDS_OF_DRIVERS.get(_driver_of(item), "")}
-        return any(missing.get(need) for need in needs)
-
-    if left_out := [item for item in items if cannot_run(item)]:
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if item not in left_out]
-
-
-def _driver_of(item: pytest.Item) -> str:
-    return getattr(getattr(item, "callspec", None), "params", {}).get("rmq_driver", "")
-
-
-@pytest.fixture(scope="session", autouse=True)
-def same_cache(rmq_settings: Settings) -> Iterator[None]:
-    """Let inner runs find clusters of plain processes, although pytester gives them another home folder."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RMQKIT_CACHE", str(Cache.at(rmq_settings.cache).root))
-        yield
 
 
 @pytest.fixture

@@ -31,7 +31,8 @@ SELECT 'd3f2a9c01-' || sender || '-' AS id_stem, number AS id_number, 'TopicTest
   number * 100000 + (hash(number, sender) % 90000)::BIGINT AS start_ns,
   start_ns + 400000 + (hash(sender, number) % 2600000)::BIGINT AS end_ns, 'ACKNOWLEDGED' AS outcome,
   (number + sender) % 8 AS queue, number // 8 * 10 + sender AS "offset", '127.0.0.1:30911' AS address, '' AS reason,
-  'built-in/' || sender AS sender, 1::BIGINT AS attempts, '' AS sharding_key, 0::BIGINT AS delay_ms, '' AS transaction
+  'built-in/' || sender AS sender, 1::BIGINT AS attempts, '' AS sharding_key, 0::BIGINT AS delay_ms, '' AS transaction,
+  -1::BIGINT AS log_position
 FROM range({sends} // 10) numbers(number), range(10) senders(sender) ORDER BY number, sender
 """
 READS = """
@@ -49,6 +50,7 @@ SELECT 'TopicTest_group' AS consumer_group, 'TopicTest' AS topic, queue,
   second * 1000000000 AS start_ns, second * 1000000000 + 1000000 AS end_ns, false AS deliberate
 FROM (SELECT *, end_ns // 1000000000 AS second FROM sent) GROUP BY queue, second ORDER BY second
 """
+TABLES = {"sends": "FROM sent", "reads": READS, "receives": RECEIVES, "offsets": OFFSETS}
 
 
 def main() -> None:
@@ -65,7 +67,7 @@ def main() -> None:
             with ProcessPoolExecutor(1) as writer:  # a child inherits its parent's peak memory
                 writer.submit(write, Path(folder), sends).result()
             command = [sys.executable, __file__, "--folder", folder, str(sends)]
-            found = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)
+            found = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout)
         print("| {sends:,} | {rows:,} | {wall_s:.1f} s | {cpu_s:.1f} s | {mib:.0f} MiB |".format(**found), flush=True)
     with tempfile.TemporaryDirectory() as folder:
         write(Path(folder), SMALL)
@@ -86,7 +88,7 @@ def write(folder: Path, sends: int) -> None:
     """Write the operations of a passing run."""
     with connect() as db:
         db.execute(SENDS.format(sends=sends))
-        for table, select in {"sends": "FROM sent", "reads": READS, "receives": RECEIVES, "offsets": OFFSETS}.items():
+        for table, select in TABLES.items():
             write_parquet(db, select, folder / f"{table}.parquet")
 
 
@@ -96,7 +98,8 @@ def judged(folder: Path, sends: int) -> dict[str, float]:
     history = History()
     history.add_run_prefix("3f2a9c01-")
     for table in history.tables:
-        table.load(folder / f"{table.name}.parquet", rows=None)
+        if table.name in TABLES:
+            table.load(folder / f"{table.name}.parquet", rows=None)
     # A fault in the middle, during which traffic continues.
     history.fault_events += [
         Event("kill-leader", step, "n0", sends // 20 * 100_000) for step in ("injected", "probe-acked")

@@ -26,6 +26,7 @@ _MAX_TEXT: Final = 300
 _MAX_DEPTH: Final = 8
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 _GO_FAILURE: Final = re.compile(r"\s*--- FAIL: (\S+) \([0-9.]+s\)()")
+_GO_MESSAGE: Final = re.compile(r"\s+\S+\.go:[0-9]+: \S")
 _PYTEST_FAILURE: Final = re.compile(r"(?:FAILED|ERROR) (\S+\.py::[^\s\[]+(?:\[.*?\])?)(?: - (.*))?")
 _XML_FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
 """Surefire calls a failure flaky if its own rerun passes. By then, a counted fault is used up."""
@@ -111,6 +112,8 @@ class Command:
     def _add_line(self, data: bytes) -> None:
         line = _COLOUR.sub("", data.decode(errors="replace")).rstrip()
         self._on_line(line)
+        if self.tail and _GO_MESSAGE.match(line) and (test := _GO_FAILURE.fullmatch(self.tail[-1])):
+            self.failed_tests[test[1]] = _one_line(line)
         self.tail.append(line[:_MAX_TEXT])
         if match := _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line):
             self.failed_tests[_one_line(match[1])] = _one_line(match[2] or "")

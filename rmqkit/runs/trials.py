@@ -262,7 +262,7 @@ class TrialRunner:
                     failed_tests=failed_tests or command.failed_tests,
                     unread_reports=unread,
                     duration_s=round(command.duration_s, 3),
-                    mode=cluster.peer_set.replication.name,
+                    mode=cluster.spec.mode if cluster.spec else "",
                     tail=list(command.tail),
                     traces=traces(history, limit=MAX_TRACES),
                 )

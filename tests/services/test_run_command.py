@@ -1,0 +1,133 @@
+"""``rmqkit run`` as a process, with real brokers."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from rmqkit.cli import main
+from rmqkit.faults import MESSAGE_FAULTS
+from rmqkit.resources import start_time
+from rmqkit.runs.command import Command, uncached_environment
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+RUN = (sys.executable, "-m", "rmqkit", "run", "--topic", "orders")
+BILLING = shlex.join([sys.executable, str(Path(__file__).with_name("billing_program.py"))])
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("version", "backend"):
+        if value := pytestconfig.getoption(f"--rmq-{name}"):
+            monkeypatch.setenv(f"RMQKIT_{name.upper()}", value[0] if name == "version" else value)
+
+
+def run(options: str, script: str, *, expect: int) -> str:
+    argv = [*RUN, *options.split(), "--", "sh", "-c", script]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == expect, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.CaptureFixture[str]) -> None:
+    options = "--faults duplicate-send:times=2 --namesrv-env MQ_ADDRESS"
+    out = run(f"{options} --report out --markdown summary.md", BILLING, expect=1)
+    assert out.startswith("FAILED: your tests fail under 1 of 1 fault\n")
+    assert "duplicate-send:times=2     2  FAILED  BillingTest.chargesOnce\n" in out
+    assert f"--topic orders {options} -- sh -c " in out
+    assert Path("out/duplicate-send-2/output.log").read_text() == "5 charges via MQ_ADDRESS\n"
+    page = Path("out/index.html").read_text()
+    assert all(text in page for text in ("sent by desk", "committed by billing", "&lt;script&gt;order-3"))
+    assert all("master address: stable" in text for text in (out, page, Path("summary.md").read_text()))
+
+    assert main(["sql", "out/duplicate-send", "select count(*) n from client_events where kind = 'deliver'"]) == 0
+    assert capsys.readouterr().out.split() == ["n", "5"]
+    for refused in ("check out", "check out/none/history", "report out", "replay out/none", "sql out x"):
+        assert main(refused.split()) == 2
+        assert "is a result of `rmqkit run`" in capsys.readouterr().err
+
+
+def test_a_correct_service_passes_a_kill_between_its_sends(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("TEST-stale.xml").write_text('<testcase name="old"><failure/></testcase>')
+    Path("rmqkit-accepted.txt").write_text("kill BillingTest.chargesOnce\n")
+    result = json.loads(run("--faults kill --json --report out", f"{BILLING} --idempotent", expect=0))
+    assert [trial["attempts"][0]["mode"] for trial in result["trials"]] == ["single", "dledger"]
+    assert result["stale"] == ["kill BillingTest.chargesOnce"]
+    query = "select body from client_events c, fault_events f where c.kind = 'send' and code = 0 and step = 'injected'"
+    assert main(["sql", "out/kill", f"{query} and c.at_ns < f.at_ns"]) == 0
+    assert capsys.readouterr().out.split() == ["body", "order-1"]
+
+
+def test_a_failure_can_be_accepted() -> None:
+    out = run("--accept", f"{BILLING}; echo '--- FAIL: TestOld (0.1s)'; exit 1", expect=0)
+    assert "except for 1 accepted failure" in out
+    assert Path("rmqkit-accepted.txt").read_text().endswith("\nnone TestOld\n")
+    assert not Path("rmqkit-runs").exists()
+
+
+def test_without_a_client_no_fault_is_tried() -> None:
+    out = run("--faults all", "true", expect=3)
+    assert out.startswith("INCONCLUSIVE: no client connected")
+    assert "left out: all" in out
+
+
+def test_a_hang_fails_with_the_end_of_its_output() -> None:
+    out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
+    assert out.startswith("FAILED: your tests fail without a fault")
+    assert all(text in out for text in ("FAILED  (time-limit)", "  | waiting\n", "left out: all"))
+
+
+@pytest.mark.parametrize(("number", "seen"), [(signal.SIGINT, "INT"), (signal.SIGKILL, "TERM")])
+def test_a_signal_reaches_the_command_and_nothing_is_left(number: int, seen: str) -> None:
+    script = """for s in INT TERM; do trap "echo $s >>signals; exit" $s; done
+        setsid -w sh -c 'sleep 600 & echo $! >ids'; echo $$ $PPID ${NAMESRV_ADDR#*:} >>ids; echo ready
+        while :; do sleep 0.1; done"""
+    with subprocess.Popen([*RUN, "--", "sh", "-c", script], stderr=subprocess.PIPE, process_group=0) as process:
+        assert b"ready\n" in process.stderr
+        os.killpg(process.pid, number)
+        process.communicate()
+    *pids, port = map(int, Path("ids").read_text().split())
+    wait_until(lambda: Pending("they run") if any(map(start_time, pids)) else True, label="all ended", timeout_s=30)
+    assert Path("signals").read_text().split() == [seen]
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", port))
+    if number == signal.SIGINT:
+        (saved,) = Path("rmqkit-runs").glob("*/trials.json")
+        assert (process.returncode, json.loads(saved.read_text())["status"]) == (130, "INCONCLUSIVE")
+
+
+def test_go_tests_are_not_cached_and_their_failures_are_named() -> None:
+    Path("go.mod").write_text("module shop\n")
+    # The cache does not see what another process reads.
+    test = 'func TestBill(t *testing.T) { if exec.Command("test", "-e", "fault").Run() == nil { t.Error("twice") } }'
+    Path("shop_test.go").write_text(f'package shop\nimport ("os/exec"; "testing")\n{test}\n')
+    for number, expected in enumerate([{}, {"TestBill": "shop_test.go:3: twice"}]):
+        log = Path(f"{number}.log")
+        with Command(["go", "test", "."], env=uncached_environment(), log=log, limit_s=300, on_line=print) as command:
+            command.wait()
+        assert (command.exit_code, command.failed_tests) == (number, expected)
+        Path("fault").touch()
+
+
+@pytest.mark.long
+def test_a_flaky_test_and_a_fault_without_a_hit_are_inconclusive() -> None:
+    out = run("--faults busy,kill:nth=99", f"{BILLING}; echo >>runs; test $(wc -l <runs) != 2", expect=3)
+    assert "3  FLAKY  (exit-code)" in out
+    assert "0  no hit" in out
+
+
+@pytest.mark.long
+def test_all_tries_each_fault_or_says_why_not() -> None:
+    result = json.loads(run("--faults all --json", f"{BILLING} --idempotent", expect=0))
+    assert {trial["fault"] for trial in result["trials"]} ^ set(result["left_out"]) == {"none", *MESSAGE_FAULTS, "kill"}
+    assert result["left_out"]["lost-commit"] == "it needs a committed transaction"

@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from rmqkit import __version__
 from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import judge_clients, traces
+from rmqkit.client.message import check_topic
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import topics
@@ -104,6 +105,7 @@ def get_addresses(session: CurrentSession) -> Addresses:
 @router.post("/topics")
 def create_topic(session: CurrentSession, topic: NewTopic) -> dict[str, Any]:
     """Create a topic, and wait until it has a route. Returns its `name` and its number of `queues`."""
+    check_topic(topic.name)
     queues = topics.create_topic(session.cluster, **topic.model_dump())
     return {"name": topic.name, "queues": queues}
 
@@ -189,7 +191,7 @@ def get_verdict(session: CurrentSession) -> dict[str, Any]:
     """Judge the clients since the reset. Returns `status`, `violations`, `doubts`, `notes`, `counts` and `text`."""
     verdict = judge_clients(session.view())
     addressing = session.addresses.addressing
-    return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nmaster address: {addressing}"}
+    return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nbroker address: {addressing}"}
 
 
 @router.post("/reset")

@@ -70,7 +70,7 @@ public final class Rmqkit {
         return (String) call("POST", "/messages", concat(fields, "topic", topic, "body", body)).get("message_id");
     }
 
-    /** Returns what happened to the messages with this id, key or part of a body. */
+    /** Returns what happened to the messages with this id, key or word in the body. */
     public String trace(String key) {
         return (String) call("GET", "/messages", "key", key).get("text");
     }

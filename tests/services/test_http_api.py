@@ -1,0 +1,217 @@
+"""The HTTP API, ``rmqkit serve`` and the JUnit extension, on real brokers."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+
+from rmqkit import __version__
+from rmqkit.api import ApiServer, serve_api
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.cluster import Cluster
+from rmqkit.errors import PortInUseError
+from rmqkit.faults import Busy, inject
+from rmqkit.interceptor.server import Interceptor
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+ROOT = Path(__file__).resolve().parents[2]
+RMQKIT = str(Path(sys.executable).with_name("rmqkit"))
+
+
+@pytest.fixture
+def api(rmq_cluster: Cluster, rmq_interceptor: Interceptor) -> Iterator[ApiServer]:
+    with serve_api(rmq_cluster) as server:
+        yield server
+
+
+def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> Any:
+    method, path = request.split()
+    headers = {"Authorization": f"Bearer {api.token}"}
+    answer = requests.request(method, api.url + path, json=body or None, headers=headers, timeout=120)
+    assert answer.status_code == status, answer.text
+    return answer.json()
+
+
+def is_sent(cluster: Cluster, topic: str, body: bytes = b"x") -> bool:
+    producer = Producer(cluster.pool, cluster.interceptor.namesrv_addr.split(";"))
+    return isinstance(producer.send(topic, body), Acknowledged)
+
+
+# -- The API
+
+
+def test_every_request_is_documented_and_needs_the_token(api: ApiServer, rmq_cluster: Cluster) -> None:
+    paths = call(api, "GET /openapi.json")["paths"] | {"/openapi.json": ["get"]}
+    described = {(method.upper(), path.replace("fault_id", "id")) for path in paths for method in paths[path]}
+    assert described == set(re.findall(r"^\| `([A-Z]+) (\S+)`", (ROOT / "docs/http-api.md").read_text(), re.MULTILINE))
+    for method, path in described:
+        for header in (None, "Bearer", "Bearer é", f"Bearer {api.token[:-1]}", f"Basic {api.token}"):
+            assert requests.request(method, api.url + path, headers={"Authorization": header}).status_code == 401
+    port = int(api.url.rpartition(":")[2])
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", port))
+    with pytest.raises(PortInUseError), serve_api(rmq_cluster, port=port):
+        pass
+
+
+def test_mistakes_are_explained(api: ApiServer) -> None:
+    for request, body, status, text in [
+        ("GET /docs", {}, 404, "GET /docs: Not Found"),
+        ("POST /faults", {"kind": "busy"}, 400, "body.fault: Field required"),
+        ("POST /faults", {"fault": "busy", "kind": "busy"}, 400, "has no field 'kind'"),
+        ("POST /faults", {"fault": "busy", "times": "3"}, 400, "is not of type int"),
+        ("POST /faults", {"fault": "busy", "hold_s": 3}, 400, "only to schedules"),
+        ("POST /faults", {"fault": "busy", "failover": True}, 400, "causes no failover"),
+        ("POST /faults", {"fault": "kill", "target": "all"}, 409, "allow_quorum_loss"),
+        ("DELETE /faults/7", {}, 404, "no fault with the id 7"),
+        ("POST /topics", {"name": "a b"}, 400, "not a topic name"),
+        ("POST /topics", {"name": "a", "queue": 1}, 400, "body.queue: Extra inputs"),
+        ("POST /messages", {"topic": "absent", "body": "x"}, 500, "no route"),
+        ("POST /wait/consuming", {"timeout_s": 0.05}, 504, "no consumer has connected"),
+    ]:
+        assert text in call(api, request, status, **body)["text"]
+    assert call(api, "GET /faults") == {"faults": []}
+
+
+def test_a_fault_hits_until_it_is_undone(api: ApiServer, rmq_cluster: Cluster) -> None:
+    assert call(api, "POST /topics", name="api_hits", queues=2) == {"name": "api_hits", "queues": 2}
+    assert call(api, "POST /faults", fault="busy", topic="api_hits", nth=2, times=0)["id"] == 1
+    assert [is_sent(rmq_cluster, "api_hits", b"order-%d" % number) for number in range(3)] == [True, False, False]
+    assert call(api, "GET /faults/1").items() >= {"active": True, "hits": 2}.items()
+    for _ in range(2):
+        assert call(api, "DELETE /faults/1").items() >= {"active": False, "hits": 2}.items()
+    assert is_sent(rmq_cluster, "api_hits")
+    (message,) = call(api, "GET /messages?key=order-1")["messages"]
+    assert [(event["kind"], event["fault"]) for event in message["events"]] == [("send", "busy")]
+    assert call(api, "GET /verdict")["status"] == "PASSED"
+
+
+def test_a_reset_keeps_the_history_and_the_fault_of_the_run(api: ApiServer, rmq_cluster: Cluster) -> None:
+    history = rmq_cluster.interceptor.history
+    call(api, "POST /topics", name="api_reset")
+    with inject(rmq_cluster, Busy(times=0)):
+        call(api, "POST /faults", fault="lost-ack", topic="other")
+        assert not is_sent(rmq_cluster, "api_reset", b"before")
+        call(api, "POST /reset")
+        assert not call(api, "GET /faults/1")["active"]
+        assert call(api, "GET /verdict")["status"] == "INCONCLUSIVE"
+        assert not is_sent(rmq_cluster, "api_reset", b"after")
+        call(api, "POST /messages", topic="api_reset", body="past the fault")
+    assert [message["body"] for message in call(api, "GET /messages")["messages"]] == ["after"]
+    assert [event.body for event in history.client_events() if event.kind == "send"] == ["before", "after"]
+    assert call(api, "GET /verdict")["status"] == "PASSED"
+    call(api, "POST /faults", fault="busy")
+    assert [doubt["kind"] for doubt in call(api, "GET /verdict")["doubts"]] == ["fault-without-hit"]
+
+
+def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:
+    call(api, "POST /topics", name="api_groups")
+    assert [call(api, "POST /consumer-groups", name="api_group")["created"] for _ in range(2)] == [True, False]
+    with GroupConsumer([call(api, "GET /addresses")["namesrv_addr"]], "api_group", topics={"api_groups": "*"}):
+        call(api, "POST /wait/consuming")
+        call(api, "POST /reset")
+        assert [doubt["kind"] for doubt in call(api, "GET /verdict")["doubts"]] == ["no-messages"]
+        assert len(call(api, "GET /consumer-groups/api_group")["members"]) == 1
+
+
+def test_the_end_undoes_faults_and_cuts_waits_short(rmq_cluster: Cluster, rmq_interceptor: Interceptor) -> None:
+    leader = rmq_cluster.leader()
+    with ThreadPoolExecutor() as pool:
+        with serve_api(rmq_cluster) as api:
+            waiting = pool.submit(call, api, "POST /wait/consuming", timeout_s=600)
+            assert call(api, "POST /faults", fault="pause", allow_quorum_loss=True)["hits"] is None
+            assert rmq_cluster.state(leader).paused
+        assert waiting.exception(timeout=10)
+    assert not rmq_cluster.state(leader).paused
+
+
+# -- rmqkit serve and JUnit
+
+
+@pytest.fixture
+def environment(rmq_version: str, pytestconfig: pytest.Config, tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Variables for ``rmqkit serve``. Every process that inherits them must end after the test."""
+    backend = pytestconfig.getoption("--rmq-backend") or "process"
+    yield {"RMQKIT_VERSION": rmq_version, "RMQKIT_BACKEND": backend, "STARTED_BY": str(tmp_path)}
+
+    def ended() -> bool | Pending:
+        command = ["grep", "-lszxF", f"STARTED_BY={tmp_path}", *Path("/proc").glob("[0-9]*/environ")]
+        left = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+        return Pending(left) if left else True
+
+    wait_until(ended, label="every process has ended", timeout_s=60, interval_s=0.2)
+
+
+def maven(folder: Path, *arguments: str, succeeds: bool = True, **variables: str) -> str:
+    environment = os.environ | {"MAVEN_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"} | variables
+    command = ["mvn", "-B", "-Dsurefire.runOrder=alphabetical", *arguments]
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode == 0) is succeeds, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A Maven project that uses the extension, which is installed as the documentation says."""
+    folder = tmp_path_factory.mktemp("junit")
+    output = maven(shutil.copytree(ROOT / "bindings/junit5", folder / "extension"), "install")
+    assert f"rmqkit-junit5 {__version__}" in output
+    return shutil.copytree(Path(__file__).with_name("junit5"), folder / "project")
+
+
+def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) -> None:
+    output = maven(project, "test", "-Dtest=PlainTest", "-Drmqkit.executable=absent", **api.environment())
+    assert "Tests run: 3, Failures: 0, Errors: 0, Skipped: 0" in output
+    assert [fault["hits"] for fault in call(api, "GET /faults")["faults"]] == [1, 1]
+
+
+def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:
+    output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", **environment)
+    assert "Tests run: 4, Failures: 0, Errors: 0, Skipped: 0" in output
+    assert output.count("ready; broker address") == 1
+
+
+@pytest.mark.long
+def test_junit_says_why_it_has_no_cluster(project: Path) -> None:
+    assert "put rmqkit on the PATH" in maven(project, "test", "-Drmqkit.executable=absent", succeeds=False)
+    output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", "-Drmqkit.options=--mode odd", succeeds=False)
+    assert re.search("--mode odd ended before it was ready:\n.*odd", output)
+
+
+def test_serve_gives_up_its_start_if_its_input_closes(environment: dict[str, str]) -> None:
+    command = [RMQKIT, "serve", "--until-stdin-closes"]
+    done = subprocess.run(command, env=os.environ | environment, input="", capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (130, "")
+
+
+@pytest.mark.long
+def test_serve_fails_over_and_ends_at_ctrl_c(environment: dict[str, str]) -> None:
+    command = [RMQKIT, "serve", "--mode", "dledger", "--topic", "orders", "--until-stdin-closes"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with ThreadPoolExecutor() as pool, subprocess.Popen(command, env=os.environ | environment, **pipes) as server:
+        printed = json.loads(server.stdout.readline())
+        api = ApiServer(printed.pop("url"), printed.pop("token"), printed)
+        assert call(api, "GET /addresses") == printed
+        pool.submit(call, api, "POST /wait/consuming", timeout_s=600)
+        killed = call(api, "POST /faults", fault="kill", failover=True)["target"]
+        call(api, "POST /messages", topic="orders", body="x")
+        call(api, "DELETE /faults/1")
+        assert call(api, "POST /faults", fault="pause")["target"] != killed
+        server.send_signal(signal.SIGINT)
+        assert server.wait(timeout=60) == 0

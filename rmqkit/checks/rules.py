@@ -599,11 +599,16 @@ RULES = (
         "duplicated",
         VIOLATION,
         """
-        -- A replica has a message of this run at more positions than the client may have transmitted it.
+        -- A replica has a message of this run at more positions than the client may have transmitted it. During the
+        -- fault duplicate-send, the interceptor may have doubled each transmission.
+        WITH doubled AS (
+          SELECT message FROM sends s JOIN (FROM faults WHERE kind = 'duplicate-send') f
+            ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never()))
         SELECT replica AS about, message
-        FROM (FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
+        FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM doubled), 2, 1) AS allowed
+          FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
         JOIN replicas ON in_mask(p.replica_mask, number)
-        GROUP BY replica, message, attempts HAVING count(*) > greatest(1, attempts)
+        GROUP BY replica, message, allowed HAVING count(*) > allowed
         """,
         text="duplicated: {about} has more copies of {count:message} than the client sent",
         advice="check the client's retries; if there are many, the replica may have dispatched its log twice",

@@ -680,7 +680,8 @@ class GroupConsumer:
             self._on_earlier_offset(state, result, address)
             return
         state.pull = state.problem = state.earlier_offset_since = None
-        if end <= start or (reason == "FOUND" and not messages):  # the latter: a follower that does not serve reads
+        # FOUND without messages: a follower that does not serve reads. Messages without progress: the fault redeliver.
+        if end < start or (not messages and (end == start or reason == "FOUND")):
             if time.monotonic() - pull.began < _EMPTY_PULL_DELAY_S:
                 # The broker (a follower of 5.x, or one with a busy store) did not hold the pull: wait before the next.
                 state.retry_at = time.monotonic() + _EMPTY_PULL_DELAY_S
@@ -689,7 +690,7 @@ class GroupConsumer:
             return
         subscription = self._subscriptions[state.queue.topic]
         if messages:
-            is_complete = not subscription.is_all or len(messages) == end - start
+            is_complete = not subscription.is_all or len(messages) >= end - start
             reason = f"the broker returned {plural(len(messages), 'message')} for these offsets"
         else:
             is_complete = result.status is not PullStatus.OFFSET_MOVED and reason in ("NO_MATCHED_MESSAGE", "")

@@ -183,7 +183,7 @@ class Step:
                 f"hold_s is {self.hold_s:g}, but the fault ends by itself after {auto_revert_s:g} s; "
                 "set a longer auto_revert_s"
             )
-        if reason := self.fault.unsupported_reason(cluster):
+        if reason := unsupported_in_run(self.fault, cluster):
             return reason
         try:
             targets = self.fault.targets(cluster)
@@ -240,6 +240,11 @@ class Schedule:
                 return cls(tuple(steps), seed)
             steps.append(step)
 
+    @property
+    def has_message_fault(self) -> bool:
+        """Whether the traffic must go through an interceptor."""
+        return any(isinstance(step.fault, message.MessageFault) for step in self.steps)
+
     def check(self, cluster: Cluster) -> None:
         """Raise FaultError with every step that is not possible on this cluster, before any is injected.
 
@@ -263,7 +268,7 @@ class Schedule:
 
     def check_affects(self, cluster: Cluster, group: str) -> None:
         """Raise UsageError if no step affects ``group``, which receives the traffic: the run would test nothing."""
-        if not any(group in step.fault.groups(cluster) for step in self.steps):
+        if not self.has_message_fault and not any(group in step.fault.groups(cluster) for step in self.steps):
             raise UsageError(
                 f"no step of the schedule affects {group}, which receives the traffic: nothing would be tested",
                 hint="name that group in a step's target, or send the traffic to another group (--group)",
@@ -334,7 +339,7 @@ def random_schedule(
 
     def adapt(step: Step) -> Step:
         fault = replace(step.fault, target="leader") if alone and isinstance(step.fault, PeerFault) else step.fault
-        return replace(step, fault=fault, allow_quorum_loss=True)
+        return replace(step, fault=fault, allow_quorum_loss=not isinstance(fault, message.MessageFault))
 
     return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
 
@@ -345,7 +350,7 @@ def split_supported(
     """Return the kinds that this cluster supports in a run of so many messages, and a line for each of the others."""
 
     def unsupported_reason(kind: type[Fault]) -> str:
-        if reason := _with_group(kind.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster):
+        if reason := unsupported_in_run(_with_group(kind.random(Random(0)), cluster.peer_set.groups[0]), cluster):
             return reason
         if kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
             return (
@@ -360,6 +365,11 @@ def split_supported(
     reasons = {kind: unsupported_reason(kind) for kind in kinds}
     left_out = [f"{kind.kind} is left out: {reason}" for kind, reason in reasons.items() if reason]
     return [kind for kind, reason in reasons.items() if not reason], left_out
+
+
+def unsupported_in_run(fault: Fault, cluster: Cluster) -> str:
+    """Like :meth:`Fault.unsupported_reason`, but before a run, which starts the interceptor for its message faults."""
+    return "" if isinstance(fault, message.MessageFault) else fault.unsupported_reason(cluster)
 
 
 def _with_group(fault: Fault, group: str | None) -> Fault:

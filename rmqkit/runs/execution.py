@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
@@ -25,6 +25,7 @@ from rmqkit.checks import (
     timelines,
 )
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import (
@@ -91,6 +92,7 @@ class RunResult:
                     "target": injection.target,
                     "successor": injection.successor.id if injection.elected else None,
                     "packets": injection.packets,
+                    **({} if injection.hits is None else {"hits": injection.hits}),
                 }
                 for injection in self.injections
             ],
@@ -139,6 +141,7 @@ def run_schedule(
     """Inject the faults of a schedule one after the other under traffic, read every replica and judge the history.
 
     The plan gives the broker group, the traffic and the limits. Its other fields apply only to ``run_plan``.
+    With a message fault, the traffic goes through the cluster's interceptor, or through a new one.
 
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
@@ -153,6 +156,7 @@ def run_schedule(
     history = history if history is not None else History()
     peers = cluster.peer_set.of(plan.group)
     name = peers[0].group
+    plan.check_faults(step.fault for step in schedule.steps)
     schedule.check(cluster)
     schedule.check_affects(cluster, name)
     record_peers(history, peers)
@@ -165,7 +169,10 @@ def run_schedule(
         cluster.auto_restart(exited),
         recording_restarts(cluster, history),
         _new_topic(cluster, group=name, on_progress=on_progress) as topic,
-        _new_consumer(cluster, topic, group=name, history=history) if plan.consume else nullcontext() as consumer,
+        _nameservers_for_clients(cluster, schedule, history=history, on_progress=on_progress) as servers,
+        _new_consumer(cluster, servers, topic, group=name, history=history)
+        if plan.consume
+        else nullcontext() as consumer,
         ExitStack() as consuming,
     ):
         log_starts = _log_starts(cluster, peers)
@@ -173,7 +180,7 @@ def run_schedule(
             options: dict[str, Any] = {"topic": topic, "history": history, "security": cluster.security}
             consuming.enter_context(CommittedOffsets(cluster.nameservers, consumer.consumer_group, **options))
             consuming.enter_context(consumer)
-        with _traffic(cluster, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
+        with _traffic(cluster, servers, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
@@ -227,7 +234,8 @@ def _inject_all(
         except NotReadyError as error:
             on_progress(f"{error.what}; no further faults are injected")
             return injections, error
-        on_progress(f"{injection}; {traffic.acknowledged} sends acknowledged so far")
+        hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
+        on_progress(f"{injection}; {hits}{traffic.acknowledged} sends acknowledged so far")
     return injections, None
 
 
@@ -287,12 +295,29 @@ def _new_topic(cluster: Cluster, *, group: str, on_progress: OnProgress) -> Iter
 
 
 @contextmanager
+def _nameservers_for_clients(
+    cluster: Cluster, schedule: Schedule, *, history: History, on_progress: OnProgress
+) -> Iterator[Sequence[str]]:
+    """Yield the cluster's NameServers, or those of an interceptor if the schedule needs one."""
+    if not schedule.has_message_fault:
+        yield cluster.nameservers
+        return
+    starting = intercept(cluster, stable_address=False, say=on_progress)  # a stable one would change the outages
+    with ExitStack() as stack:
+        interceptor = cluster.interceptor or stack.enter_context(starting)
+        stack.callback(interceptor.record_to, interceptor.history)
+        interceptor.record_to(history)
+        on_progress(f"the traffic goes through the interceptor; broker address: {interceptor.addressing}")
+        yield interceptor.namesrv_addr.split(";")
+
+
+@contextmanager
 def _traffic(
-    cluster: Cluster, topic: str, *, plan: RunPlan, history: History, on_progress: OnProgress
+    cluster: Cluster, servers: Sequence[str], topic: str, *, plan: RunPlan, history: History, on_progress: OnProgress
 ) -> Iterator[SteadyTraffic]:
     """Send during the block, then until every client is served again, so that the length of every outage is known."""
     with SteadyTraffic(
-        cluster.nameservers,
+        servers,
         topic=topic,
         history=history,
         threads=plan.threads,
@@ -305,11 +330,11 @@ def _traffic(
 
 
 @contextmanager
-def _new_consumer(cluster: Cluster, topic: str, *, group: str, history: History) -> Iterator[SteadyConsumer]:
+def _new_consumer(
+    cluster: Cluster, servers: Sequence[str], topic: str, *, group: str, history: History
+) -> Iterator[SteadyConsumer]:
     """Yield a consumer that has not started yet. Its consumer group is new, and is deleted after the block."""
-    consumer = SteadyConsumer(
-        cluster.nameservers, topic=topic, queues=QUEUES, history=history, security=cluster.security
-    )
+    consumer = SteadyConsumer(servers, topic=topic, queues=QUEUES, history=history, security=cluster.security)
     try:
         prepare_consumer_group(cluster, consumer.consumer_group, topic=topic)
         yield consumer

@@ -26,7 +26,7 @@ from rmqkit.cluster.ports import FIRST_PORT
 from rmqkit.cluster.start import print_to_stderr
 from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
-from rmqkit.faults.schedule import named_step, parse_step_names
+from rmqkit.faults.schedule import named_step, parse_step_names, unsupported_in_run
 from rmqkit.resources import Closing, refuse_links
 from rmqkit.runs.execution import RunResult, measure_throughput
 from rmqkit.runs.metrics import RunMetrics, compute_metrics
@@ -494,7 +494,7 @@ class _Runner(Closing):
             cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short, fingerprint=info.fingerprint)
-        if reason := step.fault.unsupported_reason(cluster):
+        if reason := unsupported_in_run(step.fault, cluster):
             finish(replace(run, status=IMPOSSIBLE, reason=reason))
             return
         if cluster.peer_set.replication.no_election_reason:

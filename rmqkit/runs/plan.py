@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Annotated, Any, Final, Self, get_args, get_origin
 
-from rmqkit.checks import Thresholds
+from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, UsageError
-from rmqkit.faults import Schedule
+from rmqkit.faults import DuplicateSendNewId, Fault, MessageFault, NoOffset, NoRoute, Schedule
 from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
 from rmqkit.history import query_memory
 from rmqkit.replication import mode_of
@@ -129,6 +129,23 @@ class RunPlan:
             max_outage_s=self.max_outage_s or 0.0,
             offsets_may_move_back=True,  # only a note: every release does this when the leader changes (rocketmq #7790)
         )
+
+    def check_faults(self, faults: Iterable[Fault]) -> None:
+        """Raise UsageError for a message fault that does not fit the traffic of this plan."""
+        traffic = Traffic(connected=True, sends=1, deliveries=int(self.consume), divides_queues=self.consume)
+        for fault in (fault for fault in faults if isinstance(fault, MessageFault)):
+            if fault.topic is not None or fault.client_group is not None:
+                reason = "a run chooses its own topic and groups, so a step cannot name them"
+            elif isinstance(fault, DuplicateSendNewId):
+                reason = "the verdict follows messages by their ids"
+            elif isinstance(fault, NoOffset | NoRoute):
+                reason = "it affects clients that start, and these start before the first fault"
+            elif fault.for_traffic(traffic) is None:
+                reason = f"it needs {fault.needs}"
+            else:
+                continue
+            hint = "leave it out, or try it on your own service with `rmqkit run`"
+            raise UsageError(f"{fault.kind} does not fit the clients of this run: {reason}", hint=hint)
 
     def _settings(self) -> dict[str, Any]:
         return {name: value for name, value in self.changed().items() if hasattr(_DEFAULTS, name)}

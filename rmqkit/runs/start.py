@@ -52,7 +52,7 @@ def new_cluster(
 ) -> AbstractContextManager[Cluster]:
     """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
 
-    Raises UsageError for a drill in a mode without elections.
+    Raises UsageError for a drill in a mode without elections, and for a message fault that does not fit the traffic.
     """
     settings = plan.settings()
     if faults is None and mode_of(settings.mode).no_election_reason:
@@ -61,16 +61,17 @@ def new_cluster(
             hint=f"break such a cluster with `rmqkit chaos --mode {settings.mode}`",
         )
     if isinstance(faults, Schedule):
-        kinds = [type(step.fault) for step in faults.steps]
+        planned = [step.fault for step in faults.steps]
     else:
-        kinds = list(parse_kinds(faults.faults)) if faults else []
+        planned = [kind() for kind in parse_kinds(faults.faults)] if faults else []
+    plan.check_faults(planned)
     # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
     defaults = {"timerWheelEnable": "false"} if settings.timing == FAST else {}
     return start_cluster(
         settings=settings,
         say=say,
         on_progress=on_progress,
-        if_supported={name: value for kind in kinds for name, value in kind.spec_overrides.items()},
+        if_supported={name: value for fault in planned for name, value in fault.spec_overrides.items()},
         config={**defaults, **broker_keys(plan.config)},
         timing=settings.timing or STOCK,
     )

@@ -20,6 +20,10 @@ RUN = plain_run()
 sent during the fault, and are nowhere."""
 CONSUMED = replace(RUN, receives=deliveries_of(RUN), drained=("g",))
 """The same, and the consumer g/0 received the ten messages, one each second from 30 s on."""
+DOUBLING = RUN.plus(*(replace(event, kind="duplicate-send") for event in faults())).with_send(
+    "b5", start_ns=11 * SECOND
+)
+"""The same as RUN, and b5 was sent during the fault duplicate-send."""
 
 
 @dataclass(frozen=True)
@@ -42,6 +46,15 @@ CASES = [
     Case("acknowledged-lost", VIOLATION, without_message(RUN, "a3", on="n1"), 1, ["a3"], text="1 of 10"),
     Case("duplicated", VIOLATION, with_message(RUN, "a3"), 3, ["a3"] * 3, text="n1 has more copies of 1 message "),
     Case("duplicated", VIOLATION, with_message(RUN, "a3").with_send("a3", attempts=2), 0),
+    Case("duplicated", VIOLATION, with_message(DOUBLING, "b5"), 0),
+    Case(
+        "duplicated",
+        VIOLATION,
+        DOUBLING.plus(*(ReadRecord(f"n{n}", "b5", TOPIC, 0, at) for n in range(3) for at in (10, 11))),
+        3,
+        ["b5"] * 3,
+    ),
+    Case("duplicated", VIOLATION, with_message(DOUBLING, "b6"), 3, ["b6"] * 3),
     Case("phantom", VIOLATION, with_message(RUN, "refused"), 1, ["refused"]),
     Case(
         "divergent",

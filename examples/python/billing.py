@@ -23,7 +23,7 @@ class ConsumeLaterError(Exception):
     """Asks RocketMQ to deliver the message again."""
 
     def __bool__(self):
-        # rocketmq 0.4.4 reports a failure only if the exception is false. Otherwise the handler's result is undefined.
+        # rocketmq 0.4.4 raises a true exception again inside its C callback, whose result is then undefined.
         return False
 
 

@@ -233,7 +233,7 @@ def wrong_names(text: str) -> list[str]:
     named = set(re.findall(r"\bRMQ(?:KIT)?_[A-Z0-9_]*[A-Z0-9]\b(?!_)", text)) - variables()
     wrong = [f"{name}: nothing reads this variable" for name in sorted(named) if not name.startswith("RMQ_CONF")]
     fixtures = {name for name in vars(plugin) if name.startswith("rmq_")} | plugin_names().ini
-    unknown = set(re.findall(r"\brmq_[a-z_]+\b", text)) - fixtures
+    unknown = set(re.findall(r"\brmq_[a-z_]+\b", text)) - fixtures - {"rmq_faults", "rmq_accept"}  # markers
     return wrong + [f"{name} is neither a fixture nor an ini entry" for name in sorted(unknown)]
 
 

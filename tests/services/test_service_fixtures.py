@@ -1,0 +1,267 @@
+"""The fixtures for services, and the Python example. Inner pytest runs use the cluster of this one."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from rmqkit.cluster.backends.docker_command import LOCAL
+from rmqkit.cluster.build import image_name
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.faults import Busy
+from rmqkit.resources import start_time
+from rmqkit.settings import DEFAULT_VERSION
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+BILLING = EXAMPLES / "python" / "test_billing.py"
+IMAGE = image_name(DEFAULT_VERSION)
+Run = Callable[..., str]
+
+
+@pytest.fixture
+def run(rmq_cluster: Cluster, tmp_path: Path) -> Run:
+    """Run pytest on a file or on source code, check its exit code, and return its output."""
+
+    def run(tests: Path | str, *options: str, code: int, attach: bool = True, **env: str) -> str:
+        if isinstance(source := tests, str):
+            (tests := tmp_path / "test_inner.py").write_text(source)
+        command = [sys.executable, "-m", "pytest", tests, "-ra", "--strict-markers", "-p", "no:cacheprovider", *options]
+        command += [f"--rmq-artifacts={tmp_path}", f"--basetemp={tmp_path / 'inner'}", "--rmq-backend=process"]
+        command += [f"--rmq-cluster={rmq_cluster.name}"] if attach else []
+        env = os.environ | {"COLUMNS": "200", "PYTHONDONTWRITEBYTECODE": "1"} | env
+        done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+        print(done.stdout, done.stderr)
+        assert done.returncode == code
+        return re.sub(" +", " ", done.stdout)
+
+    return run
+
+
+# ---- rmq_inject and rmq_service
+
+
+def test_a_fault_hits_during_its_block(rmq_inject, rmq_make_producer, rmq_topic, rmq_history) -> None:
+    producer = rmq_make_producer(intercepted=True)
+    with rmq_inject(Busy(times=0)) as fault:
+        assert len(producer.send_many(rmq_topic, 2).refused) == fault.hits == 2
+    producer.send_acked(rmq_topic, b"later")
+    assert [event.fault for event in rmq_history.client_events() if event.kind == "send"] == ["busy", "busy", ""]
+
+
+def test_a_block_without_a_hit_fails(rmq_inject, rmq_make_producer, rmq_topic) -> None:
+    with pytest.raises(AssertionError, match="busy hit nothing: it needs a send"), rmq_inject("busy", topic="other"):
+        rmq_make_producer(intercepted=True).send_acked(rmq_topic, b"tea")
+
+
+def test_a_service_that_cannot_consume_is_explained(rmq_service) -> None:
+    with pytest.raises(RmqkitError, match=r"exited with code 127 before it consumed\n.*no-such-program"):
+        rmq_service("no-such-program", consumer_group="g")
+    with pytest.raises(WaitTimeoutError, match="g has 0 members"):
+        rmq_service("sleep 60", consumer_group="g", timeout_s=0.2)
+    with pytest.raises(UsageError, match="rmq_advertise"):
+        rmq_service(image=IMAGE, network="bridge", consumer_group="g")
+
+
+def test_a_service_that_ignores_sigterm_fails_its_stop(rmq_service) -> None:
+    service = rmq_service(["sh", "-c", "trap '' TERM; echo $$; sleep 60"], consumer_group=None, timeout_s=0.5)
+    pid = int(wait_until(lambda: service.copies[0].output() or Pending(""), label="its id", timeout_s=30))
+    with pytest.raises(WaitTimeoutError, match="still runs after SIGTERM"):
+        service.stop()
+    service.kill()
+    assert not start_time(pid)
+
+
+def test_each_copy_is_replaced_and_joins_the_group(rmq_topic, rmq_service, rmq_interceptor) -> None:
+    command, env = [sys.executable, BILLING.with_name("billing.py")], {"TOPIC": rmq_topic, "CONSUMER_GROUP": "pair"}
+    service = rmq_service(command, consumer_group="pair", env=env, copies=2)
+    before = rmq_interceptor.members("pair")
+    service.replace()
+    assert len({*before, *rmq_interceptor.members("pair")}) == 4
+    assert [copy.state for copy in service.copies] == ["stopped", "stopped", "running", "running"]
+
+
+KILLED = f"""
+import os, pathlib
+from rmqkit.waiting import Pending, wait_until
+
+def test_killed(rmq_service):
+    process = rmq_service(["sh", "-c", "sleep 300 & echo $!; wait"], consumer_group=None)
+    container = rmq_service(
+        ["-c", "echo up; sleep 300"], image={IMAGE!r}, consumer_group=None,
+        docker_options=["--entrypoint=sh", "--cidfile=container"],
+    )
+    for service in (container, process):
+        output = wait_until(lambda: service.copies[0].output() or Pending(""), label="output", timeout_s=60)
+    pathlib.Path("grandchild").write_text(output)
+    os.kill(os.getpid(), 9)
+"""
+
+
+def test_no_process_or_container_outlives_a_killed_pytest(run: Run, tmp_path: Path) -> None:
+    run(KILLED, code=-9)
+    pid, container = int((tmp_path / "grandchild").read_text()), (tmp_path / "container").read_text()
+
+    def gone() -> bool | Pending:
+        left = start_time(pid) or LOCAL.run("ps", "-aq", f"--filter=id={container}", doing="list containers")
+        return Pending(left) if left else True
+
+    wait_until(gone, label="the service is gone", timeout_s=30)
+
+
+CONTAINER = f"""
+import os, pytest
+
+@pytest.fixture(scope="session")
+def rmq_advertise():
+    return os.environ["ADVERTISE"]
+
+def test_shipping(rmq_topic, rmq_admin, rmq_producer, rmq_service, rmq_inject, rmq_assert_once):
+    rmq_admin.create_topic("shipments")
+    worker = rmq_service(
+        "-Xmx64m -Duser.home=/tmp -cp /opt/rocketmq/lib/* jdk.nashorn.tools.Shell /app/fulfilment.js",
+        image={IMAGE!r}, network=os.environ["NETWORK"], consumer_group="fulfilment",
+        docker_options=["--entrypoint=java", "--no-healthcheck", "-v", "{EXAMPLES}/order_service/fulfilment:/app:ro"],
+        env=dict(ORDERS_TOPIC=rmq_topic, SHIPMENTS_TOPIC="shipments"),
+    )
+    shipped = lambda: "".join(copy.output() for copy in worker.copies).split()
+    rmq_producer.send_acked(rmq_topic, b"tea")
+    rmq_assert_once(["tea"], shipped)
+    worker.replace(kill=True)
+    with rmq_inject("redeliver"):
+        rmq_producer.send_acked(rmq_topic, b"coffee")
+    with pytest.raises(AssertionError, match="1 of 2 keys handled more than once: 'coffee'"):
+        rmq_assert_once(["tea", "coffee"], shipped)
+    worker.stop()
+    assert [copy.state for copy in worker.copies] == ["killed", "stopped"]
+"""
+
+
+@pytest.fixture
+def bridge() -> Iterator[str]:
+    LOCAL.run("network", "create", name := f"rmqkit-test-{secrets.token_hex(4)}", doing="create a network")
+    yield name
+    LOCAL.run("network", "rm", name, doing="remove the network")
+
+
+def test_a_container_on_a_bridge_network_is_hit_killed_and_stopped(run: Run, bridge: str) -> None:
+    gateway = LOCAL.run("network", "inspect", "-f", "{{(index .IPAM.Config 0).Gateway}}", bridge, doing="inspect it")
+    run(CONTAINER, code=0, NETWORK=bridge, ADVERTISE=gateway.strip())
+    assert not LOCAL.run("ps", "-aq", f"--filter=network={bridge}", doing="list containers")
+
+
+@pytest.mark.long
+def test_a_container_on_the_host_network_is_hit_killed_and_stopped(run: Run) -> None:
+    run(CONTAINER, code=0, NETWORK="host", ADVERTISE="127.0.0.1")
+
+
+# ---- repetitions and findings
+
+EXISTING = """
+import pytest
+from rmqkit import RmqProducer
+
+@pytest.fixture(scope="session")
+def desk(rmq_cluster):
+    with RmqProducer([rmq_cluster.namesrv_addr]) as producer:
+        yield producer
+
+def test_careless(desk, rmq_topic):
+    desk.send_acked(rmq_topic, b"tea")
+
+@pytest.fixture
+def sent_in_a_fixture(rmq_cluster, rmq_topic):
+    with RmqProducer([rmq_cluster.namesrv_addr]) as producer:
+        producer.send_acked(rmq_topic, b"tea", retries=3)
+
+def test_careful(sent_in_a_fixture): ...
+
+def test_without_a_service(rmq_producer): ...
+"""
+
+
+def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> None:
+    output = run(EXISTING, "--rmq-faults=busy,lost-commit", "-n2", code=1)
+    assert "1 failed, 4 passed, 2 skipped" in output
+    assert "\nnone - 2 - -\nbusy 4 1 1 -\nlost-commit - - - 2\nbusy: An overloaded broker" in output
+    assert "busy (1 hit): An overloaded broker" in output
+    assert "never got SEND_OK" in output
+    assert "broker address for services: stable" in output
+
+
+def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
+    marked = f"{EXISTING}\npytestmark = pytest.mark.rmq_faults('busy')"
+    output = run(marked, "-k", "careless", "--rmq-timing=stock", code=1)
+    assert "1 passed, 1 skipped" in output
+    assert "busy hit nothing: no client used rmq_interceptor.namesrv_addr" in output
+    assert "INCONCLUSIVE: no fault hit anything" in output
+    assert "broker address for services: one for each broker" in output
+
+
+TWO_SUBSCRIPTIONS = f"""
+import sys, time, pytest
+from rmqkit.waiting import Pending, wait_until
+
+@pytest.mark.parametrize("group", ["bad", pytest.param("ok", marks=pytest.mark.rmq_accept("different-subscriptions"))])
+def test_two(rmq_admin, rmq_service, rmq_interceptor, group):
+    for topic in ("bills", "refunds"):
+        rmq_admin.create_topic(topic)
+        command = [sys.executable, "{BILLING.with_name("billing.py")}"]
+        service = rmq_service(command, consumer_group=None, env=dict(TOPIC=topic, CONSUMER_GROUP=group))
+    wait_until(lambda: len(rmq_interceptor.members(group)) == 2 or Pending(""), label="both", timeout_s=60)
+    time.sleep(0.2)  # the rule takes a shorter overlap for a restart
+    service.kill()
+    wait_until(lambda: len(rmq_interceptor.members(group)) == 1 or Pending(""), label="one", timeout_s=60)
+"""
+
+
+def test_a_violation_fails_a_test_unless_it_is_accepted(run: Run) -> None:
+    output = run(TWO_SUBSCRIPTIONS, code=1)
+    assert "1 failed, 1 passed" in output
+    assert "the members of bad have different subscriptions" in output
+
+
+@pytest.mark.long
+def test_a_kill_lands_inside_a_short_test(run: Run, rmq_version: str) -> None:
+    options = ("-k", "careless or charged_once", "--rmq-faults=kill", f"--rmq-version={rmq_version}")
+    output = run(EXISTING, str(BILLING), *options, code=1, attach=False)
+    assert "\nnone - 2 - -\nkill 2 1 1 -\n" in output
+    assert re.search(r"FAILED \S*test_careless\S*kill", output)
+
+
+# ---- the example
+
+
+@pytest.mark.short
+def test_the_example_survives_a_crash_and_a_copy_with_a_new_id(run: Run) -> None:
+    assert "2 passed" in run(BILLING, "-k", "crash or new-id", code=0)
+
+
+@pytest.mark.long
+def test_the_example_passes_under_every_fault_that_hits_it(run: Run) -> None:
+    assert " 3 passed" in run(BILLING, "-k", "not charged_once", code=0)
+    assert " 7 passed" in run(BILLING, "-k", "charged_once", "--rmq-faults=all", "--rmq-mode=single", code=0)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "test", "finding"),
+    [
+        ("message-id", "new-id", r"3 of 3 keys handled more than once.*\[duplicate-send-new-id\].*a business key"),
+        pytest.param("early-ack", "crash", r"20 keys missing.*committed by.*1 \(killed\)", marks=pytest.mark.long),
+        pytest.param("unclean-shutdown", "release", r"20 keys missing.*cancelled order", marks=pytest.mark.long),
+        pytest.param("swallowed-failure", "database", r"3 keys missing.*could not charge", marks=pytest.mark.long),
+    ],
+    ids=lambda value: value if " " not in value else "found",
+)
+def test_each_mistake_of_the_example_is_found(run: Run, mistake: str, test: str, finding: str) -> None:
+    assert re.search(finding, run(BILLING, "-k", test, code=1, MISTAKE=mistake), re.DOTALL)

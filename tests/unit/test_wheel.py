@@ -76,6 +76,15 @@ def test_a_command_names_the_installed_page(site: Path, arguments: list[str], pa
     assert str(site / "rmqkit" / "data" / "docs" / page) in run_python(site, "-m", "rmqkit", *arguments)
 
 
+def test_the_examples_are_complete_and_have_no_build_output(site: Path) -> None:
+    def files(folder: Path) -> set[Path]:
+        return {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
+
+    output = {"target", "rmqkit-runs", "__pycache__", ".pytest_cache", ".ruff_cache", ".venv"}
+    sources = {path for path in files(ROOT / "examples") if output.isdisjoint(path.parts)}
+    assert files(site / "rmqkit" / "data" / "examples") == sources, "see force-include in pyproject.toml"
+
+
 def test_the_script_that_a_hint_names_runs_without_a_checkout(site: Path) -> None:
     scripts = site / "rmqkit" / "data" / "scripts"
     sourced = re.findall(r'^\. .*\)/(\S+)"$', (scripts / "make-base-image").read_text(encoding="utf-8"), re.MULTILINE)

@@ -1,0 +1,80 @@
+"""``rmqkit run`` finds each mistake in the Spring Boot and Go examples, and passes them when they have none."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from projects import copy_project, notes_of, run_trials
+
+from rmqkit.faults import MESSAGE_FAULTS
+
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+MAVEN, GO = "mvn -q test", "go test ./..."
+REPAIRED_GO_CLIENT = "github.com/apache/rocketmq-client-go/v2@v2.1.3-0.20250427084711-67ec50b93040"
+
+pytestmark = pytest.mark.cluster
+
+
+def long(*values: str) -> object:
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "fault", "failure"),
+    [
+        ("not-idempotent", "redeliver", "BillingTest.chargesEachOrderOnce"),
+        long("no-retry", "busy", "OrderDeskTest.keepsEveryOrder"),
+        long("ignore-status", "replica-timeout", "OrderDeskTest.keepsEveryOrder"),
+        long("wrong-check-back", "lost-commit", "CancellationsTest.refundsACancelledOrder"),
+        long("shared-group", "none", "(different-subscriptions)"),
+    ],
+)
+def test_a_mistake_in_spring_boot_is_found(tmp_path: Path, mistake: str, fault: str, failure: str) -> None:
+    project = copy_project(EXAMPLES / "spring-boot", tmp_path)
+    trials = run_trials(project, MAVEN, faults=fault, exit_code=1, MISTAKE=mistake)
+    assert failure in trials[fault]["failures"]
+    assert fault == "none" or trials["none"]["status"] == "PASSED"
+
+
+@pytest.mark.parametrize(
+    ("mistake", "fault", "test", "finding"),
+    [
+        ("trust-send-back", "refuse-send-back", "TestOutlastsAWarehouseFailure", "(lost-after-send-back)"),
+        long("skip-backlog", "no-offset", "TestShipsTheBacklog", "skipped-backlog"),
+        long("send-before-commit", "slow-ack", "TestShipsANewOrder", ""),
+        long("retry-poison", "none", "TestRejectsAMalformedMessage", "dead-letter"),
+        long("same-client-id", "none", "TestTwoCopiesShareTheOrders", "(duplicate-client-id)"),
+    ],
+)
+def test_a_mistake_in_go_is_found(tmp_path: Path, mistake: str, fault: str, test: str, finding: str) -> None:
+    project = copy_project(EXAMPLES / "go", tmp_path)
+    trials = run_trials(project, GO, faults=fault, exit_code=1, MISTAKE=mistake)
+    assert test in trials[fault]["failures"]
+    assert not finding or finding in {*trials[fault]["failures"], *notes_of(trials[fault])}
+    assert fault == "none" or trials["none"]["status"] == "PASSED"
+
+
+@pytest.mark.long
+def test_a_later_go_client_survives_a_refused_send_back(tmp_path: Path) -> None:
+    project = copy_project(EXAMPLES / "go", tmp_path)
+    subprocess.run(["go", "get", REPAIRED_GO_CLIENT], cwd=project, check=True)
+    run_trials(project, GO, faults="refuse-send-back", exit_code=0, MISTAKE="trust-send-back")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("example", "command", "left_out"),
+    [
+        ("spring-boot", MAVEN, {"no-route", "refuse-send-back"}),
+        ("go", GO, {"no-route", "refuse-send-back", "lost-commit"}),
+    ],
+    ids=["spring-boot", "go"],
+)
+def test_a_correct_service_passes_under_all_faults(
+    tmp_path: Path, example: str, command: str, left_out: set[str]
+) -> None:
+    trials = run_trials(copy_project(EXAMPLES / example, tmp_path), command, faults="all", exit_code=0, MISTAKE="")
+    passed = {fault for fault, trial in trials.items() if trial["status"] == "PASSED"}
+    assert passed == {"none", "kill", *MESSAGE_FAULTS} - left_out

@@ -366,8 +366,12 @@ class Cluster:
     def grpc_endpoint(self) -> str:
         """The address of the cluster's proxy for gRPC clients: ``host:port``.
 
-        Raises NotFoundError if rmqkit did not start the cluster with a proxy.
+        This is the interceptor's proxy if clients are redirected, or if the cluster has none of its own. Raises
+        NotFoundError if there is no proxy.
         """
+        interceptor = self._redirected_to if self.spec and self.spec.grpc_endpoint else self.interceptor
+        if interceptor and interceptor.grpc_endpoint:
+            return interceptor.grpc_endpoint
         if self.spec is None or not self.spec.grpc_endpoint:
             raise NotFoundError(
                 "this cluster has no proxy for gRPC clients",

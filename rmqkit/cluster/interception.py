@@ -11,14 +11,18 @@ from typing import Final
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import exposure_warning, reserve_block
+from rmqkit.cluster.readiness import proxy_error
 from rmqkit.cluster.start import print_to_stderr
-from rmqkit.errors import NotSupportedError, RmqkitError, UsageError
+from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.server import Interceptor
+from rmqkit.signals import signals_deferred
+from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
 from rmqkit.timing import FAST
 from rmqkit.transport.pool import ChannelPool
+from rmqkit.waiting import Pending, wait_until
 
 _PORTS_PER_SERVER: Final = VIP_OFFSET + 1
 _POLL_INTERVAL_S: Final = 0.1
@@ -64,6 +68,8 @@ def intercept(
         interceptor = stack.enter_context(Interceptor(endpoints, history=history or History(), say=say))
         if any(len(endpoint.servers) > 1 for endpoint in endpoints):
             stack.enter_context(_following_masters(cluster, interceptor))
+        if grpc:
+            interceptor.grpc_endpoint = stack.enter_context(_proxy(cluster, interceptor.namesrv_addr, advertise))
         cluster.interceptor = interceptor
         try:
             yield interceptor
@@ -78,6 +84,35 @@ def check_advertise(text: str) -> IPv4Address:
             return address
     hint = "use an IPv4 address of this machine that the clients can reach, such as that of Docker's bridge"
     raise UsageError(f"the interceptor cannot advertise {text!r}", hint=hint)
+
+
+@contextmanager
+def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
+    """Run RocketMQ's proxy, and yield its address. One in the cluster's own network could not reach the interceptor."""
+    backend, spec = cluster.backend, cluster.spec
+    if backend is None or spec is None:
+        hint = "let rmqkit start the cluster, or start a proxy yourself with the interceptor as its NameServer"
+        raise NotSupportedError("rmqkit can only add a proxy for gRPC clients to its own clusters", hint=hint)
+
+    def probe() -> bool | Pending:
+        if not (state := backend.state(proxy)).running:
+            raise BrokerExitedError(
+                f"the proxy for gRPC clients exited at its start (exit code {state.exit_code})",
+                details=backend.logs(proxy, tail=20),
+                hint="see the log lines above; with Docker Desktop or rootless Docker, use --backend process",
+            )
+        return Pending(error) if (error := proxy_error(endpoint)) else True
+
+    with reserve_block(2, taken=set(spec.ports())) as ports, ExitStack() as stack:
+        endpoint = f"{host}:{ports.base}"
+        config = proxy_config(spec.replace(proxy_port=ports.base)) | {"namesrvAddr": namesrv_addr}
+        config["transactionHeartbeatPeriodSecond"] = "1"  # a producer gets no check-back before its first heartbeat
+        with signals_deferred():
+            proxy = backend.start_proxy(cluster.name, config, address=host)
+            stack.callback(backend.remove_sidecar, proxy)
+        label = f"the proxy at {endpoint} answers gRPC clients"
+        wait_until(probe, label=label, timeout_s=cluster.timeout_s, details=lambda: backend.logs(proxy, tail=5))
+        yield endpoint
 
 
 @contextmanager

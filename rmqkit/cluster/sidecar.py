@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from rmqkit.cluster.backends.backend import Backend, Feature, SidecarSpec
+from rmqkit.cluster.backends.backend import PROXY_PURPOSE, Backend, Feature, SidecarSpec
 from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
 from rmqkit.resources import program
@@ -215,7 +215,11 @@ def revert_orphaned(cluster: Cluster) -> list[str]:
     # Workers of pytest-xdist attach to a cluster at the same time and would find the same sidecars.
     with locked_on_this_machine(f"orphaned sidecars of {cluster.name}"):
         orphaned = cluster.backend.orphaned_sidecars(cluster.name)
-        for sidecar, purpose in orphaned.items():
+        for sidecar, purpose in list(orphaned.items()):
+            if purpose == PROXY_PURPOSE:  # it has changed nothing
+                cluster.backend.remove_sidecar(sidecar)
+                del orphaned[sidecar]
+                continue
             code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, timeout_s=10)
             if code != 0:
                 raise FaultError(

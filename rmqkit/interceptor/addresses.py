@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame
-from rmqkit.interceptor.exchange import Exchange, Queue, Shared
+from rmqkit.interceptor.exchange import Exchange, Queue, Shared, Trigger
 from rmqkit.protocol.bodies import READ_PERMISSION, WRITE_PERMISSION, parse_cluster_info, parse_route
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -72,6 +72,9 @@ class RouteQuery(ClusterQuery):
         super().__init__(shared, connection, request)
         self.topic = self.ext["topic"]
 
+    def find_trigger(self) -> Trigger | None:
+        return None if self.topic in self.shared.server_names else super().find_trigger()
+
     def proceed(self) -> None:
         self.forward(self._on_route)
 
@@ -84,13 +87,16 @@ class RouteQuery(ClusterQuery):
 
     def reply(self, answer: Frame) -> None:
         if answer.command.code == ResponseCode.SUCCESS:
+            route = parse_route(answer.command.body)
+            self.shared.server_names.update(*((broker.cluster, broker.name) for broker in route.brokers))
             self.shared.queues[self.topic] = [
                 Queue(data.broker_name, self.topic, number)
-                for data in parse_route(answer.command.body).queues
+                for data in route.queues
                 if data.is_readable
                 for number in range(data.read_queues)
             ]
-        self.record("route", code=answer.command.code, fault=self.record_hit(self.trigger))
+        if self.topic not in self.shared.server_names:
+            self.record("route", code=answer.command.code, fault=self.record_hit(self.trigger))
         super().reply(answer)
 
 

@@ -9,7 +9,7 @@ from itertools import count
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.errors import WireError
 from rmqkit.history import History
-from rmqkit.interceptor import addresses, consumers, producers
+from rmqkit.interceptor import addresses, consumers, pop, producers
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, Write
 from rmqkit.interceptor.exchange import Clock, Exchange, Shared
 from rmqkit.interceptor.groups import ConsumerGroups
@@ -45,7 +45,12 @@ class Dispatcher:
             RequestCode.UPDATE_CONSUMER_OFFSET: partial(consumers.Commit, groups),
             RequestCode.GET_MAX_OFFSET: partial(consumers.OffsetLookup, groups),
             RequestCode.SEARCH_OFFSET_BY_TIMESTAMP: partial(consumers.OffsetLookup, groups),
-            RequestCode.CONSUMER_SEND_MSG_BACK: partial(consumers.SendBack, groups),
+            RequestCode.CONSUMER_SEND_MSG_BACK: self._send_back,
+            RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG: partial(pop.GroupQuery, groups),
+            RequestCode.POP_MESSAGE: partial(pop.Pop, groups),
+            RequestCode.ACK_MESSAGE: partial(pop.Ack, groups),
+            RequestCode.BATCH_ACK_MESSAGE: partial(pop.Ack, groups),
+            RequestCode.CHANGE_MESSAGE_INVISIBLETIME: partial(pop.InvisibleTimeChange, groups),
         }
 
     def connect(self, endpoint: Endpoint, to_client: Write) -> Connection:
@@ -90,9 +95,15 @@ class Dispatcher:
 
     def _send(self, connection: Connection, request: Frame) -> Exchange:
         fields = producers.SendFields(request)
+        if fields.topic == pop.HEARTBEAT_TOPIC:
+            pop.note_heartbeat(self.groups, request.command.body)
         if fields.topic.startswith(RETRY_PREFIX):
             return consumers.RetrySend(self.groups, connection, request, fields)
         return producers.Send(self.transactions, connection, request, fields)
+
+    def _send_back(self, connection: Connection, request: Frame) -> Exchange:
+        is_proxy = not connection.client_id and self.groups.get_as(pop.PopGroup, request.command.ext["group"]).leases
+        return (pop.DeadLetter if is_proxy else consumers.SendBack)(self.groups, connection, request)
 
     def _heartbeat(self, connection: Connection, request: Frame) -> Exchange:
         heartbeat = parse_heartbeat(request.command.body)

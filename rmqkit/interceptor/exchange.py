@@ -10,11 +10,18 @@ from cachetools import LRUCache
 
 from rmqkit.history import ClientEvent, History
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, OnAnswer
-from rmqkit.protocol.frames import SIGNATURE, Command
+from rmqkit.protocol.frames import ACCESS_KEY, Command
 
 MAX_ENTRIES: Final = 50_000
 """The size of each table of topics, queues, groups or messages. The least recently used entries are dropped."""
-_INTERNAL: Final = ("TBW102", "RMQ_SYS_", "rmq_sys_", "DefaultHeartBeatSyncerTopic", "CID_DefaultHeartBeatSyncerTopic")
+_INTERNAL: Final = (
+    "TBW102",
+    "RMQ_SYS_",
+    "rmq_sys_",
+    "rmqkit_probe",
+    "DefaultHeartBeatSyncerTopic",
+    "CID_DefaultHeartBeatSyncerTopic",
+)
 
 
 def is_internal(name: str) -> bool:
@@ -93,6 +100,8 @@ class Shared:
         """The readable queues of each topic, according to its last route."""
         self.ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The least number of messages that each queue is known to have."""
+        self.server_names: set[str] = set()
+        """The names of clusters and broker groups. They are also topics, whose routes the proxy asks for."""
         self.active_at = 0.0
         """When the last message was sent or delivered."""
 
@@ -125,8 +134,8 @@ class Exchange:
 
     @property
     def is_signed(self) -> bool:
-        """Whether a broker would refuse a changed request."""
-        return SIGNATURE in self.ext
+        """Whether a broker would refuse a changed request. Without an account, the C++ client signs with empty keys."""
+        return bool(self.ext.get(ACCESS_KEY))
 
     def begin(self) -> None:
         """Hand the request to the first trigger that takes it, or else to the server."""

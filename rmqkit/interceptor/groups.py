@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from cachetools import LRUCache
 
@@ -20,6 +20,8 @@ from rmqkit.protocol.messages import StoredMessage
 REBALANCE_S: Final = 2.0
 """How long a group has no queues in a forced rebalance. Java clients of 5.x rebalance at most once per second."""
 _MAX_GROUPS: Final = 1000
+
+G = TypeVar("G", bound="ConsumerGroup")
 
 
 class OpenPull(Protocol):
@@ -82,6 +84,10 @@ class ConsumerGroup:
     @property
     def client_ids(self) -> tuple[str, ...]:
         return tuple(sorted({connection.client_id for connection in self.members}))
+
+    @property
+    def is_connected(self) -> bool:
+        return bool(self.members)
 
     def progress(self, queue: Queue, connection: Connection) -> Progress:
         """Return the progress of the group; for a broadcast, that of one member."""
@@ -207,16 +213,22 @@ class ConsumerGroups:
         """The original topic and the fields of each delivery, by broker group and position in the log."""
         self.looked_up: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The highest offset that any client has looked up, for example to seek to it."""
-        self._groups: LRUCache[str, ConsumerGroup] = LRUCache(_MAX_GROUPS)
+        self._groups: LRUCache[tuple[type, str], ConsumerGroup] = LRUCache(_MAX_GROUPS)
 
     def get(self, name: str) -> ConsumerGroup:
-        if name not in self._groups:
-            self._groups[name] = ConsumerGroup(name, self.shared)
-        return self._groups[name]
+        return self.get_as(ConsumerGroup, name)
+
+    def get_as(self, kind: type[G], name: str) -> G:
+        """Return one part of a group. Its members that pull and those behind a proxy are kept apart."""
+        if (kind, name) not in self._groups:
+            self._groups[kind, name] = kind(name, self.shared)
+        return cast("G", self._groups[kind, name])
 
     def select(self, name: str | None) -> list[ConsumerGroup]:
         """Return the group with this name, or with None all groups that have members."""
-        return [self.get(name)] if name else [group for group in self._groups.values() if group.members]
+        if not name:
+            return [group for group in self._groups.values() if group.is_connected]
+        return [group for group in self._groups.values() if group.name == name and group.client_ids] or [self.get(name)]
 
     def on_heartbeat(self, connection: Connection, heartbeat: Heartbeat) -> None:
         listed = {data.consumer_group: data for data in heartbeat.consumers if not is_internal(data.consumer_group)}

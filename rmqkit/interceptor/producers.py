@@ -274,4 +274,6 @@ class EndTransaction(Exchange):
             and other.endpoint == self.connection.endpoint
             and self.client_group in other.producer_groups
         )
-        return next(others, self.connection if self.connection.is_open else None)
+        # RocketMQ's proxy sets this property. It takes check-backs only on the connection of its heartbeats.
+        is_proxy = self.half is not None and "__BORNHOST" in self.half.send.fields.properties
+        return next(others, self.connection if self.connection.is_open and not is_proxy else None)

@@ -98,7 +98,7 @@ class Interceptor(Closing):
 
     def members(self, consumer_group: str) -> tuple[str, ...]:
         """Return the client ids of the connected members of a consumer group."""
-        return self._call(lambda: self._groups.get(consumer_group).client_ids)
+        return self._call(lambda: sum((group.client_ids for group in self._groups.select(consumer_group)), ()))
 
     def wait_consuming(self, consumer_group: str | None = None, *, members: int = 1, timeout_s: float = 30.0) -> None:
         """Wait until a consumer group has ``members`` members that read all its queues. Raises WaitTimeoutError.
@@ -134,7 +134,8 @@ class Interceptor(Closing):
     # -- For faults
 
     def add_trigger(self, trigger: Trigger) -> None:
-        self._call(lambda: self._shared.triggers.append(trigger))
+        """Add a trigger. It comes before older ones, so that the fault of a run does not hide that of a test."""
+        self._call(lambda: self._shared.triggers.insert(0, trigger))
 
     def remove_trigger(self, trigger: Trigger) -> None:
         """Let a trigger take nothing more. Does nothing if it was removed before."""

@@ -54,11 +54,16 @@ class RequestCode(IntEnum):
     SEND_MESSAGE_V2 = 310
     SEND_BATCH_MESSAGE = 320
     QUERY_CONSUME_QUEUE = 321
+    GET_SUBSCRIPTIONGROUP_CONFIG = 352  # since 5.0
     LITE_PULL_MESSAGE = 361  # since 5.0
     GET_BROKER_HA_STATUS = 907  # since 5.0
     CONTROLLER_ELECT_MASTER = 1002  # since 5.0; to controllers, as are the next two
     CONTROLLER_GET_METADATA_INFO = 1005  # since 5.0
     CONTROLLER_GET_SYNC_STATE_DATA = 1006  # since 5.0
+    POP_MESSAGE = 200050  # since 5.0, as are the next two
+    ACK_MESSAGE = 200051
+    CHANGE_MESSAGE_INVISIBLETIME = 200053
+    BATCH_ACK_MESSAGE = 200151  # since 5.1
 
 
 class ResponseCode(IntEnum):

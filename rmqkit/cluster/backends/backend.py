@@ -19,6 +19,7 @@ from rmqkit.spec.spec import ClusterSpec
 AUTO: Final = "auto"
 DOCKER: Final = "docker"
 PROCESS: Final = "process"
+PROXY_PURPOSE: Final = "run the proxy of an interceptor"
 
 
 class Feature(StrEnum):
@@ -236,6 +237,13 @@ class Backend(Closing):
         would leave the sidecar behind.
         """
         raise self._unsupported("starting a sidecar")
+
+    def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
+        """Start RocketMQ's proxy as a sidecar in this machine's network, and return its id at once.
+
+        ``config`` is its rmq-proxy.json. It listens only on ``address``. Call this with signals deferred.
+        """
+        raise self._unsupported("starting a proxy")
 
     def remove_sidecar(self, process_id: str) -> None:
         """Remove a sidecar, running or not. Does nothing if it does not exist."""

@@ -93,6 +93,8 @@ def readable_by_others(folder: Path, *, copy: Path, program: Path | None = None)
     The copy consists of hard links where that is possible. It leaves out keystores and password files. If everybody may
     read the folder's ``program``, any private file in it must be private on purpose, and is left out too.
     """
+    if copy.exists():
+        return copy
     if others_can_enter(folder) and all(_is_public(path.lstat().st_mode) for path in (folder, *folder.rglob("*"))):
         return folder
     only_public = program is not None and program.exists() and _is_public(program.stat().st_mode)

@@ -55,7 +55,7 @@ from rmqkit.cluster.build import (
 from rmqkit.cluster.locks import take_lock
 from rmqkit.cluster.ownership import Owner
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
-from rmqkit.resources import images_dir, program, replacing, temp_prefix
+from rmqkit.resources import images_dir, replacing, temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
@@ -105,7 +105,7 @@ class Cache:
     @property
     def listen_on(self) -> Path:
         """The folder of the class ``ListenOn``, compiled from its current source."""
-        return self.root / FORMAT / "classes" / hashlib.sha256(program(f"{LISTEN_ON}.java").encode()).hexdigest()[:16]
+        return self.root / FORMAT / "classes" / hashlib.sha256(_listen_on_source()).hexdigest()[:16]
 
     @property
     def staging(self) -> Path:
@@ -700,6 +700,10 @@ def fetch_compiler(cache: Cache) -> Path:
     return jar.absolute()
 
 
+def _listen_on_source() -> bytes:
+    return (images_dir() / "rocketmq" / f"{LISTEN_ON}.java").read_bytes()
+
+
 def compile_listen_on(cache: Cache, java: Java) -> Path:
     """Return the folder of the class ``ListenOn``, which is compiled on first use. Raises DistributionError.
 
@@ -714,7 +718,7 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
     cache.listen_on.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=cache.listen_on.parent) as folder:
         source, classes = Path(folder, f"{LISTEN_ON}.java"), Path(folder, "classes")
-        source.write_text(program(source.name), encoding="utf-8")
+        source.write_bytes(_listen_on_source())
         classes.mkdir()
         result = subprocess.run(
             [*compiler, "-source", "8", "-target", "8", "-nowarn", "-d", classes.name, source.name],

@@ -11,6 +11,7 @@ import os
 import random
 import re
 import secrets
+import shlex
 import shutil
 import socket
 import sys
@@ -33,7 +34,7 @@ from docker.models.containers import Container
 from docker.types import LogConfig
 from testcontainers.core.config import testcontainers_config
 
-from rmqkit.cluster.backends.backend import DOCKER, Backend, ProcessState, ProjectContainer, SidecarSpec
+from rmqkit.cluster.backends.backend import DOCKER, PROXY_PURPOSE, Backend, ProcessState, ProjectContainer, SidecarSpec
 from rmqkit.cluster.backends.docker_command import (
     LABEL_PROJECT,
     LOCAL,
@@ -59,10 +60,10 @@ from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
 from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
-from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
+from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, NotSupportedError, WaitTimeoutError
 from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
 from rmqkit.signals import run_lines, signals_deferred
-from rmqkit.spec.broker_conf import DATA_DIR, STORE_DIR
+from rmqkit.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import local_compose_file
 from rmqkit.spec.layout import (
     LABEL_CLUSTER,
@@ -77,6 +78,7 @@ from rmqkit.spec.layout import (
     LABEL_SPEC,
     LABEL_STARTED_FROM,
     LOOPBACK,
+    PROXY_UID,
 )
 from rmqkit.spec.rules import store_limit
 from rmqkit.spec.spec import NET_SERVICE, ClusterSpec, Topology
@@ -632,6 +634,24 @@ class DockerBackend(Backend):
                     "tmpfs": {DATA_DIR: ""},
                 },
             )
+
+    def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
+        if self.address != LOOPBACK:
+            raise NotSupportedError(
+                f"a proxy on the Docker engine at {self.address} cannot reach the interceptor on this machine",
+                hint="use plain processes (--backend process, --rmq-backend process)",
+            )
+        spec, services = self.find(cluster_name)
+        if self.build_info(spec.version, image=spec.image_ref).facts.get("listen_on") != "yes":
+            raise ImageError(
+                f"the proxy of image {spec.image_ref} would listen on all addresses of this machine",
+                hint=f"build the image again: rmqkit build {spec.version}",
+            )
+        variables = [f"RMQ_LISTEN_ON={address}", f"RMQ_HEAP={spec.nameserver_heap}", f"RMQ_JAVA_OPTS={spec.java_opts}"]
+        variables += [f"{CONF}{key}={value}" for key, value in config.items()]
+        task = SidecarSpec(purpose=PROXY_PURPOSE, user=str(PROXY_UID))
+        script = f"exec env {shlex.join(variables)} rmq proxy"
+        return self.start_sidecar(task, script, beside=services[NET_SERVICE], network="host")
 
     def _create(self, image: str, command: Sequence[str], *, host: Mapping[str, Any], **options: Any) -> str:
         """Create a container and return its id.

@@ -211,7 +211,7 @@ MAIN_CLASSES: Final = {
 LAUNCHER: Final = "rmqkit.BrokerLauncher"
 """The main class that starts a broker with a different DLedger heartbeat interval (``images/rocketmq/launcher``)."""
 LISTEN_ON: Final = "ListenOn"
-"""The main class that makes another one listen on a single address (``programs/ListenOn.java``)."""
+"""The main class that makes another one listen on a single address (``images/rocketmq/ListenOn.java``)."""
 LISTEN_ON_OPENS: Final = ("--add-opens=java.base/java.net=ALL-UNNAMED", "--add-opens=java.base/sun.net=ALL-UNNAMED")
 _MEMORY_OPTION = re.compile(r"(-Xmx|-XX:MaxHeapSize=|-XX:MaxDirectMemorySize=)(\d+)([kKmMgGtT]?)$")
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}

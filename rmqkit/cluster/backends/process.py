@@ -18,7 +18,15 @@ from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.backends import supervisor
-from rmqkit.cluster.backends.backend import PROCESS, Backend, Feature, ProcessState, RunningCluster, SidecarSpec
+from rmqkit.cluster.backends.backend import (
+    PROCESS,
+    PROXY_PURPOSE,
+    Backend,
+    Feature,
+    ProcessState,
+    RunningCluster,
+    SidecarSpec,
+)
 from rmqkit.cluster.backends.confinement import (
     choose_public_folder,
     is_public_folder,
@@ -361,7 +369,7 @@ def plan_processes(
             "uid": uid if public else 0 if is_root() else None,
             "reads_all": public is not None and _needs_read_capability(data.parent, isolated=isolated),
             "timer_slack_ns": spec.timer_slack_ms * 1_000_000,
-            "limits": {"NOFILE": OPEN_FILES, "CORE": 0, "DATA": (limited_mb(argv) + NON_HEAP_MB) << 20},
+            "limits": _limits(argv),
         }
     disks = {}
     if size := rules.store_limit(spec.store):
@@ -376,6 +384,10 @@ def plan_processes(
         "disks": disks,
         "network": {"host": LOOPBACK, "ports": spec.ports()} if isolated else None,
     }
+
+
+def _limits(argv: Sequence[str]) -> dict[str, int]:
+    return {"NOFILE": OPEN_FILES, "CORE": 0, "DATA": (limited_mb(argv) + NON_HEAP_MB) << 20}
 
 
 def _create_folders(data: Path, uid: int | None) -> list[str]:
@@ -394,11 +406,11 @@ def _create_folders(data: Path, uid: int | None) -> list[str]:
 
 
 def _share_programs(
-    public: Path, java: Java, home: Path, listen_on: Path, launcher: Path | None
+    public: Path, java: Java, home: Path, listen_on: Path, launcher: Path | None, *, again: bool = False
 ) -> tuple[Java, Path, Path, Path | None]:
-    """Create the ``public`` folder, and return the same programs at paths that other users can read."""
+    """Return the same programs at paths that other users can read. The first call creates the ``public`` folder."""
     for path in (public, public / "data"):
-        path.mkdir()
+        path.mkdir(exist_ok=again)
         path.chmod(0o711)
     if launcher is not None:
         launcher = Path(shutil.copy(launcher, public))
@@ -521,19 +533,46 @@ class ProcessBackend(Backend):
 
         Its parent is the cluster's supervisor, so the sidecar outlives this process, but not the cluster.
         """
-        folder = self._locate(beside)[0]
-        name = f"sidecar-{secrets.token_hex(4)}"
-        data = folder / SIDECARS_FOLDER / name
-        data.mkdir(parents=True)
-        (data / CREATOR_FILE).write_text(f"{Owner.current().creator}\n{task.purpose}", encoding="utf-8")
         plan = {
             "argv": [*(["unshare", "--net", "--"] if network == "none" else []), "sh", "-c", script],
             "env": {"PATH": os.environ.get("PATH", os.defpath)},
-            "cwd": str(data),
-            "console": str(data / CONSOLE),
             "limits": {},
         }
-        request_supervisor(folder, "add", service=name, plan=plan)
+        return self._add_sidecar(self._locate(beside)[0], task.purpose, plan)
+
+    def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
+        record, folder = find_cluster(self.cache, cluster_name), self.cache.clusters / cluster_name
+        spec = ClusterSpec.from_json(record.spec_json)
+        distribution = find_distribution(self.cache, spec.version)
+        java, home = self.java_for(distribution), Path(record.distribution) / distribution.home.name
+        listen_on = compile_listen_on(self.cache, java)
+        if record.public:
+            java, home, listen_on, _ = _share_programs(Path(record.public), java, home, listen_on, None, again=True)
+        data = Path(record.public or folder) / f"proxy-{secrets.token_hex(4)}"
+        created, conf = _create_folders(data, None), data / "conf" / "rmq-proxy.json"
+        data.chmod(0o700)
+        conf.write_text(json.dumps(dict(config)), encoding="ascii")
+        heap, more = heap_mb(spec.nameserver_heap), spec.java_opts.split()
+        argv = jvm_command(
+            "proxy", java=java, heap=heap, data=data, home=home, conf=conf, more=more, listen_on=(listen_on, address)
+        )
+        plan = {
+            "argv": argv,
+            "env": _environment(home, java, data) | JvmLocale.for_paths(java.home, home, listen_on, data).environment,
+            "cwd": str(data),
+            "created": created,
+            "uid": PROXY_UID if record.public else 0 if is_root() else None,
+            "limits": _limits(argv),
+            "in_machine_network": True,
+        }
+        return self._add_sidecar(folder, PROXY_PURPOSE, plan)
+
+    def _add_sidecar(self, folder: Path, purpose: str, plan: Mapping[str, Any]) -> str:
+        name = f"sidecar-{secrets.token_hex(4)}"
+        data = folder / SIDECARS_FOLDER / name
+        data.mkdir(parents=True)
+        (data / CREATOR_FILE).write_text(f"{Owner.current().creator}\n{purpose}", encoding="utf-8")
+        request_supervisor(folder, "add", service=name, plan={"cwd": str(data), "console": str(data / CONSOLE), **plan})
         return f"{folder.name}/{name}"
 
     def sidecars(self, cluster_name: str) -> set[str]:

@@ -160,7 +160,7 @@ def script_options(script: Path) -> set[str]:
 @cache
 def variables() -> set[str]:
     """Every variable ``RMQ_…`` and ``RMQKIT_…`` that the Compose files, the image, a script or the package reads."""
-    sources = [*(ROOT / "compose").glob("*.yml")]
+    sources = [*(ROOT / "compose").glob("*.yml"), *(ROOT / "bindings").rglob("*.java")]
     sources += [*(ROOT / "images").rglob("*"), *(ROOT / "scripts").rglob("*")]
     text = "\n".join(path.read_text(encoding="utf-8", errors="replace") for path in sources if path.is_file())
     settings = {f"RMQKIT_{name.removesuffix('_s').upper()}" for name in Settings.__dataclass_fields__}
@@ -186,6 +186,8 @@ def wrong_commands(text: str) -> list[str]:
         options, most = commands[name]
         rest, given = iter(words[len(name.split()) :]), 0
         for word in rest:
+            if word == "--":  # the user's command follows
+                break
             option, _, value = word.partition("=")
             if not word.startswith("-"):
                 given += 1

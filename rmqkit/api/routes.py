@@ -191,7 +191,7 @@ def get_verdict(session: CurrentSession) -> dict[str, Any]:
     """Judge the clients since the reset. Returns `status`, `violations`, `doubts`, `notes`, `counts` and `text`."""
     verdict = judge_clients(session.view())
     addressing = session.addresses.addressing
-    return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nbroker address: {addressing}"}
+    return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nmaster address: {addressing}"}
 
 
 @router.post("/reset")

@@ -31,6 +31,7 @@ class Subcommand(NamedTuple):
 COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test your service": {
         "run": Subcommand("trials", "run", "Run your tests against a cluster, and repeat them under faults."),
+        "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
     },
     "Test a failover": {
         "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
@@ -39,7 +40,6 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Run a cluster": {
         "up": Subcommand("clusters", "up", "Start a cluster on this machine."),
-        "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
         "status": Subcommand("status", "status", "Show brokers, the leader and the health of a cluster."),
         "logs": Subcommand("clusters", "logs", "Print the logs of a cluster."),
         "create-topic": Subcommand("clusters", "create_topic", "Create a topic, or change its number of queues."),

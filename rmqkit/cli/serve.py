@@ -35,7 +35,7 @@ def serve(
             threading.Thread(target=_watch_stdin, args=(ending,), name="rmqkit-stdin", daemon=True).start()
         with start_sandbox(plan, say=say, on_progress=on_progress) as cluster, serve_api(cluster, port=port) as api:
             with suppress(KeyboardInterrupt):
-                on_progress(f"ready; broker address: {api.addresses.addressing}")
+                on_progress(f"ready; master address: {api.addresses.addressing}")
                 show_unwrapped([json.dumps({"url": api.url, "token": api.token, **asdict(api.addresses)})])
                 while True:
                     time.sleep(1)  # not signal.pause, which misses a signal that another thread receives

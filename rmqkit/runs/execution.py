@@ -307,7 +307,7 @@ def _nameservers_for_clients(
         interceptor = cluster.interceptor or stack.enter_context(starting)
         stack.callback(interceptor.record_to, interceptor.history)
         interceptor.record_to(history)
-        on_progress(f"the traffic goes through the interceptor; broker address: {interceptor.addressing}")
+        on_progress(f"the traffic goes through the interceptor; master address: {interceptor.addressing}")
         yield interceptor.namesrv_addr.split(";")
 
 

@@ -120,6 +120,14 @@ def test_a_reset_keeps_the_history_and_the_fault_of_the_run(api: ApiServer, rmq_
     assert [doubt["kind"] for doubt in call(api, "GET /verdict")["doubts"]] == ["fault-without-hit"]
 
 
+def test_the_fault_of_a_test_comes_before_that_of_the_run(api: ApiServer, rmq_cluster: Cluster) -> None:
+    call(api, "POST /topics", name="api_order")
+    with inject(rmq_cluster, Busy(times=0)) as of_run:
+        call(api, "POST /faults", fault="flush-timeout")
+        assert not any(is_sent(rmq_cluster, "api_order") for _ in range(2))
+    assert (call(api, "GET /faults/1")["hits"], of_run.hits) == (1, 1)
+
+
 def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:
     call(api, "POST /topics", name="api_groups")
     assert [call(api, "POST /consumer-groups", name="api_group")["created"] for _ in range(2)] == [True, False]
@@ -184,7 +192,7 @@ def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) ->
 def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:
     output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", **environment)
     assert "Tests run: 4, Failures: 0, Errors: 0, Skipped: 0" in output
-    assert output.count("ready; broker address") == 1
+    assert output.count("ready; master address") == 1
 
 
 @pytest.mark.long

@@ -142,10 +142,15 @@ def test_a_request_keeps_its_bytes_however_they_arrive() -> None:
 
 def test_a_retry_is_shortened_unless_that_would_break_its_signature() -> None:
     client = Client(Wire())
-    client.send_back()
+    client.send_back(AccessKey="", Signature="x")  # the C++ client without an account
     client.send_back(level=-1)
-    client.send_back(Signature="x")
+    client.send_back(AccessKey="billing", Signature="x")
     assert [sent.ext["delayLevel"] for sent in FrameDecoder().feed(b"".join(client.forwarded))] == ["1", "-1", "0"]
+
+
+def test_the_fault_of_a_whole_run_does_not_hide_one_that_a_test_injects() -> None:
+    client = Client(Wire(create_fault("flush-timeout", times=0), Busy(times=1)))
+    assert [client.send(), client.send()] == [2, 10]
 
 
 def test_a_fault_counts_only_what_passes_its_filters() -> None:

@@ -28,6 +28,7 @@ _HAS_COMMIT: Final = 1  # PullSysFlag
 _FIRST_LEVEL: Final = "1"
 """The delay level of every retry: 1 s, instead of 10 s to 2 h."""
 _DEFAULT_MAX_RETRIES: Final = 16
+_IS_CPP: Final = re.compile(rb'"language"\s*:\s*"CPP"')
 _INVENTED_MEMBERS: Final = [f"!rebalance-{number:03}" for number in range(256)]
 """They sort before all real members, and so get all queues."""
 
@@ -80,13 +81,13 @@ class OffsetQuery(_QueueExchange):
     def reply(self, answer: Frame) -> None:
         progress = self.progress
         progress.has_no_offset = answer.command.code == ResponseCode.QUERY_NOT_FOUND
+        progress.is_rewound = progress.rewind_to >= 0
         if answer.command.code == ResponseCode.SUCCESS:
             offset = int(answer.command.ext["offset"])
-            if progress.rewind_to >= 0:
+            if progress.is_rewound:
                 offset = progress.position = progress.committed = min(offset, progress.rewind_to)
                 answer = answer.with_ext(offset=str(offset))
             progress.reached = max(progress.reached, offset)
-        progress.rewind_to = -1
         super().reply(answer)
 
 
@@ -137,7 +138,7 @@ class Delivery(Exchange):
 
         Retries are left out, or a message that always fails would double with each of them.
         """
-        for trigger in () if is_internal(self.topic) else self.shared.triggers:
+        for trigger in () if is_internal(self.topic) else reversed(self.shared.triggers):
             self.taken = [item for item in messages if not item[0].reconsume_times and trigger.takes(self)]
             if self.taken:
                 self.trigger = trigger
@@ -173,6 +174,8 @@ class Pull(Delivery, _QueueExchange):
         if progress.has_no_offset:
             progress.has_no_offset = False
             self.record("start", queue=self.queue.queue, offset=self._offset)
+        if progress.is_rewound:
+            progress.is_rewound, progress.rewind_to = False, -1
         progress.position, progress.reached = self._offset, max(progress.reached, self._offset)
         progress.pulls[self.connection] = self
         if int(self.ext["sysFlag"]) & _HAS_COMMIT:
@@ -181,7 +184,8 @@ class Pull(Delivery, _QueueExchange):
         commits_in_pulls = self.group.is_push and not self.group.is_broadcast
         waited_s = self._clock.time() - progress.delivered_at
         if (copy := progress.copy) and copy.next_offset == self._offset:
-            if is_handling and waited_s < (COMMIT_TIMEOUT_S if commits_in_pulls else _WITHOUT_COMMIT_S):
+            timeout_s = COMMIT_TIMEOUT_S if commits_in_pulls else _WITHOUT_COMMIT_S
+            if copy.waits_for_commit and is_handling and waited_s < timeout_s:
                 self._clock.call_later(min(0.005 + waited_s / 10, 0.1), self.end_wait)
                 return
             self._deliver_copy(copy, handled_s=waited_s)
@@ -228,16 +232,22 @@ class Pull(Delivery, _QueueExchange):
             self.progress.delivered_end = self._messages[-1][0].queue_offset + 1
             self.progress.delivered_at = self._clock.time()
             self._record_deliveries(self._messages)
-        if with_copies:
+        if with_copies and _IS_CPP.search(self.request.raw):  # it handles a whole answer in one thread
+            self._keep_copy(waits_for_commit=False)
+        elif with_copies:
             self._record_deliveries(self.taken, self.trigger)
             # Each copy follows its original, so that two threads start on them together.
             both = sorted([*self._messages, *self.taken], key=lambda item: item[0].queue_offset)
             answer = answer.changed(body=b"".join(record for _, record in both))
         self.reply(answer)
 
-    def deliver_again_later(self) -> None:
+    def _keep_copy(self, *, waits_for_commit: bool) -> None:
         assert self.trigger is not None
-        self.progress.copy = Copy(self.trigger, self.taken, int(self._answer.command.ext["nextBeginOffset"]))
+        next_offset = int(self._answer.command.ext["nextBeginOffset"])
+        self.progress.copy = Copy(self.trigger, self.taken, next_offset, waits_for_commit)
+
+    def deliver_again_later(self) -> None:
+        self._keep_copy(waits_for_commit=True)
         self.deliver()
         for pull in self.progress.pulls.values():
             pull.end_wait()

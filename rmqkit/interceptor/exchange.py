@@ -102,15 +102,17 @@ class Shared:
         """The least number of messages that each queue is known to have."""
         self.server_names: set[str] = set()
         """The names of clusters and broker groups. They are also topics, whose routes the proxy asks for."""
+        self.checks_signatures = True
+        """Whether the brokers have access control. The C++ client signs its requests even without credentials."""
         self.active_at = 0.0
         """When the last message was sent or delivered."""
 
     def note_end(self, queue: Queue, end: int) -> None:
         self.ends[queue] = max(end, self.ends.get(queue, 0))
 
-    def record(self, kind: str, connection: Connection, **fields: Any) -> None:
-        """Add a :class:`ClientEvent` to the history."""
-        endpoint, at_ns = connection.endpoint, int(self.clock.time() * 1e9)
+    def record(self, kind: str, connection: Connection, *, at: float | None = None, **fields: Any) -> None:
+        """Add a :class:`ClientEvent` to the history. ``at`` is its time, if that is not now."""
+        endpoint, at_ns = connection.endpoint, int((self.clock.time() if at is None else at) * 1e9)
         known = {"client": connection.client_id, "address": endpoint.address, "broker_group": endpoint.group}
         self.history.add_client_event(ClientEvent(at_ns, kind, connection.number, **(known | fields)))
 
@@ -148,7 +150,8 @@ class Exchange:
     def find_trigger(self) -> Trigger | None:
         if is_internal(self.topic):
             return None
-        return next((trigger for trigger in self.shared.triggers if trigger.takes(self)), None)
+        # The newest comes first, so that the fault of a whole run does not hide one that a test injects.
+        return next((trigger for trigger in reversed(self.shared.triggers) if trigger.takes(self)), None)
 
     def proceed(self) -> None:
         """Handle the request as if there were no fault."""

@@ -118,7 +118,8 @@ commits AS (
     AND later.seq > own.seq AND later.queue_offset > own.queue_offset
   GROUP BY first_seq, own.seq)
 SELECT first_seq, {_COLUMNS}
-FROM (SELECT first_seq, seq FROM own UNION FROM commits) JOIN client_events USING (seq) ORDER BY first_seq, seq
+FROM (SELECT first_seq, seq FROM own UNION FROM commits) JOIN client_events USING (seq)
+ORDER BY first_seq, at_ns, seq
 """
 
 

@@ -65,7 +65,10 @@ def intercept(
             Endpoint(advertise, first_port + _PORTS_PER_SERVER * number, addresses, group, is_stable and bool(group))
             for number, (addresses, group) in enumerate(servers)
         ]
-        interceptor = stack.enter_context(Interceptor(endpoints, history=history or History(), say=say))
+        has_acl = cluster.security.credentials is not None
+        interceptor = stack.enter_context(
+            Interceptor(endpoints, history=history or History(), say=say, access_control=has_acl)
+        )
         if any(len(endpoint.servers) > 1 for endpoint in endpoints):
             stack.enter_context(_following_masters(cluster, interceptor))
         if grpc:
@@ -98,7 +101,7 @@ def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
         if not (state := backend.state(proxy)).running:
             raise BrokerExitedError(
                 f"the proxy for gRPC clients exited at its start (exit code {state.exit_code})",
-                details=backend.logs(proxy, tail=20),
+                details=[line for line in backend.logs(proxy, tail=100) if not line.startswith("\tat ")][-10:],
                 hint="see the log lines above; with Docker Desktop or rootless Docker, use --backend process",
             )
         return Pending(error) if (error := proxy_error(endpoint)) else True

@@ -162,7 +162,7 @@ class Redeliver(ConsumerFault):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliverConcurrently(ConsumerFault):
-    """Deliver two copies of a message at the same time. An orderly consumer drops one of them."""
+    """Deliver two copies of a message at the same time. An orderly consumer usually drops one of them."""
 
     kind: ClassVar[str] = "deliver-concurrently"
     advice: ClassVar[str] = (
@@ -226,6 +226,9 @@ class LostAck(ProducerFault):
     )
     times: int = 1
 
+    def can_hit(self, send: Send, /) -> bool:
+        return not send.is_oneway
+
     def hit(self, send: Send, /) -> None:
         send.store(send.drop_answer)
 
@@ -247,6 +250,9 @@ class SlowAck(ProducerFault):
         if not 0 < self.delay_s <= 60:
             hint = "clients time out after 3 s by default; lost-ack never answers"
             raise UsageError(f"delay_s={self.delay_s:g} of fault 'slow-ack' is not between 0 and 60", hint=hint)
+
+    def can_hit(self, send: Send, /) -> bool:
+        return not send.is_oneway
 
     def hit(self, send: Send, /) -> None:
         send.store(lambda answer: send.reply_after(self.delay_s, answer))
@@ -279,6 +285,9 @@ class FlushTimeout(ProducerFault):
     )
     times: int = 1
     lost: bool = False
+
+    def can_hit(self, send: Send, /) -> bool:
+        return self.lost or not send.is_oneway
 
     def hit(self, send: Send, /) -> None:
         if self.lost:
@@ -379,7 +388,8 @@ class NoRoute(MessageFault):
         "A restarted NameServer has no routes for up to 30 s. The first sends of a new producer fail, and a new "
         "consumer starts late. Send again after a pause."
     )
-    times: int = 3
+    times: int = 5
+    """Enough to fail a send of every client: Go asks four times for each, and C++ five times."""
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:

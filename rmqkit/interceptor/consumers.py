@@ -162,6 +162,10 @@ class Pull(Delivery, _QueueExchange):
         super().__init__(groups, connection, request)
         self._offset = parse_int(self.ext["queueOffset"])
         self._clock = self.shared.clock
+        # After a rebalance, Java announces its unchanged subscription under a new version. It skips that heartbeat if
+        # another is under way (sendHeartbeatToAllBrokerWithLock), and the broker then refuses its pulls for 30 s.
+        if self.ext.get("subVersion", "") == self.progress.unknown_version and not self.is_signed:
+            self.request = request.with_ext(subVersion="0")
         previous = self.progress.pulls.get(connection)
         self._accepted_at = self._clock.time() + (0 if previous and previous.is_accepted else _REFUSAL_S)
 
@@ -212,6 +216,8 @@ class Pull(Delivery, _QueueExchange):
         if not self.connection.has_server:  # after an error, clients would pause for 3 s
             self._clock.call_later(0.1, self.end_wait)
             return
+        if answer.command.code == ResponseCode.SUBSCRIPTION_NOT_LATEST:
+            self.progress.unknown_version = self.ext.get("subVersion")
         ext = answer.command.ext
         self._accepted_at = 0.0 if "nextBeginOffset" in ext else float("inf")
         self.progress.reached = max(self.progress.reached, int(ext.get("nextBeginOffset", -1)))

@@ -68,7 +68,7 @@ class Dispatcher:
             code = request.command.code
             try:
                 self._exchanges.get(code, self._other)(connection, request).begin()
-            except (KeyError, ValueError) as error:
+            except (KeyError, TypeError, ValueError) as error:
                 raise WireError(f"a field of {request_name(code)} is missing or invalid: {error}") from error
 
     def from_server(self, connection: Connection, data: bytes) -> None:

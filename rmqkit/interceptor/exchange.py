@@ -103,7 +103,7 @@ class Shared:
         self.server_names: set[str] = set()
         """The names of clusters and broker groups. They are also topics, whose routes the proxy asks for."""
         self.checks_signatures = True
-        """Whether the brokers have access control. The C++ client signs its requests even without credentials."""
+        """Whether the brokers have access control. A service may sign its requests anyway."""
         self.active_at = 0.0
         """When the last message was sent or delivered."""
 
@@ -137,7 +137,7 @@ class Exchange:
     @property
     def is_signed(self) -> bool:
         """Whether a broker would refuse a changed request. Without an account, the C++ client signs with empty keys."""
-        return bool(self.ext.get(ACCESS_KEY))
+        return self.shared.checks_signatures and bool(self.ext.get(ACCESS_KEY))
 
     def begin(self) -> None:
         """Hand the request to the first trigger that takes it, or else to the server."""

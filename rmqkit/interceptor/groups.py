@@ -42,6 +42,7 @@ class Copy:
     trigger: Trigger
     messages: list[tuple[StoredMessage, bytes]]
     next_offset: int
+    waits_for_commit: bool = True
 
 
 @dataclass
@@ -60,6 +61,10 @@ class Progress:
     hidden_by: Trigger | None = None
     """The last trigger that hid the stored offset."""
     rewind_to: int = -1
+    is_rewound: bool = False
+    """Whether a member was given ``rewind_to``, and has not pulled since. An orderly one asks twice."""
+    unknown_version: str | None = None
+    """The last version of the subscription that the broker did not know."""
     copy: Copy | None = None
     pulls: dict[Connection, OpenPull] = field(default_factory=dict)
 

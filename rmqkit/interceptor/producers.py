@@ -107,7 +107,11 @@ class Send(Exchange):
         self.is_half = fields.properties.get("TRAN_MSG") == "true"
         self._is_delayed = fields.properties.get("DELAY", "0") != "0" or "TIMER_DEL" in " ".join(fields.properties)
         self._transactions = transactions
+        self.is_oneway = request.command.is_oneway
+        self._success = NO_ANSWER if self.is_oneway else ResponseCode.SUCCESS
         self._receipt: Mapping[str, str] = {}
+        self._forwarded_at: float | None = None
+        """The time to record, because a delivery can overtake the broker's answer."""
 
     def proceed(self) -> None:
         self.store(self.reply)
@@ -118,7 +122,7 @@ class Send(Exchange):
         def on_answer(answer: Frame) -> None:
             self._receipt = answer.command.ext
             answer = with_own_ids(answer, self.connection.endpoint)
-            if answer.command.code != ResponseCode.SUCCESS:
+            if answer.command.code != self._success:
                 self.trigger = None
                 self.reply(answer)
                 return
@@ -126,6 +130,7 @@ class Send(Exchange):
                 self._transactions.open(self)
             then(answer)
 
+        self._forwarded_at = self.shared.clock.time()
         self.forward(on_answer)
 
     def store_twice(self, *, new_ids: bool) -> None:
@@ -135,7 +140,7 @@ class Send(Exchange):
         def finish(first: Frame, second: Command) -> None:
             trigger, self.trigger = self.trigger, None
             self._record(self.fields, first.command.code, self._receipt)
-            if second.code == ResponseCode.SUCCESS:
+            if second.code == self._success:
                 self.trigger = trigger
                 self._record(SendFields(copy), second.code, second.ext)
             Exchange.reply(self, first)
@@ -164,14 +169,23 @@ class Send(Exchange):
             return
         self.shared.active_at = self.shared.clock.time()
         queue, first = int(receipt.get("queueId", fields.queue_id)), int(receipt.get("queueOffset", -1))
-        kinds = {"half": self.is_half, "delayed": self._is_delayed, "one-way": self.request.command.is_oneway}
+        kinds = {"half": self.is_half, "delayed": self._is_delayed, "one-way": self.is_oneway}
         detail = next((kind for kind, applies in kinds.items() if applies), "")
         if first >= 0 and not detail:  # other receipts name an internal queue
             self.shared.note_end(Queue(self.connection.endpoint.group, self.topic, queue), first + len(fields.messages))
         fault = self.record_hit(self.trigger, **fields.messages[0])
         for number, message in enumerate(fields.messages):
             offset = first + number if first >= 0 else -1
-            self.record("send", queue=queue, offset=offset, code=code, fault=fault, detail=detail, **message)
+            self.record(
+                "send",
+                at=self._forwarded_at,
+                queue=queue,
+                offset=offset,
+                code=code,
+                fault=fault,
+                detail=detail,
+                **message,
+            )
 
 
 @dataclass

@@ -42,7 +42,14 @@ class Interceptor(Closing):
     ``say`` is called with the reason if a connection is closed because its bytes cannot be read.
     """
 
-    def __init__(self, endpoints: Sequence[Endpoint], *, history: History, say: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[Endpoint],
+        *,
+        history: History,
+        say: Callable[[str], None],
+        access_control: bool = False,
+    ) -> None:
         self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
         """The address to give to clients, in place of the NameServers'."""
         self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
@@ -50,6 +57,7 @@ class Interceptor(Closing):
         self._loop = asyncio.new_event_loop()
         self._dispatcher = Dispatcher(endpoints, self._loop, history)
         self._shared, self._groups = self._dispatcher.shared, self._dispatcher.groups
+        self._shared.checks_signatures = access_control
         self._listeners = [_Listener(endpoint, self._dispatcher, say) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
         self._thread.start()

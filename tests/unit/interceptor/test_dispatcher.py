@@ -312,3 +312,29 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
     traffic = traffic_of(saved)
     unfit = {kind for kind, fault in MESSAGE_FAULTS.items() if fault.for_traffic(traffic) is None}
     assert unfit == {"refuse-send-back", "lost-commit", "no-route"}
+
+
+def test_a_trace_begins_with_the_send_even_if_the_delivery_overtakes_its_answer() -> None:
+    wire = Wire()
+    producer = Client(wire)
+    producer.ask(310, b"order-0", a="desk", b="orders", e=0, f=0, i="UNIQ_KEY\x01id-order-0\x02")
+    wire.advance(0.001)
+    Client(wire).receive()
+    producer.serve(msgId="0" * 32, queueId=0, queueOffset=0)
+    assert [event.kind for event in traces(wire.history)[0].events] == ["send", "deliver"]
+
+
+def test_a_consumer_that_skipped_a_heartbeat_is_refused_only_once() -> None:
+    client = Client(Wire()).join()
+    for version, code in [(7, 25), (7, 19), (7, 19), (8, 19)]:
+        client.ask(11, **QUEUE, queueOffset=0, sysFlag=0, subVersion=version)
+        client.serve(code)
+    pulls = FrameDecoder().feed(b"".join(client.forwarded[1:]))
+    assert [pull.ext["subVersion"] for pull in pulls] == ["7", "0", "0", "8"]
+
+
+def test_a_signed_retry_is_shortened_if_the_brokers_have_no_access_control() -> None:
+    client = Client(Wire())
+    client.dispatcher.shared.checks_signatures = False
+    client.send_back(AccessKey="billing", Signature="x")
+    assert [sent.ext["delayLevel"] for sent in FrameDecoder().feed(client.forwarded[0])] == ["1"]

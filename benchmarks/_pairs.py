@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from rmqkit.settings import DEFAULT_VERSION
 
 
-def options(doc: str, *, rounds: int) -> argparse.Namespace:
+def options(doc: str, *, rounds: int, version: str = DEFAULT_VERSION) -> argparse.Namespace:
     """Parse ``--version`` and ``--rounds``."""
     parser = argparse.ArgumentParser(description=doc)
-    parser.add_argument("--version", default=DEFAULT_VERSION)
+    parser.add_argument("--version", default=version)
     parser.add_argument("--rounds", type=int, default=rounds)
     return parser.parse_args()
 

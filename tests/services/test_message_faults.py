@@ -1,0 +1,465 @@
+"""What an application sees of each message fault with the official clients. docs/client-behaviour.md sums it up."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack
+from functools import wraps
+from inspect import Parameter, signature
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
+
+from rmqkit import intercept, start_cluster
+from rmqkit.checks import judge_clients
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.topics import create_topic
+from rmqkit.faults import MESSAGE_FAULTS, Injection, create_fault, inject
+from rmqkit.history import ClientEvent, History
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+
+ORDERS = ["order-1", "order-2", "order-3", "order-4"]
+PROMPT_S = 5.0
+"""The limit for a wait of one second on a busy machine. Without the interceptor, it would be at least 10 s."""
+
+
+class Service(ExitStack):
+    """An application in one language, with its own topic and groups. ``client`` is its first process."""
+
+    def __init__(self, cluster: Cluster, language: str, jvm: Client | None = None) -> None:
+        super().__init__()
+        self.cluster, self.interceptor, self.language = cluster, cluster.interceptor, language
+        self.name = f"{language}-{secrets.token_hex(4)}"
+        self.is_version_5 = cluster.spec.version.startswith("5.")
+        create_topic(cluster, self.name, queues=2)
+        if jvm and language == JAVA:
+            self.client, jvm.name, jvm.calls = jvm, self.name, []
+            self.callback(jvm.do, "reset")
+        else:
+            self.client = self.start_process()
+
+    def start_process(self, *java_options: str) -> Client:
+        options = {"version": self.cluster.spec.version, "java_options": [*QUICK_START, *java_options]}
+        return self.enter_context(Client(self.language, self.interceptor.namesrv_addr, self.name, **options))
+
+    def fault(self, kind: str, **fields: Any) -> AbstractContextManager[Injection]:
+        group = {
+            name: self.name for name in ("consumer_group", "producer_group") if hasattr(MESSAGE_FAULTS[kind], name)
+        }
+        return inject(self.cluster, create_fault(kind, topic=self.name, **group, **fields))
+
+    def consume(self, mode: str = "push", *, members: int = 1, **options: Any) -> None:
+        self.client.consume(mode, **options)
+        self.interceptor.wait_consuming(self.name, members=members)
+
+    def send(self, *bodies: str, **options: str) -> None:
+        for body in bodies:
+            assert self.client.produce(body, **options) == SEND_OK
+
+    def assert_handled(self, *bodies: str) -> None:
+        """Check that the handler gets exactly these bodies, and that the group then commits everything."""
+        self.client.wait_handled(*bodies)
+        self.interceptor.wait_consumed(self.name)
+        assert self.client.bodies == sorted(bodies)
+
+    def assert_only_intercepted(self) -> None:
+        ports = self.client.remote_ports()
+        assert ports
+        assert not ports & set(self.cluster.spec.ports())
+
+    def events(self, *kinds: str) -> list[ClientEvent]:
+        events = self.interceptor.history.client_events()
+        return [event for event in events if self.name in (event.topic, event.client_group) and event.kind in kinds]
+
+    def findings(self) -> set[str]:
+        verdict = judge_clients(self.interceptor.history)
+        return {finding.kind for finding in (*verdict.violations, *verdict.notes) if self.name in finding.text}
+
+    def wait_finding(self, kind: str) -> None:
+        def probe() -> bool | Pending:
+            self.send("order")  # members count as running until the last event
+            return kind in (found := self.findings()) or Pending(str(found))
+
+        wait_until(probe, label=f"the verdict has {kind}", timeout_s=40, interval_s=0.3)
+
+
+@pytest.fixture(scope="module")
+def cluster(rmq_version: str) -> Iterator[Cluster]:
+    """One broker that, as in production, creates no topics by itself."""
+    for language in LANGUAGES:
+        command_of(language, rmq_version)
+    config = {"autoCreateTopicEnable": "false"}
+    with start_cluster(version=rmq_version, backend="process", mode="single", config=config) as new, intercept(new):
+        yield new
+
+
+@pytest.fixture(scope="module")
+def jvm(cluster: Cluster, rmq_version: str) -> Iterator[Client]:
+    """The Java program. It is slow to start, so tests share it."""
+    create_topic(cluster, "warm-up")
+    with Client(JAVA, cluster.interceptor.namesrv_addr, "warm-up", version=rmq_version) as client:
+        client.produce_until_acknowledged("first")
+        client.do("reset")
+        yield client
+
+
+@pytest.fixture
+def history(cluster: Cluster) -> Iterator[History]:
+    """The record of this test. pytest shows it if the test fails."""
+    cluster.interceptor.record_to(recorded := History())
+    began_ns = time.monotonic_ns()
+    yield recorded
+    for event in recorded.client_events():
+        fields = (event.connection, event.kind, event.topic or event.client_group, event.queue, event.offset)
+        print(f"{(event.at_ns - began_ns) / 1e9:.2f}", *fields, event.body[:20], event.code, event.fault, event.detail)
+
+
+def with_clients(*languages: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Run a test with a ``service`` in each language (default: all), at the same time, because it mostly waits.
+
+    Each run also shows that no connection goes around the interceptor, and that a fault spares other topics.
+    """
+
+    def decorate(test: Callable[..., None]) -> Callable[..., None]:
+        @wraps(test)
+        def run_all(cluster: Cluster, jvm: Client, history: History, **parameters: Any) -> None:
+            def run(language: str) -> None:
+                with Service(cluster, language, jvm) as service:
+                    test(service, **parameters)
+                    service.assert_only_intercepted()
+
+            with ThreadPoolExecutor() as pool:
+                runs = {language: pool.submit(run, language) for language in languages or LANGUAGES}
+            if errors := {language: error for language, result in runs.items() if (error := result.exception())}:
+                raise ExceptionGroup(f"failed with {', '.join(errors)}", list(errors.values()))
+            assert not [event for event in history.client_events() if event.kind == "rejected"]
+
+        names = ["cluster", "jvm", "history", *list(signature(test).parameters)[1:]]
+        run_all.__signature__ = signature(test).replace(
+            parameters=[Parameter(name, Parameter.KEYWORD_ONLY) for name in names]
+        )
+        return run_all
+
+    return decorate
+
+
+def long(*values: object) -> Any:
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+def steps_of(client: Client, body: str) -> list[str]:
+    return [call.kind for call in client.calls if call.body == body]
+
+
+def test_every_message_fault_is_tested_here() -> None:
+    source = Path(__file__).read_text(encoding="utf-8")
+    assert [kind for kind in MESSAGE_FAULTS if f'("{kind}"' not in source] == []
+
+
+# -- Faults on deliveries
+
+
+@pytest.mark.parametrize("mode", ["push", "orderly", "broadcast"])
+@with_clients()
+def test_redeliver_hands_each_message_over_again_after_its_end(service: Service, mode: str) -> None:
+    service.consume(mode, work_ms=50)
+    with service.fault("redeliver") as fault:
+        service.send(*ORDERS)
+    service.assert_handled(*ORDERS * 2)
+    assert fault.hits == len({call.message_id for call in service.client.handled}) == len(ORDERS)
+    if mode != "broadcast":  # no commit shows the end of its handler
+        assert all(steps_of(service.client, body) == ["begin", "end", "begin", "end"] for body in ORDERS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["redeliver", "deliver-concurrently", "rebalance"])
+@with_clients(JAVA)
+def test_a_lite_pull_consumer_gets_the_copy(service: Service, kind: str) -> None:
+    service.consume("lite-pull")
+    with service.fault(kind) as fault:
+        service.send("order")
+    service.assert_handled("order", "order")
+    assert (fault.hits, service.findings()) == (1, set())
+
+
+@with_clients()
+def test_deliver_concurrently_runs_two_handlers_at_the_same_time(service: Service) -> None:
+    service.consume(work_ms=500)
+    with service.fault("deliver-concurrently") as fault:
+        service.send("order")
+    service.assert_handled("order", "order")
+    assert (fault.hits, steps_of(service.client, "order")) == (1, ["begin", "begin", "end", "end"])
+
+
+@pytest.mark.long
+@with_clients()
+def test_an_orderly_consumer_never_handles_two_copies_at_the_same_time(service: Service) -> None:
+    service.consume("orderly", work_ms=200)
+    with service.fault("deliver-concurrently", times=1) as fault:
+        service.send("order")
+    service.send(*ORDERS)
+    service.client.wait_handled(*ORDERS)
+    once = ["begin", "end"]
+    assert steps_of(service.client, "order") in ([once, once * 2] if service.language == CPP else [once])
+    assert fault.hits == 1
+
+
+@pytest.mark.parametrize("mode", ["push", long("orderly")])
+@with_clients()
+def test_rebalance_pauses_the_group_and_repeats_a_delivery(service: Service, mode: str) -> None:
+    service.consume(mode)
+    with service.fault("rebalance") as fault:
+        service.send("order")
+    service.assert_handled("order", "order")
+    first, second = service.client.handled
+    assert 1 < second.at_s - first.at_s < 5 + PROMPT_S  # an orderly Go consumer needs 3 s to start
+    service.send(*ORDERS)
+    service.assert_handled("order", "order", *ORDERS)
+    assert (fault.hits, service.findings()) == (1, set())
+
+
+@with_clients()
+def test_only_java_keeps_a_message_whose_send_back_is_refused(service: Service) -> None:
+    service.consume()
+    with service.fault("refuse-send-back") as fault:
+        service.send("fail-1")
+        service.assert_handled(*["fail-1"] * (2 if service.language == JAVA else 1))
+    assert (fault.hits, service.findings()) == (1, set() if service.language == JAVA else {"lost-after-send-back"})
+
+
+@with_clients()
+def test_a_group_without_an_offset_skips_the_backlog(service: Service) -> None:
+    service.send(*ORDERS)
+    with service.fault("no-offset") as fault:
+        service.consume()
+    service.send("later")
+    service.assert_handled("later")
+    assert (fault.hits, service.findings()) == (2, {"skipped-backlog"})
+
+
+@with_clients(JAVA, GO)
+def test_a_group_that_consumes_from_the_first_offset_needs_no_stored_one(service: Service) -> None:
+    service.send("order")
+    with service.fault("no-offset") as fault:
+        service.consume("from-first")
+    service.assert_handled("order")
+    assert (fault.hits, service.findings()) == (2, set())
+
+
+# -- Faults on sends
+
+
+@pytest.mark.parametrize(("kind", "ids"), [("duplicate-send", 1), ("duplicate-send-new-id", 2)])
+@with_clients()
+def test_a_send_is_stored_twice(service: Service, kind: str, ids: int) -> None:
+    compressed = "x" * 5000
+    service.consume()
+    with service.fault(kind) as fault:
+        service.send("order", compressed)
+        service.client.produce("one-way", mode="one-way")
+        service.assert_handled(*["order", compressed, "one-way"] * 2)
+    assert (fault.hits, len({call.message_id for call in service.client.handled})) == (3, 3 * ids)
+    assert {event.body for event in service.events("send", "deliver")} == {"order", compressed[:200], "one-way"}
+
+
+@pytest.mark.parametrize("kind", ["duplicate-send-new-id", long("duplicate-send"), long("redeliver")])
+@with_clients(JAVA, GO)
+def test_every_message_of_a_batch_comes_twice(service: Service, kind: str) -> None:
+    service.consume()
+    with service.fault(kind) as fault:
+        assert service.client.produce(*ORDERS) == SEND_OK
+    service.assert_handled(*ORDERS * 2)
+    assert fault.hits == (len(ORDERS) if kind == "redeliver" else 1)
+    # Go gives the messages of a batch no ids, so a consumer uses their positions in the log.
+    has_new_id = kind == "duplicate-send-new-id" or (kind == "duplicate-send" and service.language == GO)
+    assert len({call.message_id for call in service.client.handled if call.body == ORDERS[0]}) == 1 + has_new_id
+
+
+@with_clients()
+def test_after_a_lost_acknowledgement_java_fails_and_the_others_send_again(service: Service) -> None:
+    service.consume(tags="new")
+    with service.fault("lost-ack") as fault:
+        if service.language == JAVA:  # it has no answer to lose
+            service.client.produce("filtered", mode="one-way", tag="other")
+        result = service.client.produce("order")
+    outcome, copies, ids = {JAVA: ("error", 1, 1), GO: (SEND_OK, 2, 1), CPP: (SEND_OK, 2, 2)}[service.language]
+    assert result.startswith(outcome)
+    service.assert_handled(*["order"] * copies)
+    assert (fault.hits, len({call.message_id for call in service.client.handled})) == (1, ids)
+
+
+@with_clients()
+def test_a_message_is_handled_before_its_slow_acknowledgement(service: Service) -> None:
+    service.consume()
+    with service.fault("slow-ack", delay_s=1.5) as fault:
+        began = time.monotonic()
+        service.send("order")
+        assert time.monotonic() - began >= 1.5
+        assert (fault.hits, service.client.bodies) == (1, ["order"])
+
+
+@with_clients()
+def test_a_busy_broker_fails_the_send(service: Service) -> None:
+    service.consume()
+    with service.fault("busy") as fault:
+        assert service.client.produce("refused").startswith("error")
+    assert fault.hits == {JAVA: 3 if service.is_version_5 else 1, GO: 1, CPP: 3}[service.language]
+    if service.language != CPP:
+        with service.fault("busy") as fault:
+            assert service.client.produce("refused", mode="async").startswith("error")
+        assert fault.hits == 1
+    service.send("later")
+    service.assert_handled("later")
+    assert service.findings() == {"send-given-up"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "stored"),
+    [("flush-timeout", "FLUSH_DISK_TIMEOUT", 1), ("replica-timeout", "FLUSH_SLAVE_TIMEOUT", 0)],
+)
+@with_clients()
+def test_only_cpp_sends_again_after_a_status(service: Service, kind: str, status: str, stored: int) -> None:
+    service.consume()
+    with service.fault(kind) as fault:
+        result = service.client.produce("order")
+    sends_again = service.language == CPP
+    assert (fault.hits, result) == (1, SEND_OK if sends_again else status)
+    service.send("later")
+    service.assert_handled(*["order"] * (stored + sends_again), "later")
+
+
+@with_clients(JAVA, GO)  # the Python package of the C++ client has no transactions
+def test_a_lost_commit_and_an_undecided_transaction_are_checked_back_after_a_second(service: Service) -> None:
+    service.consume()
+    with service.fault("lost-commit", nth=2) as fault:
+        began = time.monotonic()
+        service.send("committed", "lost", "undecided", mode="transaction")
+    service.assert_handled("committed", "lost", "undecided")
+    assert (fault.hits, steps_of(service.client, "committed")) == (1, ["begin", "end"])
+    assert steps_of(service.client, "lost") == steps_of(service.client, "undecided") == ["check", "begin", "end"]
+    assert all(1 <= call.at_s - began < PROMPT_S for call in service.client.calls if call.kind == "check")
+
+
+@with_clients()
+def test_no_route_fails_only_a_producer_that_has_none_yet(service: Service) -> None:
+    with service.fault("no-route") as fault:
+        assert service.client.produce("refused").startswith("error")
+        service.client.produce_until_acknowledged("first", timeout_s=PROMPT_S)
+    assert fault.hits == 5
+    with service.fault("no-route"):
+        service.send("second")
+    assert [event.body for event in service.events("send")] == ["first", "second"]
+    assert service.findings() == set()
+
+
+# -- Retries and findings
+
+
+@with_clients()
+def test_each_retry_takes_a_second(service: Service) -> None:
+    service.consume()
+    service.send("fail-2")
+    service.interceptor.wait_consumed(service.name)
+    assert [call.retries for call in service.client.handled] == [0, 1, 2]
+    assert all(0.9 < after.at_s - before.at_s < PROMPT_S for before, after in pairwise(service.client.handled))
+    assert service.findings() == set()
+
+
+@pytest.mark.parametrize("mode", ["push", long("orderly")])
+@with_clients(JAVA, GO)  # C++ needs 16 retries: tests/known_bugs
+def test_a_dead_letter_is_noted(service: Service, mode: str) -> None:
+    service.consume(mode, max_retries=1)
+    service.send("fail-99")
+    service.assert_handled(*["fail-99"] * (3 if (service.language, mode) == (GO, "orderly") else 2))
+    assert service.findings() == {"dead-letter"}
+    broker = service.cluster.broker(service.cluster.leader())
+    wait_until(
+        lambda: broker.max_offset(f"%DLQ%{service.name}", 0) == 1 or Pending("it has not"),
+        label="the broker has the dead letter",
+        timeout_s=PROMPT_S,
+    )
+
+
+@with_clients()
+def test_two_healthy_consumers_give_no_finding(service: Service) -> None:
+    service.consume(tags="new || paid")
+    service.consume(tags="paid||new", members=2)
+    service.send(*ORDERS)
+    service.send("filtered", "filtered", tag="cancelled")
+    service.assert_handled(*ORDERS)
+    assert len({event.client for event in service.events("deliver")}) == 2
+    assert service.findings() == set()
+
+
+@with_clients()
+def test_different_subscriptions_are_found(service: Service) -> None:
+    service.consume(tags="new")
+    service.client.consume(tags="paid")
+    service.wait_finding("different-subscriptions")
+
+
+@with_clients(JAVA, GO)  # C++ puts its process id into the client id
+def test_one_client_id_in_two_processes_is_found(service: Service) -> None:
+    service.consume(instance=service.name)
+    service.start_process().consume(instance=service.name)
+    service.wait_finding("duplicate-client-id")
+
+
+@with_clients(JAVA)
+def test_a_commit_beyond_the_delivery_is_found(service: Service) -> None:
+    service.send(*ORDERS)
+    assert service.client.do("commit-too-far") == ""
+    assert service.findings() == {"commit-beyond-delivery"}
+
+
+@with_clients()
+def test_an_unknown_topic_is_noted(service: Service) -> None:
+    service.client.name += "-misspelled"
+    assert service.client.produce("order").startswith("error")
+    assert service.findings() == {"unknown-topic"}
+
+
+# -- Connections
+
+
+@pytest.mark.long
+@with_clients(JAVA)
+def test_a_consumer_that_skipped_a_heartbeat_does_not_wait_for_the_next_one(service: Service) -> None:
+    service.consume()
+    service.send("fail-2")  # outlasts the first periodic heartbeat
+    service.interceptor.wait_consumed(service.name)
+    assert service.client.do("skip-heartbeat") == ""
+    for body in ORDERS:
+        service.send(body)
+        service.client.wait_handled(body, timeout_s=3 + PROMPT_S)
+
+
+@with_clients(JAVA)
+def test_faults_work_with_the_vip_channel_and_binary_headers(service: Service) -> None:
+    options = ["-Dcom.rocketmq.sendMessageWithVIPChannel=true", "-Drocketmq.serialize.type=ROCKETMQ"]
+    service.client = service.start_process(*options)
+    service.consume()
+    with service.fault("duplicate-send-new-id", times=1), service.fault("redeliver"):
+        service.send("order")
+    service.send("fail-1")
+    service.assert_handled(*["order"] * 4, "fail-1", "fail-1")
+    assert service.client.do("view") == "fail-1"  # connects to the address in the message's id
+    port = int(service.events("send")[0].address.partition(":")[2])
+    assert {port, port - 2} <= service.client.remote_ports()
+    assert service.findings() == set()
+
+
+def test_a_tls_client_is_named_in_the_verdict(cluster: Cluster, history: History) -> None:
+    with Service(cluster, JAVA) as service:
+        assert service.start_process("-Dtls.enable=true").produce("order").startswith("error")
+    verdict = judge_clients(history)
+    assert verdict.status == "INCONCLUSIVE"
+    assert "turn TLS off in tests" in str(verdict)

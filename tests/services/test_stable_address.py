@@ -1,0 +1,51 @@
+"""A failover with the official clients, which would need about 30 s without the interceptor's stable address."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack
+
+import pytest
+from official_clients import LANGUAGES, Client, command_of
+
+from rmqkit import intercept, judge_clients, start_cluster
+from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.faults import kill_leader
+
+pytestmark = pytest.mark.cluster
+
+ORDERS = ["order-1", "order-2", "order-3", "order-4"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "version"), [("dledger", "4.9.8"), pytest.param("controller", "5.5.1", marks=pytest.mark.long)]
+)
+def test_all_clients_follow_the_stable_address_to_a_new_master(mode: str, version: str) -> None:
+    for language in LANGUAGES:
+        command_of(language, version)  # a compiler beside the cluster could cause an election
+    with start_cluster(version=version, backend="process", mode=mode) as cluster, ExitStack() as stack:
+        interceptor = stack.enter_context(intercept(cluster, stable_address=True))
+        clients = []
+        for language in LANGUAGES:
+            create_topic(cluster, language, queues=2)
+            clients.append(stack.enter_context(Client(language, interceptor.namesrv_addr, language, version=version)))
+            clients[-1].consume()
+        for client in clients:
+            interceptor.wait_consuming(client.name)
+            client.produce_until_acknowledged("before")
+            client.wait_handled("before")
+            wait_topic_everywhere(cluster, client.name)
+
+        with kill_leader(cluster, wait=False):
+            began = time.monotonic()
+            for client in clients:
+                for body in ORDERS:
+                    client.produce_until_acknowledged(body)
+            for client in clients:
+                client.wait_handled(*ORDERS)
+                assert not client.remote_ports() & set(cluster.spec.ports())
+            took_s = time.monotonic() - began
+            print(f"all clients had sent and consumed {took_s:.1f} s after the election")
+            assert took_s < 10
+        verdict = judge_clients(interceptor.history)
+        assert verdict.status == "PASSED", verdict

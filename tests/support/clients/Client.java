@@ -1,0 +1,203 @@
+import java.io.PrintStream;
+import java.util.*;
+import java.util.concurrent.*;
+import java.util.concurrent.atomic.LongAdder;
+import java.util.concurrent.locks.LockSupport;
+import org.apache.rocketmq.client.consumer.*;
+import org.apache.rocketmq.client.consumer.listener.*;
+import org.apache.rocketmq.client.producer.*;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
+import org.apache.rocketmq.common.message.*;
+import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
+
+/** The official Java client of RocketMQ 4 or 5, driven by lines of JSON. official_clients.py describes them. */
+public class Client {
+    static final PrintStream OUT = System.out;
+    static final List<Runnable> shutdowns = new ArrayList<>();
+    static TransactionMQProducer producer;
+    static DefaultMQPushConsumer consumer;
+    static SendResult lastResult;
+
+    public static class Command {
+        public int id, workMs, maxRetries, threads, ms;
+        public String verb, topic, group, mode, tags, instance;
+        public List<String> bodies;
+    }
+
+    public static void main(String[] arguments) {
+        System.setOut(System.err);
+        for (Scanner input = new Scanner(System.in); input.hasNextLine(); ) {
+            Command command = RemotingSerializable.fromJson(input.nextLine(), Command.class);
+            String result;
+            try {
+                result = run(command);
+            } catch (Exception error) {
+                result = "error: " + error;
+            }
+            emit(Map.of("id", command.id, "result", result));
+        }
+        Runtime.getRuntime().halt(0);
+    }
+
+    static String run(Command command) throws Exception {
+        String topic = command.topic, group = command.group;
+        switch (command.verb) {
+            case "send" -> {
+                return send(producer(group), topic, command);
+            }
+            case "view" -> {
+                return new String(producer.viewMessage(topic, lastResult.getOffsetMsgId()).getBody());
+            }
+            case "flood" -> {
+                return flood(producer(group), topic, command.threads, command.ms);
+            }
+            case "consume" -> consume(topic, group, command);
+            case "commit-too-far" -> commitTooFar(topic, group);
+            case "skip-heartbeat" -> consumer.getDefaultMQPushConsumerImpl().getSubscriptionInner().get(topic)
+                .setSubVersion(System.currentTimeMillis());
+            case "reset" -> {
+                shutdowns.forEach(Runnable::run);
+                shutdowns.clear();
+                producer = null;
+            }
+            default -> throw new IllegalArgumentException(command.verb);
+        }
+        return "";
+    }
+
+    static void emit(Map<String, Object> line) {
+        OUT.println(RemotingSerializable.toJson(new HashMap<>(line), false));
+    }
+
+    static void report(String kind, MessageExt message) {
+        emit(Map.of("kind", kind, "body", new String(message.getBody()),
+            "message_id", message.getMsgId(), "retries", message.getReconsumeTimes()));
+    }
+
+    static TransactionMQProducer producer(String group) throws Exception {
+        if (producer == null) {
+            producer = new TransactionMQProducer(group);
+            producer.setTransactionListener(new TransactionListener() {
+                public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
+                    boolean undecided = new String(message.getBody()).equals("undecided");
+                    return undecided ? LocalTransactionState.UNKNOW : LocalTransactionState.COMMIT_MESSAGE;
+                }
+
+                public LocalTransactionState checkLocalTransaction(MessageExt message) {
+                    report("check", message);
+                    return LocalTransactionState.COMMIT_MESSAGE;
+                }
+            });
+            producer.start();
+            shutdowns.add(producer::shutdown);
+        }
+        return producer;
+    }
+
+    static String send(TransactionMQProducer producer, String topic, Command command) throws Exception {
+        List<Message> messages = command.bodies.stream()
+            .map(body -> new Message(topic, command.tags, body.getBytes())).toList();
+        Message message = messages.get(0);
+        switch (command.mode) {
+            case "one-way" -> {
+                producer.sendOneway(message);
+                return "";
+            }
+            case "async" -> {
+                CompletableFuture<SendResult> done = new CompletableFuture<>();
+                producer.send(message, new SendCallback() {
+                    public void onSuccess(SendResult result) { done.complete(result); }
+
+                    public void onException(Throwable error) { done.completeExceptionally(error); }
+                });
+                lastResult = done.get();
+            }
+            case "transaction" -> lastResult = producer.sendMessageInTransaction(message, null);
+            default -> lastResult = messages.size() > 1 ? producer.send(messages) : producer.send(message);
+        }
+        return lastResult.getSendStatus().name();
+    }
+
+    /** Sends as fast as possible, and returns the acknowledged messages per second. */
+    static String flood(DefaultMQProducer producer, String topic, int threads, long ms) throws Exception {
+        LongAdder acknowledged = new LongAdder();
+        long began = System.nanoTime();
+        Callable<Void> sender = () -> {
+            while (System.nanoTime() - began < ms * 1_000_000) {
+                if (producer.send(new Message(topic, new byte[128])).getSendStatus() == SendStatus.SEND_OK) {
+                    acknowledged.increment();
+                }
+            }
+            return null;
+        };
+        ExecutorService pool = Executors.newFixedThreadPool(threads);
+        List<Future<Void>> results = pool.invokeAll(Collections.nCopies(threads, sender));
+        pool.shutdown();
+        for (Future<Void> result : results) {
+            result.get();
+        }
+        return String.valueOf(acknowledged.sum() * 1e9 / (System.nanoTime() - began));
+    }
+
+    static boolean handle(MessageExt message, Command command) {
+        report("begin", message);
+        long end = System.nanoTime() + command.workMs * 1_000_000L;
+        while (System.nanoTime() < end) {
+            LockSupport.parkNanos(end - System.nanoTime());
+        }
+        report("end", message);
+        String body = new String(message.getBody());
+        return !body.startsWith("fail-") || message.getReconsumeTimes() >= Integer.parseInt(body.substring(5));
+    }
+
+    static void consume(String topic, String group, Command command) throws Exception {
+        String mode = command.mode;
+        if (mode.equals("lite-pull")) {
+            poll(topic, group, command);
+            return;
+        }
+        consumer = new DefaultMQPushConsumer(group);
+        consumer.setInstanceName(command.instance);
+        consumer.setMaxReconsumeTimes(command.maxRetries);
+        consumer.subscribe(topic, command.tags);
+        if (mode.equals("broadcast")) {
+            consumer.setMessageModel(consumer.getMessageModel().BROADCASTING); // RocketMQ 5 moved the enum
+        } else if (mode.equals("from-first")) {
+            consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        }
+        if (mode.equals("orderly")) {
+            consumer.registerMessageListener((MessageListenerOrderly) (messages, context) ->
+                handle(messages.get(0), command)
+                    ? ConsumeOrderlyStatus.SUCCESS : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
+        } else {
+            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) ->
+                handle(messages.get(0), command)
+                    ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER);
+        }
+        consumer.start();
+        shutdowns.add(consumer::shutdown);
+    }
+
+    static void poll(String topic, String group, Command command) throws Exception {
+        DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group);
+        consumer.subscribe(topic, command.tags);
+        consumer.start();
+        shutdowns.add(consumer::shutdown);
+        new Thread(() -> {
+            while (consumer.isRunning()) {
+                consumer.poll(100).forEach(message -> handle(message, command));
+            }
+        }).start();
+    }
+
+    /** The mistake of committing the end of a queue, instead of the end of a pull. */
+    static void commitTooFar(String topic, String group) throws Exception {
+        DefaultMQPullConsumer consumer = new DefaultMQPullConsumer(group);
+        consumer.start();
+        shutdowns.add(consumer::shutdown);
+        for (MessageQueue queue : consumer.fetchSubscribeMessageQueues(topic)) {
+            long end = consumer.pull(queue, "*", 0, 1).getMaxOffset();
+            consumer.getDefaultMQPullConsumerImpl().updateConsumeOffsetToBroker(queue, end, false);
+        }
+    }
+}

@@ -147,6 +147,9 @@ class GroupQuery(_GroupExchange):
 class Pop(Delivery, _GroupExchange):
     """A request for messages of a topic and for their retries. The broker holds it until there are some."""
 
+    _answer: Frame
+    _messages: list[_Record]
+
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups, connection, request)
         self.topic = self.ext["topic"]

@@ -1,0 +1,302 @@
+"""Message faults with the official gRPC client, which reaches the interceptor through RocketMQ's proxy."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import rmqkit
+from rmqkit.checks import judge_clients, traffic_of
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.cluster import Cluster, interception
+from rmqkit.cluster.ports import ports_in_use
+from rmqkit.cluster.topics import wait_topic_everywhere
+from rmqkit.errors import BrokerExitedError
+from rmqkit.faults import MESSAGE_FAULTS, LostCommit, NoRoute, Redeliver, create_fault, inject, kill_leader
+from rmqkit.history import ClientEvent
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.spec.broker_conf import proxy_config
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.proxy]
+
+PROGRAM = (sys.executable, str(Path(__file__).with_name("grpc_shop.py")))
+ORDERS = [f"order-{number}" for number in range(6)]
+
+
+class Shop:
+    """A running ``grpc_shop.py``."""
+
+    def __init__(self, cluster: Cluster, topic: str, process: subprocess.Popen[bytes], output: Path) -> None:
+        assert cluster.interceptor is not None
+        self.cluster, self.interceptor, self.topic = cluster, cluster.interceptor, topic
+        self.process, self.output = process, output
+
+    def printed(self, *events: str) -> list[str]:
+        return [line.split()[1] for line in self.output.read_text().splitlines() if line.startswith(events)]
+
+    def send(self, *bodies: str) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.write("".join(f"{body}\n" for body in bodies).encode())
+        wait_until(
+            lambda: bodies[-1] in self.printed("sent", "refused") or Pending(self.output.read_text()),
+            label="the sends have ended",
+            timeout_s=30,
+        )
+
+    def handled(self) -> list[str]:
+        self.interceptor.wait_consumed()
+        return self.printed("handled")
+
+    def events(self, *kinds: str) -> list[ClientEvent]:
+        return [event for event in self.interceptor.history.client_events() if event.kind in kinds]
+
+    def findings(self) -> list[str]:
+        verdict = judge_clients(self.interceptor.history)
+        return [finding.kind for finding in (*verdict.violations, *verdict.doubts, *verdict.notes)]
+
+
+def new_topic(cluster: Cluster, message_type: str = "NORMAL") -> str:
+    """Create a topic, and a group of the same name that retries twice."""
+    rmqkit.RmqAdmin(cluster).create_topic(topic := f"orders-{secrets.token_hex(4)}", message_type=message_type)
+    group = json.dumps({"groupName": topic, "retryMaxTimes": 2, "consumeMessageOrderly": message_type == "FIFO"})
+    cluster.broker(cluster.leader())._request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=group.encode())
+    return topic
+
+
+@contextmanager
+def open_shop(cluster: Cluster, folder: Path, topic: str = "", *, consumer: str = "push") -> Iterator[Shop]:
+    assert cluster.interceptor is not None
+    topic, output = topic or new_topic(cluster), folder / secrets.token_hex(4)
+    members = len(cluster.interceptor.members(topic)) + 1
+    env = os.environ | cluster.interceptor.environment() | {"HOME": str(folder)}  # the client writes its log there
+    with (
+        output.open("ab") as file,
+        subprocess.Popen([*PROGRAM, topic, consumer], 0, stdin=subprocess.PIPE, stdout=file, env=env) as process,
+    ):
+        try:
+            cluster.interceptor.wait_consuming(topic, members=members, timeout_s=60)
+            yield Shop(cluster, topic, process, output)
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def cluster(rmq_cluster, rmq_interceptor) -> Cluster:
+    return rmq_cluster
+
+
+@pytest.fixture(scope="module")
+def shared_shop(rmq_cluster, rmq_interceptor, tmp_path_factory) -> Iterator[Shop]:
+    with open_shop(rmq_cluster, tmp_path_factory.mktemp("shop")) as shop:
+        shop.send("warm-up")
+        shop.handled()
+        yield shop
+
+
+@pytest.fixture
+def shop(shared_shop: Shop) -> Shop:
+    shared_shop.output.write_text("")
+    return shared_shop
+
+
+def open_ports(endpoint: str, host: str) -> int:
+    """Return how many of a proxy's two ports are open at ``host``."""
+    port = int(endpoint.rpartition(":")[2])
+    return len(ports_in_use((port, port + 1), host=host))
+
+
+def test_the_proxy_listens_only_on_loopback(rmq_interceptor) -> None:
+    assert [open_ports(rmq_interceptor.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
+
+
+def test_a_correct_service_is_recorded_without_a_finding(shop: Shop) -> None:
+    shop.send(*ORDERS, "filtered")
+    assert sorted(shop.handled()) == ORDERS
+    for kind in ("deliver", "ack"):
+        assert sorted(event.body for event in shop.events(kind)) == ORDERS
+    assert shop.findings() == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "hits", "handled"),
+    [
+        ("redeliver", 6, ORDERS * 2),
+        ("deliver-concurrently", 6, ORDERS * 2),
+        ("duplicate-send", 6, ORDERS * 2),
+        ("duplicate-send-new-id", 6, ORDERS * 2),
+        ("lost-ack", 1, [ORDERS[0], *ORDERS]),
+        ("slow-ack", 3, ORDERS),
+        ("busy", 3, ORDERS[3:]),
+        ("flush-timeout", 1, [ORDERS[0], *ORDERS]),
+        ("replica-timeout", 1, ORDERS),
+    ],
+)
+def test_the_effect_of_a_fault(shop: Shop, kind: str, hits: int, handled: list[str]) -> None:
+    with inject(shop.cluster, create_fault(kind)) as injection:
+        shop.send(*ORDERS)
+    assert (sorted(shop.handled()), injection.hits) == (sorted(handled), hits)
+    assert set(shop.printed("sent")) == set(handled)
+    assert sorted(event.body for event in shop.events("ack")) == sorted(handled)
+    assert shop.findings() == (["send-given-up"] if kind == "busy" else [])
+
+
+@pytest.mark.parametrize(("kind", "second"), [("redeliver", "handled"), ("deliver-concurrently", "began")])
+def test_only_concurrent_copies_overlap(shop: Shop, kind: str, second: str) -> None:
+    with inject(shop.cluster, create_fault(kind)):
+        shop.send("slow")
+    steps = [word for word in shop.output.read_text().split() if word in ("began", "handled")]
+    assert (len(steps), steps[1]) == (4, second)
+
+
+@pytest.mark.parametrize(("kind", "consumer"), [("redeliver", "simple"), ("deliver-concurrently", "push")])
+def test_a_fault_hits_a_part_of_a_backlog(cluster: Cluster, tmp_path: Path, kind: str, consumer: str) -> None:
+    topic, bodies = new_topic(cluster), [f"order-{number}" for number in range(16)]
+    with rmqkit.RmqProducer([cluster.interceptor.namesrv_addr]) as producer:
+        for body in bodies:
+            assert isinstance(producer.send_message(OutgoingMessage(topic, body.encode(), tags="order")), Acknowledged)
+        producer.send_acked(topic, b"filtered")
+    fault = create_fault(kind, nth=2, times=2)
+    with inject(cluster, fault), open_shop(cluster, tmp_path, topic, consumer=consumer) as shop:
+        shop.interceptor.wait_consumed(topic, timeout_s=15)
+        first, second = (event.body for event in shop.events("hit"))
+        acked = sorted(event.body for event in shop.events("ack"))
+        assert sorted(shop.handled()) == acked == sorted([*bodies, first, second])
+
+
+def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop: Shop) -> None:
+    shop.send("poison")
+    assert shop.handled() == ["poison"] * 3
+    events = shop.events("deliver", "ack", "send-back", "dead-letter")
+    assert [event.kind for event in events] == ["deliver", "send-back"] * 3 + ["dead-letter"]
+    assert shop.findings() == ["dead-letter"]
+    traffic = traffic_of(shop.interceptor.history)
+    unfit = {kind for kind, fault in MESSAGE_FAULTS.items() if fault.for_traffic(traffic) is None}
+    assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
+
+
+def test_a_lost_commit_is_checked_back(cluster: Cluster, tmp_path: Path) -> None:
+    with open_shop(cluster, tmp_path, new_topic(cluster, "TRANSACTION")) as shop, inject(cluster, LostCommit()):
+        shop.send("transaction")
+        assert shop.handled() == shop.printed("checked") == ["transaction"]
+        lost, answer = shop.events("end-transaction")
+        assert answer.at_ns - lost.at_ns < 5e9
+
+
+def test_later_fifo_messages_do_not_overtake_a_copy(cluster: Cluster, tmp_path: Path) -> None:
+    with open_shop(cluster, tmp_path, new_topic(cluster, "FIFO")) as shop, inject(cluster, Redeliver(times=1)):
+        shop.send("fifo-slow")
+        wait_until(lambda: shop.printed("began") or Pending("nothing"), label="a delivery", timeout_s=30)
+        shop.send("fifo-next")
+        assert shop.handled() == ["fifo-slow", "fifo-slow", "fifo-next"]
+
+
+def test_a_send_fails_without_a_route(cluster: Cluster, rmq_topic: str, request: pytest.FixtureRequest) -> None:
+    producer = rmqkit.RmqProducer(cluster.nameservers, driver="grpc", endpoint=cluster.interceptor.grpc_endpoint)
+    request.addfinalizer(producer.close)
+    with inject(cluster, NoRoute(topic=rmq_topic, times=0)):
+        assert "no route" in producer.send(rmq_topic, b"order").reason
+    wait_until(
+        lambda: isinstance(outcome := producer.send(rmq_topic, b"order"), Acknowledged) or Pending(str(outcome)),
+        label="the route is back",
+        timeout_s=10,
+    )
+
+
+@pytest.mark.long
+def test_nobody_waits_for_killed_members(cluster: Cluster, tmp_path: Path) -> None:
+    with open_shop(cluster, tmp_path) as shop:
+        interceptor = shop.interceptor
+        with open_shop(cluster, tmp_path, shop.topic):
+            assert len(interceptor.members(shop.topic)) == 2
+        wait_until(lambda: len(interceptor.members(shop.topic)) == 1 or Pending("2"), label="1 member", timeout_s=10)
+        shop.send("slow")
+    interceptor.wait_consumed(timeout_s=10)
+
+
+def test_a_proxy_in_docker_with_batches_of_acks(rmq_version: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(interception, "proxy_config", lambda spec: proxy_config(spec) | {"enableBatchAck": "true"})
+    with rmqkit.start_cluster(backend="docker", version=rmq_version, mode="single") as cluster:
+        with rmqkit.intercept(cluster, grpc=True) as interceptor:
+            assert [open_ports(interceptor.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
+            assert list(interceptor.history.client_events()) == []
+            with open_shop(cluster, tmp_path) as shop, inject(cluster, Redeliver()):
+                shop.send(*ORDERS)
+                assert sorted(shop.handled()) == sorted(ORDERS * 2)
+                assert len(shop.events("ack")) == 12
+            assert {event.topic for event in interceptor.history.client_events()} == {shop.topic}
+        assert open_ports(interceptor.grpc_endpoint, "127.0.0.1") == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("backend", ["process", "docker"])
+def test_a_proxy_that_exits_shows_its_log(rmq_version: str, backend: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interception, "proxy_config", lambda _spec: {"rocketMQClusterName": "another"})
+    with rmqkit.start_cluster(backend=backend, version=rmq_version, mode="single") as cluster:
+        with pytest.raises(BrokerExitedError, match="exited at its start") as error:
+            rmqkit.intercept(cluster, grpc=True).__enter__()
+        assert "create system broadcast topic" in "".join(error.value.details)
+
+
+OWNER = """
+import sys, rmqkit
+with rmqkit.start_cluster(backend=sys.argv[1], version=sys.argv[2], mode="single") as cluster:
+    with rmqkit.intercept(cluster, grpc=True, advertise="127.0.0.2") as interceptor:
+        print(interceptor.grpc_endpoint, flush=True)
+        input()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("backend", ["process", "docker"])
+def test_a_proxy_on_another_address_is_removed_after_kill_9(rmq_version: str, backend: str) -> None:
+    command = [sys.executable, "-c", OWNER, backend, rmq_version]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
+        endpoint = owner.stdout.readline()
+        assert [open_ports(endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [0, 2]
+        owner.kill()
+    if backend == "docker":  # as for the cluster's other containers
+        subprocess.run([sys.executable, "-m", "rmqkit", "down", "--stale"], check=True)
+    wait_until(lambda: not open_ports(endpoint, "127.0.0.2") or Pending("open"), label="closed ports", timeout_s=10)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stable_address", [True, False])
+def test_a_service_goes_on_after_a_leader_kill(rmq_version: str, tmp_path: Path, stable_address: bool) -> None:
+    with (
+        rmqkit.start_cluster(backend="process", version=rmq_version, mode="controller") as cluster,
+        rmqkit.intercept(cluster, grpc=True, stable_address=stable_address),
+    ):
+        wait_topic_everywhere(cluster, topic := new_topic(cluster))
+        with open_shop(cluster, tmp_path, topic) as shop:
+
+            def send_one() -> bool | Pending:
+                shop.send(body := secrets.token_hex(4))
+                return body in shop.printed("sent") or Pending("refused")
+
+            shop.send(*ORDERS)
+            shop.handled()
+            with kill_leader(cluster):
+                wait_until(send_one, label="a send to the new leader", timeout_s=15)
+                shop.interceptor.wait_consumed(topic)
+                assert set(shop.printed("sent")) <= set(shop.printed("handled"))
+            assert set(shop.findings()) <= {"send-given-up"}
+
+
+@pytest.mark.long
+def test_rmqkit_run_finds_a_send_that_is_not_repeated(tmp_path: Path) -> None:
+    test = f"echo order | HOME=. {shlex.join(PROGRAM)} orders push | grep sent"
+    options = ["--proxy", "--backend", "process", "--topic", "orders", "--faults", "busy"]
+    command = [sys.executable, "-m", "rmqkit", "run", *options, "--", "sh", "-c", test]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.returncode, "fail under 1 of 1" in result.stdout) == (1, True), result.stdout + result.stderr

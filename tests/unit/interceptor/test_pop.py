@@ -1,0 +1,71 @@
+"""What gRPC consumers make others wait for, and the clusters that cannot have a proxy."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from test_dispatcher import Client, Wire
+
+from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.interception import _proxy
+from rmqkit.errors import NotSupportedError, SpecError
+from rmqkit.faults import Redeliver
+from rmqkit.interceptor import pop
+from rmqkit.protocol.messages import encode_record
+from rmqkit.spec.spec import ClusterSpec
+
+GROUP = {"consumerGroup": "billing", "topic": "orders"}
+
+
+def receive(wire: Wire, consume_type: str = "CONSUME_PASSIVELY", *, count: int = 1) -> Client:
+    proxy, member = Client(wire), {"group": "billing", "clientId": "a", "subscriptionDataSet": [{"topic": "orders"}]}
+    proxy.send(
+        json.dumps({"heartbeatType": "REGISTER", "consumeType": consume_type, **member}), topic=pop.HEARTBEAT_TOPIC
+    )
+    for queue in range(count):
+        proxy.ask(200050, **GROUP, queueId=-1, invisibleTime=10_000)
+        proxy.serve(body=encode_record(b"order", "", topic="orders", queue_id=queue, physical_offset=0, host=bytes(8)))
+    return proxy
+
+
+@pytest.mark.parametrize(("consume_type", "seconds"), [("CONSUME_PASSIVELY", 3), ("CONSUME_ACTIVELY", 10)])
+def test_nobody_waits_for_a_group_that_has_stopped(consume_type: str, seconds: int) -> None:
+    receive(wire := Wire(), consume_type)
+    wire.advance(seconds - 1)
+    assert "billing has not acknowledged 1 message" in wire.dispatcher.unfinished(None)
+    wire.advance(2)
+    assert list(wire.dispatcher.unfinished(None)) == []
+
+
+def test_a_popped_message_leads_to_the_interceptor() -> None:
+    proxy = receive(Wire())
+    assert proxy.connection.endpoint.packed in proxy.got[-1].body
+
+
+@pytest.mark.parametrize("ext", [{"invisibleTime": 60_000}, {"invisibleTime": 1000, "suspend": "true"}])
+def test_the_proxys_own_changes_of_the_invisible_time_are_not_failures(ext) -> None:
+    proxy = receive(wire := Wire())
+    proxy.ask(200053, **GROUP, queueId=0, offset=0, **ext)
+    proxy.serve()
+    assert [event.kind for event in wire.history.client_events()] == ["deliver"]
+
+
+def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pop, "MAX_ENTRIES", 10)
+    monkeypatch.setattr(pop, "_MAX_COPY_BYTES", 6000)
+    receive(wire := Wire(Redeliver()), count=30)
+    group = wire.dispatcher.groups.get_as(pop.PopGroup, "billing")
+    assert [len(table) for table in (group.leases, group.positions, group.copies, group.open_pops)] == [10, 10, 1, 0]
+
+
+def test_rocketmq_4_has_no_proxy() -> None:
+    cluster = SimpleNamespace(backend=object(), spec=ClusterSpec.local(version="4.9.8", base_port=20000))
+    with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), _proxy(cluster, "", "127.0.0.1"):
+        pass
+
+
+def test_a_remote_engine_is_refused() -> None:
+    with pytest.raises(NotSupportedError, match="cannot reach the interceptor"):
+        DockerBackend.start_proxy(SimpleNamespace(address="192.0.2.1"), "name", {}, address="127.0.0.1")

@@ -210,7 +210,7 @@ def repository(outside: WheelInstall) -> WheelInstall:
 
 def recipe(language: str, title: str) -> str:
     """Return the recipe under a heading of docs/ci.md."""
-    section = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8").partition(f"\n## {title}\n")[2]
+    section = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8").partition(f"## {title}\n")[2]
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
@@ -234,3 +234,26 @@ def test_the_recipe_for_jenkins_runs(repository: WheelInstall) -> None:
     for command in re.findall(r"sh '(.+)'", text):
         repository.run("sh", "-xe", "-c", command, RMQKIT_VERSION=version[0])
     assert 'failures="0"' in (repository.example / "junit.xml").read_text(encoding="utf-8")
+
+
+def fault_commands(system: str) -> list[str]:
+    """Return the commands of a CI system's recipe for ``rmqkit run``."""
+    if system == "Jenkins":
+        return re.findall(r"sh '(.+)'", recipe("groovy", "Faults in Jenkins"))
+    jobs = yaml.safe_load(recipe("yaml", f"Faults in {system}"))
+    if system == "GitLab CI":
+        return jobs["faults"]["script"]
+    return [step["run"] for step in jobs["jobs"]["faults"]["steps"] if "run" in step]
+
+
+@pytest.mark.parametrize(
+    "system", ["GitHub Actions", *(pytest.param(name, marks=pytest.mark.long) for name in ("GitLab CI", "Jenkins"))]
+)
+def test_a_recipe_for_rmqkit_run_runs(repository: WheelInstall, system: str) -> None:
+    """The example's order desk takes the place of Maven, which this stage does not have."""
+    requirements = repository.example / "requirements.txt"
+    requirements.write_text(requirements.read_text("utf-8").replace(".whl", ".whl[embedded]"), "utf-8")
+    place = 'import os, orders; orders.OrderDesk(os.environ["NAMESRV_ADDR"], "orders").place("order-1")'
+    script = "\n".join(fault_commands(system)).replace("mvn -q test", f"python -c '{place}'")
+    output = repository.run("sh", "-ec", script, path=repository.bin, FAULTS="busy", GITHUB_STEP_SUMMARY="summary.md")
+    assert "PASSED: your tests pass under 1 fault" in output

@@ -27,6 +27,13 @@ class OrderDesk {
     }
 
     void place(String order) {
+        if (Mistake.IGNORE_STATUS.isPlanted()) {
+            retry.execute(context -> {
+                rocketMq.convertAndSend("orders:placed", order); // does not return the status
+                return null;
+            });
+            return;
+        }
         untilStored(() -> rocketMq.syncSend("orders:placed", message(order)));
     }
 
@@ -39,7 +46,7 @@ class OrderDesk {
         retry.execute(context -> {
             // A flush or replica timeout throws no exception, although the message may be lost.
             SendStatus status = send.get().getSendStatus();
-            if (status != SendStatus.SEND_OK && !Mistake.IGNORE_STATUS.isPlanted()) {
+            if (status != SendStatus.SEND_OK) {
                 throw new MessagingException("the broker answered " + status);
             }
             return status;

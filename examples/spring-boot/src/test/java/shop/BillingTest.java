@@ -1,8 +1,10 @@
 package shop;
 
+import static java.util.Collections.frequency;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.awaitility.Awaitility.await;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -14,12 +16,11 @@ class BillingTest {
     @Autowired Billing billing;
 
     @Test
-    void chargesEachOrderOnce() {
+    void chargesEachOrderOnce() throws InterruptedException {
         desk.place("order-5");
 
         await().atMost(15, SECONDS).untilAsserted(() -> assertThat(billing.charges()).contains("order-5"));
-        // A second charge would come a moment after the first, so keep looking.
-        await().during(1, SECONDS).atMost(3, SECONDS)
-                .untilAsserted(() -> assertThat(billing.charges()).containsOnlyOnce("order-5"));
+        SECONDS.sleep(1); // a second charge would come a moment after the first
+        assertEquals(1, frequency(billing.charges(), "order-5"), "charges of order-5");
     }
 }

@@ -114,13 +114,20 @@ class MemberQuery(Exchange):
         self._group = groups.get(self.client_group)
 
     def reply(self, answer: Frame) -> None:
+        # Go takes an error for an empty list, and gives its queues up for 20 s.
+        if not self.connection.has_server and self.connection in self._group.members:
+            answer = _with_members(answer, self._group.client_ids)
         if self._group.rebalance and answer.command.code == ResponseCode.SUCCESS:
-            members = [*_INVENTED_MEMBERS, *parse_consumer_ids(answer.command.body)]
-            answer = answer.changed(body=json.dumps({"consumerIdList": members}).encode())
+            answer = _with_members(answer, [*_INVENTED_MEMBERS, *parse_consumer_ids(answer.command.body)])
             if not self._group.has_noticed_rebalance:
                 self._group.has_noticed_rebalance = True
                 self.record_hit(self._group.rebalance)
         super().reply(answer)
+
+
+def _with_members(answer: Frame, client_ids: Iterable[str]) -> Frame:
+    body = json.dumps({"consumerIdList": list(client_ids)}).encode()
+    return answer.changed(code=int(ResponseCode.SUCCESS), remark="", body=body)
 
 
 class Delivery(Exchange):

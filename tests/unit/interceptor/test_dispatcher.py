@@ -182,7 +182,7 @@ def test_a_copy_waits_for_the_commit_but_not_forever(commit, after_s) -> None:
 
 def test_a_new_master_gets_the_last_heartbeat_before_any_request() -> None:
     client = Client(Wire(brokers=(STABLE,)), STABLE).join()
-    client.ask(38, consumerGroup="billing")
+    client.ask(30, **QUEUE)
     client.connection.server_lost()
     client.connection.server_connected(client.forwarded.append)
     client.send()
@@ -338,3 +338,11 @@ def test_a_signed_retry_is_shortened_if_the_brokers_have_no_access_control() -> 
     client.dispatcher.shared.checks_signatures = False
     client.send_back(AccessKey="billing", Signature="x")
     assert [sent.ext["delayLevel"] for sent in FrameDecoder().feed(client.forwarded[0])] == ["1"]
+
+
+def test_a_group_keeps_its_members_while_there_is_no_master() -> None:
+    wire = Wire(brokers=(STABLE,))
+    client, _ = Client(wire, STABLE).join("a"), Client(wire, STABLE).join("b")
+    client.connection.server_lost()
+    client.ask(38, consumerGroup="billing")
+    assert (client.got[-1].code, json.loads(client.got[-1].body)) == (0, {"consumerIdList": ["a", "b"]})

@@ -143,7 +143,7 @@ class Interceptor(Closing):
 
     def add_trigger(self, trigger: Trigger) -> None:
         """Add a trigger. It comes before older ones, so that the fault of a run does not hide that of a test."""
-        self._call(lambda: self._shared.triggers.insert(0, trigger))
+        self._call(lambda: self._shared.triggers.append(trigger))
 
     def remove_trigger(self, trigger: Trigger) -> None:
         """Let a trigger take nothing more. Does nothing if it was removed before."""

@@ -13,7 +13,7 @@ from typing import Any
 
 client = importlib.import_module("rocketmq.client")  # it has no type hints
 printing = threading.Lock()
-consumers = []
+consumers: list[object] = []
 
 
 def emit(**line: object) -> None:

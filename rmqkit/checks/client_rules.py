@@ -14,7 +14,7 @@ WITH changes AS (
   FROM client_events WHERE kind IN ('subscribe', 'leave')),
 members AS (
   SELECT client_group, connection, address, any_value(client) AS client, min(at_ns) AS joined_ns,
-    coalesce(max(at_ns) FILTER (kind = 'leave'), (SELECT max(at_ns) FROM client_events)) AS left_ns,
+    coalesce(max(at_ns) FILTER (kind = 'leave'), 9e18::BIGINT) AS left_ns,
     list(detail ORDER BY seq) FILTER (detail <> '') AS subscriptions
   FROM changes GROUP BY client_group, connection, address, stay),
 pairs AS (

@@ -88,6 +88,13 @@ class Fault(abc.ABC):
     """Whether the fault needs a cluster that rmqkit started."""
     docker_requirement: ClassVar[str] = ""
     """The required feature that clusters of plain processes lack; empty if the fault works without Docker."""
+    advice: ClassVar[str] = (
+        "While a server is down or slow, sends fail and messages come again. Make the handler idempotent, and retry "
+        "sends for a minute: in production, clients need 30 s or more to find a new master."
+    )
+    """The real situation, and what a correct service does."""
+    needs: ClassVar[str] = "a send, and a test that lasts until the fault is noticed"
+    """What a service's clients must do so that the fault can hit them."""
     spec_overrides: ClassVar[Mapping[str, Any]] = {}
     """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 

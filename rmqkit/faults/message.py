@@ -29,10 +29,6 @@ class MessageFault(Fault):
 
     subject: ClassVar[type[Exchange]]
     """The kind of request that :meth:`hit` gets."""
-    needs: ClassVar[str]
-    """What clients must do so that the fault can hit."""
-    advice: ClassVar[str]
-    """The real situation, and what a correct service does."""
     outlasts_block: ClassVar[bool] = False
     """Whether it hits after a call of the client has returned. If so, the revert waits for what was sent until then."""
     topic: str | None = None
@@ -265,7 +261,7 @@ class Busy(ProducerFault):
     kind: ClassVar[str] = "busy"
     advice: ClassVar[str] = (
         "An overloaded broker refuses sends, and clients give up after at most three attempts. Send again after a "
-        "pause, or report the failure to your caller."
+        "pause. If that is your caller's job, let the test do it."
     )
     times: int = 3
 
@@ -359,7 +355,7 @@ class Rebalance(ConsumerFault):
     """Right after a delivery, take a group's queues away for 2 s. It then gets that delivery again."""
 
     kind: ClassVar[str] = "rebalance"
-    needs: ClassVar[str] = "a delivery to a group that divides its queues"
+    needs: ClassVar[str] = "a group that divides its queues, and runs for 3 s after a delivery"
     advice: ClassVar[str] = (
         "Queues move whenever a member joins or leaves. Deliveries pause, and uncommitted messages come again. Make "
         "the handler idempotent, and keep no state for a queue in memory."

@@ -74,7 +74,7 @@ CREATE TABLE client_events (
   seq BIGINT, at_ns BIGINT, kind VARCHAR, connection BIGINT, address VARCHAR, client VARCHAR, client_group VARCHAR,
   broker_group VARCHAR, topic VARCHAR, queue BIGINT, queue_offset BIGINT, reached BIGINT, message_id VARCHAR,
   keys VARCHAR, body VARCHAR, checksum BIGINT, attempt BIGINT, code BIGINT, fault VARCHAR, detail VARCHAR,
-  label AS (trim(message_id || ' ' || if(keys = '', body[:60], keys))));
+  label AS (coalesce(nullif(nullif(keys, ''), message_id), nullif(body[:60], ''), message_id)));
 CREATE TABLE ranges (
   replica names, topic names, queue BIGINT, first_offset BIGINT, end_offset BIGINT, at_ns BIGINT, log_start BIGINT,
   reads_before BIGINT, seq BIGINT);

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from typing import Any
 
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame
@@ -109,7 +110,7 @@ def _retry_route(cluster_info: Command, *, missing: Frame) -> Frame:
     if not brokers:
         return missing
     queue = {"perm": READ_PERMISSION | WRITE_PERMISSION, "readQueueNums": 1, "writeQueueNums": 1, "topicSysFlag": 0}
-    route: dict[str, object] = {
+    route: dict[str, Any] = {
         "brokerDatas": [
             {"brokerAddrs": dict(broker.addresses), "brokerName": broker.name, "cluster": broker.cluster}
             for broker in brokers

@@ -12,7 +12,7 @@ from rmqkit.errors import DamagedMessageError
 from rmqkit.interceptor.addresses import with_own_ids, with_own_store_host
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.exchange import Exchange, Queue, Trigger, is_internal, parse_int
-from rmqkit.interceptor.groups import ConsumerGroups, Copy
+from rmqkit.interceptor.groups import ConsumerGroups, Copy, Rewind
 from rmqkit.interceptor.producers import SendFields, message_fields
 from rmqkit.protocol.bodies import parse_consumer_ids
 from rmqkit.protocol.codes import ResponseCode
@@ -60,6 +60,9 @@ class _QueueExchange(Exchange):
             progress.committed = offset
             reached = max(progress.reached, self.groups.looked_up.get(self.queue, 0)) if progress.position >= 0 else -1
             self.record("commit", queue=self.queue.queue, offset=offset, reached=reached)
+            if progress.doubled_at is not None and offset >= progress.delivered_end:
+                self.group.allow_for_copy(self.shared.clock.time() - progress.doubled_at)
+                progress.doubled_at = None
 
 
 class Commit(_QueueExchange):
@@ -81,11 +84,11 @@ class OffsetQuery(_QueueExchange):
     def reply(self, answer: Frame) -> None:
         progress = self.progress
         progress.has_no_offset = answer.command.code == ResponseCode.QUERY_NOT_FOUND
-        progress.is_rewound = progress.rewind_to >= 0
         if answer.command.code == ResponseCode.SUCCESS:
             offset = int(answer.command.ext["offset"])
-            if progress.is_rewound:
-                offset = progress.position = progress.committed = min(offset, progress.rewind_to)
+            if progress.rewind:
+                progress.rewind.is_known = True
+                offset = progress.position = progress.committed = min(offset, progress.rewind.offset)
                 answer = answer.with_ext(offset=str(offset))
             progress.reached = max(progress.reached, offset)
         super().reply(answer)
@@ -117,11 +120,8 @@ class MemberQuery(Exchange):
         # Go takes an error for an empty list, and gives its queues up for 20 s.
         if not self.connection.has_server and self.connection in self._group.members:
             answer = _with_members(answer, self._group.client_ids)
-        if self._group.rebalance and answer.command.code == ResponseCode.SUCCESS:
+        if self._group.is_rebalancing and answer.command.code == ResponseCode.SUCCESS:
             answer = _with_members(answer, [*_INVENTED_MEMBERS, *parse_consumer_ids(answer.command.body)])
-            if not self._group.has_noticed_rebalance:
-                self._group.has_noticed_rebalance = True
-                self.record_hit(self._group.rebalance)
         super().reply(answer)
 
 
@@ -185,8 +185,9 @@ class Pull(Delivery, _QueueExchange):
         if progress.has_no_offset:
             progress.has_no_offset = False
             self.record("start", queue=self.queue.queue, offset=self._offset)
-        if progress.is_rewound:
-            progress.is_rewound, progress.rewind_to = False, -1
+        if progress.rewind and progress.rewind.is_known:
+            self.record_hit(progress.rewind.trigger, queue=self.queue.queue, offset=self._offset)
+            progress.rewind = None
         progress.position, progress.reached = self._offset, max(progress.reached, self._offset)
         progress.pulls[self.connection] = self
         if int(self.ext["sysFlag"]) & _HAS_COMMIT:
@@ -236,7 +237,7 @@ class Pull(Delivery, _QueueExchange):
         except DamagedMessageError:
             self.reply(answer)
             return
-        self.can_rebalance = bool(self.group.members) and not (self.group.is_broadcast or self.group.rebalance)
+        self.can_rebalance = bool(self.group.members) and not (self.group.is_broadcast or self.group.is_rebalancing)
         self.offer(self._messages)
 
     def deliver(self, *, with_copies: bool = False) -> None:
@@ -245,6 +246,8 @@ class Pull(Delivery, _QueueExchange):
             self.progress.delivered_end = self._messages[-1][0].queue_offset + 1
             self.progress.delivered_at = self._clock.time()
             self._record_deliveries(self._messages)
+        if with_copies and self.group.is_push:
+            self.progress.doubled_at = self._clock.time()
         if with_copies and _IS_CPP.search(self.request.raw):  # it handles a whole answer in one thread
             self._keep_copy(waits_for_commit=False)
         elif with_copies:
@@ -268,14 +271,13 @@ class Pull(Delivery, _QueueExchange):
     def deliver_and_rebalance(self) -> None:
         """Pass the messages to the client, and take its queues away before its commit of them is stored."""
         assert self.trigger is not None
-        self.progress.rewind_to = self.taken[0][0].queue_offset
         self.deliver()
-        self.group.force_rebalance(self.trigger)
+        self.group.force_rebalance(self.progress, Rewind(self.trigger, self.taken[0][0].queue_offset))
 
     def _deliver_copy(self, copy: Copy, *, handled_s: float) -> None:
         # A message that was sent back comes again anyway.
         if messages := [item for item in copy.messages if _identity(fields_of(item[0])) not in self.group.retrying]:
-            self.group.busy_until = max(self.group.busy_until, self._clock.time() + 1.5 * handled_s + 0.1)
+            self.group.allow_for_copy(handled_s)
             self._record_deliveries(messages, copy.trigger)
             self._answer_here(ResponseCode.SUCCESS, "FOUND", b"".join(record for _, record in messages))
 

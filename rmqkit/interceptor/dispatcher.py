@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import count
@@ -73,6 +74,9 @@ class Dispatcher:
 
     def from_server(self, connection: Connection, data: bytes) -> None:
         for request in connection.from_server(data):
+            if request.command.code == RequestCode.RESET_CONSUMER_CLIENT_OFFSET:  # any offset may be committed now
+                queues = self.shared.queues.get(request.command.ext["topic"], ())
+                self.groups.looked_up.update(dict.fromkeys(queues, sys.maxsize))
             if request.command.code != RequestCode.CHECK_TRANSACTION_STATE:
                 connection.to_client(request.raw)
                 continue
@@ -90,7 +94,9 @@ class Dispatcher:
     def unfinished(self, consumer_group: str | None) -> Iterator[str]:
         """Describe everything that keeps a group, or with None any group, from having consumed all messages."""
         yield from self.transactions.unfinished()
-        for group in self.groups.select(consumer_group):
+        if not (groups := self.groups.select(consumer_group)):
+            yield "no consumer is connected"
+        for group in groups:
             yield from group.unfinished()
 
     def _send(self, connection: Connection, request: Frame) -> Exchange:

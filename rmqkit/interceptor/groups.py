@@ -19,6 +19,7 @@ from rmqkit.protocol.messages import StoredMessage
 
 REBALANCE_S: Final = 2.0
 """How long a group has no queues in a forced rebalance. Java clients of 5.x rebalance at most once per second."""
+_REWIND_TIMEOUT_S: Final = 10.0
 _MAX_GROUPS: Final = 1000
 
 G = TypeVar("G", bound="ConsumerGroup")
@@ -46,6 +47,16 @@ class Copy:
 
 
 @dataclass
+class Rewind:
+    """The offset at which the next member to get a queue begins."""
+
+    trigger: Trigger
+    offset: int
+    is_known: bool = False
+    """Whether a member has asked for it. An orderly one asks twice before it pulls."""
+
+
+@dataclass
 class Progress:
     """How far a consumer group is in one queue. Offsets are -1 until they are known."""
 
@@ -60,9 +71,9 @@ class Progress:
     """Whether the group was told that it has no stored offset, and has not pulled since."""
     hidden_by: Trigger | None = None
     """The last trigger that hid the stored offset."""
-    rewind_to: int = -1
-    is_rewound: bool = False
-    """Whether a member was given ``rewind_to``, and has not pulled since. An orderly one asks twice."""
+    rewind: Rewind | None = None
+    doubled_at: float | None = None
+    """When a message was last delivered together with a copy; None once it is committed."""
     unknown_version: str | None = None
     """The last version of the subscription that the broker did not know."""
     copy: Copy | None = None
@@ -76,9 +87,7 @@ class ConsumerGroup:
         self.name = name
         self.members: dict[Connection, ConsumerData] = {}
         self.is_push = self.is_broadcast = False
-        self.rebalance: Trigger | None = None
-        """The trigger that has taken the group's queues away."""
-        self.has_noticed_rebalance = False
+        self.is_rebalancing = False
         self.busy_until = 0.0
         """Until when handlers may be working on copies, whose end no commit shows."""
         self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
@@ -128,17 +137,26 @@ class ConsumerGroup:
             for pull in pulls.values():
                 pull.end_wait()
 
-    def force_rebalance(self, trigger: Trigger) -> None:
-        """Let other members take all queues for :data:`REBALANCE_S`."""
+    def force_rebalance(self, progress: Progress, rewind: Rewind) -> None:
+        """Let other members take all queues for :data:`REBALANCE_S`, and rewind one of them."""
 
         def give_back() -> None:
-            self.rebalance = None
+            self.is_rebalancing = False
             self.end_waits()
             self._notify_members()
 
-        self.rebalance, self.has_noticed_rebalance = trigger, False
+        def give_up() -> None:  # the member has kept its queues
+            if progress.rewind is rewind:
+                progress.rewind = None
+
+        self.is_rebalancing, progress.rewind = True, rewind
         self._notify_members()
         self._shared.clock.call_later(REBALANCE_S, give_back)
+        self._shared.clock.call_later(_REWIND_TIMEOUT_S, give_up)
+
+    def allow_for_copy(self, handled_s: float) -> None:
+        """Give the handler of a copy half as long again as that of its original took. No commit shows its end."""
+        self.busy_until = max(self.busy_until, self._shared.clock.time() + 1.5 * handled_s + 0.1)
 
     def _notify_members(self) -> None:
         request = Command.request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext={"consumerGroup": self.name})
@@ -172,10 +190,10 @@ class ConsumerGroup:
 
     def under_fault(self) -> Iterator[str]:
         """Describe the copies that are still due, and a rebalance that is not over."""
-        if self.rebalance:
+        if self.is_rebalancing:
             yield f"{self.name} is rebalancing"
         for queue, progress in self._queues(self._topics()):
-            if progress.copy or progress.rewind_to >= 0:
+            if progress.copy or progress.rewind:
                 yield f"messages in {queue} are still to be delivered to {self.name} again"
         if self.busy_until > self._shared.clock.time():
             yield f"{self.name} is handling copies"

@@ -6,6 +6,7 @@ import re
 import secrets
 import zlib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import (
     FLAG_COMPRESSED,
     KEYS,
+    MAX_BODY_BYTES,
     UNIQUE_KEY,
     decode_batch,
     decode_properties,
@@ -51,15 +53,13 @@ _END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
 
 def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) -> dict[str, Any]:
     """Return the fields of a ``ClientEvent`` that describe a message. ``body`` may be compressed."""
-    size = 4 * BODY_CHARACTERS  # in UTF-8
-    try:
-        start = zlib.decompressobj().decompress(body, size) if sys_flag & FLAG_COMPRESSED else body[:size]
-    except zlib.error:
-        start = b"(compressed)"
+    if sys_flag & FLAG_COMPRESSED:  # the checksum must not change if a client compresses a retry
+        with suppress(zlib.error):  # LZ4 or ZSTD
+            body = zlib.decompressobj().decompress(body, MAX_BODY_BYTES)
     return {
         "message_id": properties.get(UNIQUE_KEY, "")[:BODY_CHARACTERS],
         "keys": properties.get(KEYS, "").strip()[:BODY_CHARACTERS],
-        "body": start.decode(errors="replace")[:BODY_CHARACTERS],
+        "body": body[: 4 * BODY_CHARACTERS].decode(errors="replace")[:BODY_CHARACTERS],
         "checksum": zlib.crc32(body),
     }
 

@@ -120,11 +120,11 @@ class Interceptor(Closing):
             for group in groups:
                 yield from group.unread(members=members)
 
-        hint = f"check that the consumer runs, that its NameServer is {self.namesrv_addr}, and that its topics exist"
+        hint = f"check that the topics exist, and that each consumer uses {self.namesrv_addr} and its own client id"
         self._wait(unread, f"{consumer_group or 'every consumer group'} reads its queues", timeout_s, hint)
 
     def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = 30.0) -> None:
-        """Wait until a consumer group (None: every connected one) has committed all messages.
+        """Wait until a consumer group has committed all messages. None stands for all connected ones: at least one.
 
         This includes retries, check-backs and the copies of faults, but not delayed messages. No commit shows the end
         of a copy, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
@@ -136,7 +136,7 @@ class Interceptor(Closing):
             if time.monotonic() < max(began, self._shared.active_at) + _QUIET_S:
                 yield "messages are still being sent or delivered"
 
-        hint = "stop sending first; check whether a handler hangs or keeps failing"
+        hint = "stop sending first; check that the consumer still runs, and that no handler hangs or keeps failing"
         self._wait(unfinished, f"{consumer_group or 'every consumer group'} has consumed everything", timeout_s, hint)
 
     # -- For faults

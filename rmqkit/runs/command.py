@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import xml.etree.ElementTree as ET
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -28,6 +28,11 @@ _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 _GO_FAILURE: Final = re.compile(r"\s*--- FAIL: (\S+) \([0-9.]+s\)()")
 _GO_MESSAGE: Final = re.compile(r"\s+\S+\.go:[0-9]+: \S")
 _PYTEST_FAILURE: Final = re.compile(r"(?:FAILED|ERROR) (\S+\.py::[^\s\[]+(?:\[.*?\])?)(?: - (.*))?")
+_ABORT: Final = re.compile(
+    r"panic: |fatal error: |FAIL\s.*\[(build|setup) failed]"  # go test
+    r"|!+ .*(stopping after|Interrupt|Exit).* !+$|INTERNALERROR>"  # pytest
+    r"|\[ERROR] .*(mvn <args> -rf |COMPILATION ERROR|forked VM terminated)"  # Maven
+)
 _XML_FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
 """Surefire calls a failure flaky if its own rerun passes. By then, a counted fault is used up."""
 
@@ -42,6 +47,8 @@ class Command:
         self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float, on_line: Callable[[str], None]
     ) -> None:
         self.timed_out = False
+        self.was_aborted = False
+        """Whether the output shows that some tests may not have run."""
         self.duration_s = 0.0
         self.tail: deque[str] = deque(maxlen=TAIL_LINES)
         self.failed_tests: dict[str, str] = {}
@@ -117,6 +124,9 @@ class Command:
         self.tail.append(line[:_MAX_TEXT])
         if match := _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line):
             self.failed_tests[_one_line(match[1])] = _one_line(match[2] or "")
+            if self.failed_tests.get(parent := match[1].rpartition("/")[0]) == "":  # in Go, it fails with its subtest
+                del self.failed_tests[parent]
+        self.was_aborted |= bool(_ABORT.match(line))
 
 
 def uncached_environment() -> dict[str, str]:
@@ -148,6 +158,7 @@ def _default_reports() -> Iterator[str]:
 def read_reports(paths: Iterable[str]) -> tuple[dict[str, str], list[str]]:
     """Return the message of each failed test in JUnit XML files, and a line for each file that cannot be read."""
     failed, problems = {}, []
+    classes: dict[str, set[str]] = defaultdict(set)
     for path in sorted(paths):
         try:
             cases = ET.parse(path).iter("testcase")  # noqa: S314 - the user's own command wrote it
@@ -155,13 +166,16 @@ def read_reports(paths: Iterable[str]) -> tuple[dict[str, str], list[str]]:
             problems.append(f"{path} cannot be read as JUnit XML: {error}")
             continue
         for case in cases:
-            owner = re.split(r"[./]", case.get("classname", ""))[-1]
-            name = _one_line(".".join(filter(None, (owner, case.get("name") or "unnamed"))))
+            owner = case.get("classname", "")
+            classes[re.split(r"[./]", owner)[-1]].add(owner)
             for child in case:
                 if child.tag in _XML_FAILURES:
-                    failed[name] = _one_line(child.get("message") or child.text or "")
-    return failed, problems
+                    failed[owner, case.get("name") or "unnamed"] = _one_line(child.get("message") or child.text or "")
+    # A class keeps its package only if another one has the same name.
+    shown = {owner: short if len(owners) == 1 else owner for short, owners in classes.items() for owner in owners}
+    return {_one_line(f"{shown[owner]}.{name}".lstrip(".")): text for (owner, name), text in failed.items()}, problems
 
 
 def _one_line(text: str) -> str:
-    return " ".join(text.split())[:_MAX_TEXT].rstrip()
+    line = " ".join(text.split())
+    return line if len(line) <= _MAX_TEXT else f"{line[:_MAX_TEXT]}…"

@@ -31,6 +31,7 @@ class Attempt:
     hits: int | None = None
     exit_code: int | None = 0
     timed_out: bool = False
+    was_aborted: bool = False
     failed_tests: Mapping[str, str] = field(default_factory=dict)
     unread_reports: Sequence[str] = ()
     duration_s: float = 0.0
@@ -45,7 +46,7 @@ class Attempt:
     @property
     def failures(self) -> dict[str, str]:
         """Everything that went wrong, by the name under which it can be accepted."""
-        failures = {**self.failed_tests, **self.violations}
+        failures = {**self.violations, **self.failed_tests}
         if self.timed_out:
             failures[TIME_LIMIT] = f"the command was stopped after {self.duration_s:.0f} s; see --time-limit"
         elif self.exit_code and (not self.failed_tests or self.exit_code > 128):  # a failed test explains no signal
@@ -84,7 +85,11 @@ class Trial:
 
     @property
     def failures(self) -> dict[str, str]:
-        return {name: text for attempt in self.attempts for name, text in attempt.failures.items()}
+        """The failures of all attempts. Their messages are from the first, as are the hits and the notes."""
+        failures: dict[str, str] = {}
+        for attempt in self.attempts:
+            failures |= {name: text for name, text in attempt.failures.items() if name not in failures}
+        return failures
 
     @property
     def new_failures(self) -> list[str]:
@@ -110,6 +115,10 @@ class Trial:
         if self.is_flaky and not self.has_violation:
             doubts.append("your tests failed once and passed once: a test is flaky, or your service has a race")
         doubts += dict.fromkeys(doubt for attempt in self.attempts for doubt in attempt.doubts)
+        if not self.new_failures and any(
+            each.was_aborted and each.exit_code and each.failed_tests for each in self.attempts
+        ):
+            doubts.append("the command stopped early, so an accepted failure may hide others; let it run all tests")
         if self.missed and self.new_failures:
             doubts.append("the fault hit nothing, so it does not explain the failure; does a test keep state?")
         elif self.missed:
@@ -118,7 +127,8 @@ class Trial:
 
     @property
     def status(self) -> VerdictStatus:
-        if self.has_violation or (self.new_failures and not (self.is_flaky or self.missed)):
+        rejected = any(doubt.kind == "connection-rejected" for each in self.attempts for doubt in each.clients.doubts)
+        if self.has_violation or (self.new_failures and not (self.is_flaky or self.missed or self.error or rejected)):
             return FAILED
         return INCONCLUSIVE if self.doubts or not self.attempts else PASSED
 

@@ -19,7 +19,7 @@ from rmqkit.artifacts.collect import ArtifactCollector, save_logs
 from rmqkit.artifacts.run_folder import HISTORY
 from rmqkit.checks import Traffic, judge_clients, traces, traffic_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, RmqkitError, UsageError, error_summary
+from rmqkit.errors import FaultError, RmqkitError, UsageError, error_summary, installed_paths
 from rmqkit.faults import MESSAGE_FAULTS, Fault, Kill, MessageFault, inject
 from rmqkit.faults.schedule import ALL_FAULTS, changed_fields, create_fault, parse_kind
 from rmqkit.history import History, save_history
@@ -31,15 +31,13 @@ from rmqkit.runs.recorder import unfinished, unused_folder
 from rmqkit.runs.sandbox import SandboxPlan, start_sandbox
 from rmqkit.runs.trial_results import EXIT_CODE, FAILED, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults
 from rmqkit.signals import signals_deferred
-from rmqkit.spec.security import hide_secrets
+from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.waiting import Deadline
 
 ACCEPTED_FILE: Final = "rmqkit-accepted.txt"
 OUTPUT: Final = "output.log"
 MAX_TRACES: Final = 200
-_CLUSTER_ADVICE: Final = (
-    "While a server is down or slow, sends fail and messages come again. Retry sends, and make the handler idempotent."
-)
+_SECRET_OPTION: Final = re.compile(rf"(?i)(?<![\w-])(--?[\w.-]*(?:{SECRET_NAME.pattern})[\w.-]*[= \0])(?!-)[^\0]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +121,12 @@ class TrialPlan:
         return [*(FaultChoice(kind.kind, kind, is_optional=True) for kind in others), *named]
 
 
+def shown_command(argv: Sequence[str]) -> str:
+    """Return a command for results, without the values of options and settings whose names suggest a secret."""
+    words = _SECRET_OPTION.sub(rf"\1{HIDDEN}", "\0".join(argv)).split("\0")
+    return shlex.join(map(hide_secrets, words))
+
+
 def middle_send(history: History) -> int:
     """Return the number of the request in the middle of all sends. Sends in a row to one queue may be one batch."""
     queues = ((event.connection, event.topic, event.queue) for event in history.client_events() if event.kind == "send")
@@ -180,7 +184,7 @@ class TrialRunner:
             raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
         self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
         accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
-        self.results = TrialResults(command=shlex.join(map(hide_secrets, self.argv)), accepted=accepted)
+        self.results = TrialResults(command=shown_command(self.argv), accepted=accepted)
         self._environment = uncached_environment()
         self._limit_s = self.plan.time_limit_s or math.inf
 
@@ -204,10 +208,7 @@ class TrialRunner:
         self._limit_s = self.plan.time_limit_s or 120 + 3 * first.attempts[-1].duration_s
         for choice in self.plan.choices():
             trial = Trial(choice.name, accepted={*first.accepted}, is_optional=choice.is_optional)
-            if issubclass(choice.kind, MessageFault):
-                trial.advice, trial.needs = choice.kind.advice, choice.kind.needs
-            else:
-                trial.advice, trial.needs = _CLUSTER_ADVICE, "a send, and time to take effect"
+            trial.advice, trial.needs = installed_paths(choice.kind.advice), choice.kind.needs
             if (fault := choice.fault(traffic)) is None:
                 self.results.left_out[choice.name] = f"it needs {trial.needs}"
                 continue
@@ -230,7 +231,7 @@ class TrialRunner:
         if self.plan.faults and trial.status is FAILED and not trial.has_violation:
             self.on_progress(f"it failed; running it again {when}")
             history = self._attempt(trial, fault, choice)
-        if self.plan.accept and not trial.missed:
+        if self.plan.accept and not trial.missed and not any(attempt.doubts for attempt in trial.attempts):
             self._accept(trial)
         return history
 
@@ -253,13 +254,16 @@ class TrialRunner:
                 command, hits = self._execute(cluster, fault, choice, log=folder / OUTPUT)
                 cluster.check_alive()  # the tests are not to blame for a broker that crashed
                 failed_tests, unread = read_reports(path for path, _ in find_reports(self.plan.junit) - old_reports)
+                if not (failed_tests and self.plan.junit):  # named reports may be those of pytest or Go
+                    failed_tests |= command.failed_tests
                 attempt = Attempt(
                     folder=folder.name,
                     clients=judge_clients(history),
                     hits=hits,
                     exit_code=command.exit_code,
                     timed_out=command.timed_out,
-                    failed_tests=failed_tests or command.failed_tests,
+                    failed_tests=failed_tests,
+                    was_aborted=command.was_aborted,
                     unread_reports=unread,
                     duration_s=round(command.duration_s, 3),
                     mode=cluster.spec.mode if cluster.spec else "",
@@ -303,8 +307,9 @@ class TrialRunner:
                     if not fault.applies_quickly:
                         holding.close()
                     with injecting as injection:
+                        in_time = command.exit_code is None or not fault.applies_quickly
                         holding.close()
                         end = Deadline.after(max(choice.hold_s, fault.min_duration_s(cluster)))
                         command.wait(lambda: end.passed)
                     command.wait()
-            return command, int(all(event.step != NO_EFFECT for event in injection.events))
+            return command, int(in_time and all(event.step != NO_EFFECT for event in injection.events))

@@ -81,6 +81,11 @@ def test_without_a_client_no_fault_is_tried() -> None:
     assert "left out: all" in out
 
 
+def test_a_failure_without_a_client_is_not_accepted() -> None:
+    run("--accept", "echo '--- FAIL: TestOld (0.1s)'; exit 1", expect=1)
+    assert not Path("rmqkit-accepted.txt").exists()
+
+
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")

@@ -196,7 +196,7 @@ def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> Non
     assert "\nnone - 2 - -\nbusy 4 1 1 -\nlost-commit - - - 2\nbusy: An overloaded broker" in output
     assert "busy (1 hit): An overloaded broker" in output
     assert "never got SEND_OK" in output
-    assert "broker address for services: stable" in output
+    assert "master address: stable" in output
 
 
 def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
@@ -205,7 +205,7 @@ def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
     assert "1 passed, 1 skipped" in output
     assert "busy hit nothing: no client used rmq_interceptor.namesrv_addr" in output
     assert "INCONCLUSIVE: no fault hit anything" in output
-    assert "broker address for services: one for each broker" in output
+    assert "master address: one for each broker" in output
 
 
 TWO_SUBSCRIPTIONS = f"""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import zlib
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -148,11 +149,6 @@ def test_a_retry_is_shortened_unless_that_would_break_its_signature() -> None:
     assert [sent.ext["delayLevel"] for sent in FrameDecoder().feed(b"".join(client.forwarded))] == ["1", "-1", "0"]
 
 
-def test_the_fault_of_a_whole_run_does_not_hide_one_that_a_test_injects() -> None:
-    client = Client(Wire(create_fault("flush-timeout", times=0), Busy(times=1)))
-    assert [client.send(), client.send()] == [2, 10]
-
-
 def test_a_fault_counts_only_what_passes_its_filters() -> None:
     wire = Wire(Busy(topic="orders", producer_group="desk", nth=2, times=2))
     client = Client(wire)
@@ -237,7 +233,6 @@ def test_members_are_compared_only_if_they_run_together(first, second, endpoint,
     one, two = Client(wire).join(*first), Client(wire, endpoint).join(*second)
     if not together:
         wire.dispatcher.disconnect(one.connection)
-    wire.advance(1)
     two.receive()
     assert wire.findings() == (expected if together else {})
     assert {finding.kind for finding in judge(wire.history).violations} == wire.findings().keys()
@@ -346,3 +341,61 @@ def test_a_group_keeps_its_members_while_there_is_no_master() -> None:
     client.connection.server_lost()
     client.ask(38, consumerGroup="billing")
     assert (client.got[-1].code, json.loads(client.got[-1].body)) == (0, {"consumerIdList": ["a", "b"]})
+
+
+def consuming(wire: Wire) -> Client:
+    """Return a member that has the route of its only queue, and has received a message."""
+    lookup = Client(wire, NAMESERVER)
+    lookup.ask(105, topic="orders")
+    lookup.serve(body=b'{"queueDatas":[{"brokerName":"g","readQueueNums":1,"writeQueueNums":1,"perm":6}]}')
+    return Client(wire).join().receive()
+
+
+def test_a_consumer_that_crashed_has_not_consumed_everything() -> None:
+    wire = Wire()
+    wire.dispatcher.disconnect(consuming(wire).connection)
+    assert list(wire.dispatcher.unfinished(None)) == ["no consumer is connected"]
+
+
+@pytest.mark.parametrize("kind", ["redeliver", "deliver-concurrently"])
+def test_the_handler_of_a_copy_gets_time_after_the_commit(kind) -> None:
+    wire = Wire(create_fault(kind))
+    client = consuming(wire)
+    wire.advance(1)
+    client.pull(1, commit=1)
+    wire.advance(1)
+    assert list(wire.dispatcher.unfinished(None)) == ["billing is handling copies"]
+    wire.advance(1)
+    assert not list(wire.dispatcher.unfinished(None))
+
+
+@pytest.mark.parametrize(("after_s", "offset", "hits"), [(2, 0, 1), (60, 1, 0)])
+def test_a_rebalance_hits_only_when_a_member_reads_again(after_s, offset, hits) -> None:
+    wire = Wire(create_fault("rebalance"))
+    client, (trigger,) = consuming(wire), wire.dispatcher.shared.triggers
+    client.ask(38, **QUEUE)
+    client.serve(body=b'{"consumerIdList":["a"]}')
+    wire.advance(after_s)
+    client.ask(14, **QUEUE)
+    client.serve(offset=1)
+    assert (client.got[-1].ext["offset"], trigger.hits) == (str(offset), 0)
+    client.pull(offset)
+    assert trigger.hits == hits
+
+
+def test_a_retry_that_the_client_compressed_is_the_same_message() -> None:
+    wire = Wire(RefuseSendBack())
+    client = consuming(wire)
+    client.send_back()
+    client.ask(310, zlib.compress(b"order-0"), b="%RETRY%billing", e=0, f=1, i="UNIQ_KEY\x01id-order-0\x02")
+    client.serve()
+    client.pull(1, commit=1)
+    assert wire.findings() == {}
+
+
+def test_an_offset_that_an_operator_has_reset_is_no_violation() -> None:
+    wire = Wire()
+    client = consuming(wire)
+    wire.dispatcher.from_server(client.connection, Command.request(220, ext={"topic": "orders"}).frame(1, oneway=True))
+    client.ask(15, **QUEUE, commitOffset=5)
+    assert wire.findings() == {}

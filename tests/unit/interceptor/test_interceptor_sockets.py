@@ -12,6 +12,7 @@ from loopback_peer import Behaviour, LoopbackPeer, commands_from, echo, until
 
 from rmqkit.checks import judge_clients
 from rmqkit.cluster.ports import ports_in_use, reserve_block
+from rmqkit.faults import Busy, FlushTimeout
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.server import Interceptor
@@ -80,3 +81,12 @@ def test_the_port_is_closed_while_its_server_is_down() -> None:
         until(accepts)
         with connect(interceptor) as stream:
             assert is_served(stream)
+
+
+def test_the_fault_of_a_whole_run_does_not_hide_one_that_a_test_injects() -> None:
+    with in_front_of(echo) as interceptor, connect(interceptor) as stream:
+        for fault in (FlushTimeout(times=0), Busy(times=1)):
+            interceptor.add_trigger(fault.trigger())
+        for number, expected in enumerate((2, 10)):
+            stream.sendall(Command.request(310, ext={"b": "orders", "e": 0, "f": 0}).frame(number))
+            assert next(commands_from(stream)).code == expected

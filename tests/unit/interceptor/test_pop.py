@@ -31,12 +31,12 @@ def receive(wire: Wire, consume_type: str = "CONSUME_PASSIVELY", *, count: int =
 
 
 @pytest.mark.parametrize(("consume_type", "seconds"), [("CONSUME_PASSIVELY", 3), ("CONSUME_ACTIVELY", 10)])
-def test_nobody_waits_for_a_group_that_has_stopped(consume_type: str, seconds: int) -> None:
+def test_a_group_that_has_stopped_is_not_connected(consume_type: str, seconds: int) -> None:
     receive(wire := Wire(), consume_type)
     wire.advance(seconds - 1)
     assert "billing has not acknowledged 1 message" in wire.dispatcher.unfinished(None)
     wire.advance(2)
-    assert list(wire.dispatcher.unfinished(None)) == []
+    assert list(wire.dispatcher.unfinished(None)) == ["no consumer is connected"]
 
 
 def test_a_popped_message_leads_to_the_interceptor() -> None:

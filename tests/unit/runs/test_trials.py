@@ -15,13 +15,14 @@ from rmqkit.faults import Busy, Kill, LostCommit, NameServerKill
 from rmqkit.report.trials import render_markdown, render_page
 from rmqkit.runs.sandbox import SandboxPlan
 from rmqkit.runs.trial_results import Attempt, Trial, TrialResults
-from rmqkit.runs.trials import FaultChoice, TrialPlan, read_accepted
+from rmqkit.runs.trials import FaultChoice, TrialPlan, read_accepted, shown_command
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 GOOD = Attempt(folder="busy", clients=CLEAN, hits=3)
 BAD = replace(GOOD, exit_code=1, failed_tests={"T.a": "twice"})
 MISSED = replace(GOOD, hits=0, clients=replace(CLEAN, doubts=(Finding("fault-without-hit", 1, "nothing"),)))
 NO_CLIENT = replace(GOOD, hits=0, clients=replace(CLEAN, doubts=(Finding("no-client", 1, "no client"),)))
+REJECTED = replace(CLEAN, doubts=(Finding("connection-rejected", 1, "TLS"),))
 VIOLATION = replace(GOOD, clients=replace(CLEAN, violations=(Finding("duplicate-client-id", 1, "same id"),)))
 
 
@@ -42,6 +43,9 @@ def results_of(*trials: Trial, **fields: Any) -> TrialResults:
         ([BAD], {"accepted": {"T.a"}}, "PASSED", "accepted  T.a"),
         ([replace(BAD, timed_out=True)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED  (time-limit)"),
         ([replace(BAD, exit_code=137)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED  (exit-code)"),
+        ([replace(BAD, was_aborted=True)], {"accepted": {"T.a"}}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
+        ([BAD], {"error": "a broker exited"}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
+        ([replace(BAD, clients=REJECTED)], {}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
         ([MISSED], {}, "INCONCLUSIVE", "no hit"),
         ([MISSED], {"is_optional": True}, "PASSED", "no hit"),
         ([NO_CLIENT], {"is_optional": True}, "INCONCLUSIVE", "no hit"),
@@ -135,3 +139,10 @@ def test_reports_escape_all_text() -> None:
     assert "&lt;img" in page
     assert "<img" not in page + prose
     assert "\x1b" not in page + markdown
+
+
+@pytest.mark.parametrize("words", [["--password=hunter"], ["--db-password", "a hunter"], ["-Ddb.password=hunter"]])
+def test_results_do_not_show_a_password_of_the_command(words: list[str]) -> None:
+    shown = shown_command(["mvn", *words, "-Dtest=PasswordTest", "test"])
+    assert "hunter" not in shown
+    assert shown.endswith(" -Dtest=PasswordTest test")

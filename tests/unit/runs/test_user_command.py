@@ -103,3 +103,21 @@ def test_reports_name_failures_errors_and_hidden_reruns() -> None:
     failed, (problem,) = read_reports(["good.xml", "cut.xml"])
     assert failed == {"T.failure": "a b", "T.error": "a b", "T.flakyFailure": "a b"}
     assert problem.startswith("cut.xml cannot be read")
+
+
+def test_classes_with_the_same_name_keep_their_packages() -> None:
+    cases = '<testcase classname="a.T" name="x"><failure/></testcase><testcase classname="b.T" name="x"/>'
+    Path("two.xml").write_text(f"<testsuite>{cases}</testsuite>")
+    assert list(read_reports(["two.xml"])[0]) == ["a.T.x"]
+
+
+def test_a_failed_subtest_of_go_is_one_failure() -> None:
+    command = finish("echo '--- FAIL: TestA (0.1s)'; echo '    --- FAIL: TestA/b (0.1s)'")
+    assert list(command.failed_tests) == ["TestA/b"]
+
+
+@pytest.mark.parametrize("option", ["-x", "-q"])
+def test_a_suite_that_stops_early_is_noticed(option: str) -> None:
+    Path("test_two.py").write_text("def test_a(): assert 0\ndef test_b(): assert 0\n")
+    command = finish(f"PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 '{sys.executable}' -m pytest {option} test_two.py")
+    assert (len(command.failed_tests), command.was_aborted) == ((1, True) if option == "-x" else (2, False))

@@ -48,7 +48,7 @@ class NewConsumerGroup(Body):
 
 class Wait(Body):
     consumer_group: str | None = Field(default=None, description="by default all groups")
-    timeout_s: float = Field(default=30, gt=0, le=3600)
+    timeout_s: float = Field(default=60, gt=0, le=3600)
 
 
 class WaitForMembers(Wait):

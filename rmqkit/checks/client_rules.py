@@ -103,6 +103,18 @@ CLIENT_RULES = (
         text="{about} had no stored offset, and skipped {count:message} sent before it started",
     ),
     Rule(
+        "no-backlog",
+        NOTE,
+        """
+        -- The fault no-offset hit a group that had nothing to skip.
+        SELECT client_group AS about FROM client_events hit WHERE kind = 'hit' AND fault = 'no-offset'
+        GROUP BY client_group HAVING NOT bool_or(EXISTS (
+          FROM client_events other WHERE other.topic = hit.topic
+            AND (other.kind = 'send' AND other.seq < hit.seq OR other.kind = 'start' AND other.queue_offset > 0)))
+        """,
+        text="no send was seen before {about} started, so it is unknown whether it would skip a backlog",
+    ),
+    Rule(
         "send-given-up",
         NOTE,
         """
@@ -139,7 +151,8 @@ EVIDENCE_RULES = (
         DOUBT,
         "SELECT '' AS about WHERE NOT EXISTS (FROM client_events)",
         text="no client connected to the interceptor, so nothing was tested",
-        advice="let the service take its NameServer from NAMESRV_ADDR or ROCKETMQ_NAME_SERVER",
+        advice="let the service take its NameServer from NAMESRV_ADDR or ROCKETMQ_NAME_SERVER; rmqkit's fixtures start "
+        "their own cluster, so run tests that use them with `pytest --rmq-faults`",
     ),
     Rule(
         "no-messages",

@@ -89,6 +89,7 @@ def describe_event(event: ClientEvent) -> str:
     stored = f"stored {place}" if event.offset >= 0 else "not stored" if event.fault else ""
     parts = {
         "send": (f"sent by {group}", stored, answer),
+        "late-answer": (f"the answer to the send reached {group}",),
         "deliver": (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
         "commit": (f"committed by {group}",),
         "ack": (f"acknowledged by {group}", answer),
@@ -110,7 +111,7 @@ WITH chosen AS (
   ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit),
 own AS (
   FROM client_events JOIN chosen USING (message_id, checksum)
-  WHERE kind IN ('send', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back')),
+  WHERE kind IN ('send', 'late-answer', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back')),
 commits AS (
   SELECT first_seq, min(later.seq) AS seq
   FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)

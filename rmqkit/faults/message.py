@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Self
 
 from rmqkit.checks import Traffic
@@ -256,14 +256,20 @@ class SlowAck(ProducerFault):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Busy(ProducerFault):
-    """Refuse a send with SYSTEM_BUSY. Clients that retry this make three attempts."""
+    """Refuse a send with SYSTEM_BUSY. Clients that retry this make three attempts.
+
+    The first message is refused ``times`` times even if other sends come in between, so there can be more hits.
+    """
 
     kind: ClassVar[str] = "busy"
     advice: ClassVar[str] = (
         "An overloaded broker refuses sends, and clients give up after at most three attempts. Send again after a "
-        "pause. If that is your caller's job, let the test do it."
+        "pause, or let the handler fail. If that is your caller's job, let the test do it."
     )
     times: int = 3
+
+    def trigger(self) -> Trigger:
+        return replace(MessageFault.trigger(self), identify=lambda send: send.fields.messages[0]["checksum"])
 
     def hit(self, send: Send, /) -> None:
         send.answer(ResponseCode.SYSTEM_BUSY, "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while")

@@ -71,8 +71,12 @@ class Trigger:
     client_group: str | None = None
     nth: int = 1
     times: int = 0
+    identify: Callable[[Any], object] = lambda _exchange: None
+    """Tells messages apart. The first one that is taken is taken ``times`` times, whatever comes in between."""
     seen: int = 0
     hits: int = 0
+    _first: object = None
+    _attempts: int = 0
 
     def takes(self, exchange: Exchange) -> bool:
         """Count an exchange if it passes the filters, and return whether it is due."""
@@ -84,7 +88,14 @@ class Trigger:
         ):
             return False
         self.seen += 1
-        return self.nth <= self.seen and (not self.times or self.seen < self.nth + self.times)
+        if self.seen < self.nth:
+            return False
+        if self.seen == self.nth:
+            self._first = self.identify(exchange)
+        if self.identify(exchange) == self._first:
+            self._attempts += 1
+            return not self.times or self._attempts <= self.times
+        return not self.times or self.seen < self.nth + self.times
 
 
 class Shared:

@@ -151,8 +151,13 @@ class Send(Exchange):
         self._record(self.fields, NO_ANSWER, self._receipt)
 
     def reply_after(self, delay_s: float, answer: Frame) -> None:
+        def reply() -> None:
+            for message in self.fields.messages if self.connection.is_open else ():
+                self.record("late-answer", **message)
+            Exchange.reply(self, answer)
+
         self._record(self.fields, answer.command.code, self._receipt)
-        self.shared.clock.call_later(delay_s, lambda: Exchange.reply(self, answer))
+        self.shared.clock.call_later(delay_s, reply)
 
     def answer_with_receipt(self, code: int) -> None:
         """Answer with a status that comes with a receipt, although nothing was stored."""

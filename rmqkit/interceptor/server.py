@@ -123,11 +123,12 @@ class Interceptor(Closing):
         hint = f"check that the topics exist, and that each consumer uses {self.namesrv_addr} and its own client id"
         self._wait(unread, f"{consumer_group or 'every consumer group'} reads its queues", timeout_s, hint)
 
-    def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = 30.0) -> None:
+    def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = 60.0) -> None:
         """Wait until a consumer group has committed all messages. None stands for all connected ones: at least one.
 
         This includes retries, check-backs and the copies of faults, but not delayed messages. No commit shows the end
         of a copy, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
+        A client that has lost its connection joins its group again only with its next heartbeat, up to 30 s later.
         """
         began = time.monotonic()
 

@@ -78,6 +78,7 @@ esac
     "java": "#!/bin/sh\n",
     "javac": "#!/bin/sh\n",
     "mvn": "#!/bin/sh\n",
+    "go": "#!/bin/sh\n",
     "ruff": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
     "shellcheck": "#!/bin/sh\n",

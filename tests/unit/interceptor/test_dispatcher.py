@@ -157,6 +157,22 @@ def test_a_fault_counts_only_what_passes_its_filters() -> None:
     assert judge_clients(wire.history).counts["hits"] == 2
 
 
+def test_concurrent_senders_do_not_share_the_refusals_that_make_a_client_give_up() -> None:
+    client = Client(Wire(Busy()))
+    assert [client.send(body) for body in "abcabcaa"] == [2, 2, 2, 2, 0, 0, 2, 0]
+
+
+@pytest.mark.parametrize(("backlog", "notes"), [(0, ["no-backlog"]), (1, [])])
+def test_no_offset_says_if_there_was_nothing_to_skip(backlog, notes) -> None:
+    wire = Wire(create_fault("no-offset"))
+    client = Client(wire).join()
+    for _ in range(backlog):
+        client.send()
+    client.ask(14, **QUEUE)
+    client.send()
+    assert [note.kind for note in judge_clients(wire.history).notes] == notes
+
+
 @pytest.mark.parametrize("fields", [{"nth": 0}, {"times": -1}, {"delay_s": -1}, {"delay_s": float("nan")}])
 def test_an_invalid_field_of_a_fault_is_refused(fields) -> None:
     with pytest.raises(UsageError, match=next(iter(fields))):

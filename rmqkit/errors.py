@@ -253,6 +253,10 @@ class FaultError(RmqkitError):
     """A fault could not be injected, had no effect, or could not be reverted."""
 
 
+class ReplacementError(FaultError):
+    """A process did not start, or did not rejoin its cluster, with another version."""
+
+
 class ImpossibleScheduleError(FaultError):
     """The cluster does not support a step of a schedule, so the run did not begin."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -23,6 +23,7 @@ from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import command_line
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import OnResult, RunRecorder
+from rmqkit.runs.rehearsal import Rehearsal
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.start import run_plan
 
@@ -57,6 +58,30 @@ def chaos(
         raise UsageError("--seed, --duration and --faults cannot be used with --schedule", hint="leave them out")
     faults = random if schedule is None else read_schedule(schedule)
     return _run_plan(plan, faults, cluster, output, schedule=schedule, verbose=verbose)
+
+
+def rehearse(
+    file: Annotated[Path | None, typer.Argument(help="your broker.conf or cluster.yaml, to take settings from")] = None,
+    *,
+    version: Annotated[
+        str | None, typer.Option("--from", help="the first version (default: from cluster.yaml)")
+    ] = None,
+    rehearsal: Rehearsal,
+    plan: RunPlan,
+    output: OutputOptions,
+    verbose: Verbose = False,
+) -> int:
+    """Replaces one process at a time, in the order of `rmqkit upgrade`, and then reads every replica. Your own hosts
+    are never contacted. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    """
+    from rmqkit.ops.upgrade import read_own_settings  # noqa: PLC0415 - the other commands need none of it
+
+    own = read_own_settings(file, say=say) if file else {}
+    if not version and "version" not in own:
+        raise UsageError("--from is missing", hint="name the version that you run now, such as --from 4.9.8")
+    repeat = command_line("rehearse", *filter(None, [file]), **{"from": version, **asdict(rehearsal), **plan.changed()})
+    run = partial(rehearsal.run, replace(plan, version=version), own)
+    return _run(run, lambda _recorder: repeat, output, verbose=verbose)
 
 
 def replay(

@@ -102,6 +102,7 @@ class Cluster:
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._on_restart: Callable[[Peer], object] = lambda _peer: None
+        self._versions: dict[str, str] = {}
         self._recovering: set[str] = set()
         self._build_info: BuildInfo | None = None
         self._secrets = secret_keys(spec, pool.security)
@@ -310,6 +311,16 @@ class Cluster:
         """Start a peer or service that is down, with its store and addresses. Does not wait until it is ready."""
         self._expect(peer, down=False)
         self._backend_for(peer).start(self.process_id_of(peer))
+
+    def version_of(self, service: str) -> str:
+        """Return the version that a service runs; "" if rmqkit did not start the cluster."""
+        return self._versions.get(service, self.spec.version if self.spec else "")
+
+    def set_version(self, service: str, version: str) -> None:
+        """Make a broker or NameServer that is down run another version, which must be built, when it starts again."""
+        with signals_deferred():
+            self._process_ids[service] = self._backend_for(service).set_version(self.process_id_of(service), version)
+            self._versions[service] = version
 
     def pause(self, peer: Peer | str) -> None:
         """Freeze a peer. Its sockets stay open, but it answers nothing."""
@@ -604,7 +615,7 @@ class Cluster:
             )
 
 
-def wait_exited(cluster: Cluster, peer: Peer) -> None:
+def wait_exited(cluster: Cluster, peer: Peer | str) -> None:
     """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_after_terminate` kills it."""
     with suppress(WaitTimeoutError):
         _wait_stopped(cluster, peer, after="SIGTERM", timeout_s=30)
@@ -613,16 +624,21 @@ def wait_exited(cluster: Cluster, peer: Peer) -> None:
 def start_after_terminate(cluster: Cluster, peer: Peer) -> None:
     """Start a peer that received SIGTERM. If it still runs, it is killed first, because it may be about to exit."""
     try:
-        if cluster.state(peer).running:
-            # It may exit before the kill, which then fails.
-            with suppress(EngineError):
-                cluster.kill(peer)
-            _wait_stopped(cluster, peer, after="SIGKILL", timeout_s=10)
+        kill_if_running(cluster, peer)
     finally:
         cluster.start_process(peer)
 
 
-def _wait_stopped(cluster: Cluster, peer: Peer, *, after: str, timeout_s: float) -> None:
+def kill_if_running(cluster: Cluster, peer: Peer | str) -> None:
+    """Kill a peer or service unless it has exited, and wait until it has."""
+    if cluster.state(peer).running:
+        # It may exit before the kill, which then fails.
+        with suppress(EngineError):
+            cluster.kill(peer)
+        _wait_stopped(cluster, peer, after="SIGKILL", timeout_s=10)
+
+
+def _wait_stopped(cluster: Cluster, peer: Peer | str, *, after: str, timeout_s: float) -> None:
     def probe() -> bool | Pending:
         return Pending("it still runs") if cluster.state(peer).running else True
 

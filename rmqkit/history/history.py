@@ -20,6 +20,8 @@ FORMAT = 1
 
 HALF, COMMIT, ROLLBACK = "half", "commit", "rollback"
 """The steps of a transaction in :attr:`SendRecord.transaction`."""
+CHECK_BACK = "the answer to a broker's check"
+"""The :attr:`SendRecord.reason` of such a step in a workload."""
 
 
 class Outcome(IntEnum):
@@ -82,6 +84,7 @@ class ReceiveRecord:
     """A message that a consumer received. ``queue`` and ``offset`` are -1 if the client does not report them.
 
     ``consumer`` is the consumer group, or the group and its member, such as "test_consumer_group/java-0".
+    ``failed``: the handler asked for a retry. ``retries`` counts how often that had happened to this copy before.
     """
 
     consumer: str
@@ -90,6 +93,23 @@ class ReceiveRecord:
     queue: int
     offset: int
     at_ns: int
+    retries: int = 0
+    failed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WorkloadRecord:
+    """The kind of messages in a topic.
+
+    ``overdue_ns`` is how long healthy brokers may take to check a transaction or to retry a message. ``shortened``
+    lists the settings that made this faster than RocketMQ's defaults.
+    """
+
+    workload: str
+    topic: str
+    overdue_ns: int = 0
+    max_retries: int = 16
+    shortened: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +210,8 @@ def driver_of(sender: str) -> str:
 
 
 INJECTED, EXITED, RESTARTED = "injected", "exited", "restarted"
+UPGRADE, REPLACEMENT_FAILED = "upgrade", "replacement-failed"
+"""The faults :data:`UPGRADE` and :data:`ROLLBACK` replace a process. If that fails, the event's target says why."""
 LOG_CUT = "log-cut"
 """The oldest files of a replica's log are gone, although retention had no reason to delete them."""
 LEADER_LOST = "leader-lost"
@@ -215,6 +237,7 @@ MEANING = {
     FIRST_CONSUMED: "{who}: first delivery after the outage",
     NO_EFFECT: "{who}: no sign that the fault was noticed",
     EXITED: "{who} exited by itself",
+    REPLACEMENT_FAILED: "{who}",
     LOG_CUT: "{who} lacks the oldest files of its log",
     FAULT_UNDONE: "{who}: fault undone",
     RESTARTED: "{who} restarted, because it stayed outside the SyncStateSet",
@@ -277,6 +300,7 @@ class History:
         self.wall_start = time.time()
         self.start_ns = time.monotonic_ns()
         self.fault_events: list[Event] = []
+        self.workloads: list[WorkloadRecord] = []
         self.incomplete = ""
         """Why a part of the run is missing, or an empty string. An incomplete history is judged as INCONCLUSIVE."""
         self.run_prefixes: tuple[str, ...] = ()

@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from rmqkit.errors import plural, without_secrets
+from rmqkit.cluster.rolling import batch_push_objections, first_without_transfer, quorum_objections, rolling_stage
+from rmqkit.errors import without_secrets
 from rmqkit.ops.engine import NAMESERVER_GROUP, Container, Process, ProcessKey
 from rmqkit.replication import CONTROLLER, detect_replication
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LABEL_VERSION
 from rmqkit.spec.security import SECRET_NAME
-from rmqkit.spec.versions import BATCH_PUSH, VersionCompatibility, supports_transfer, version_compatibility
+from rmqkit.spec.versions import VersionCompatibility, version_compatibility
 
 _CONTROLLERS_KEY: Final = "controllerDLegerPeers"
 
@@ -274,18 +275,14 @@ def order_changes(
         group_serves = not change.is_broker or change.group in serving
         return change.interrupts and (healthy or change.key not in down) and group_serves
 
-    def stage(change: Change) -> int:
-        if change.key in leaders.items():
-            return 3
-        if change.key in unhealthy:
-            return 0
-        # Only updated brokers can reach a moved broker, so the other followers go first.
-        return 2 if change.action is Action.MOVE else 1
+    def stage(change: Change) -> tuple[bool, int]:
+        leads, moves = change.key in leaders.items(), change.action is Action.MOVE
+        return rolling_stage(is_broker=change.is_broker, leads=leads, unhealthy=change.key in unhealthy, moves=moves)
 
     rolling = sorted(filter(serves, updates), key=stage) if serving else []
     immediate = [change for change in updates if change not in rolling]
-    steps: dict[tuple[int, int, int], list[Change]] = {}
-    replicas: Counter[tuple[int, str, str]] = Counter()
+    steps: dict[tuple[tuple[bool, int], int, int], list[Change]] = {}
+    replicas: Counter[tuple[tuple[bool, int], str, str]] = Counter()
     for change in (change for change in rolling if change.is_broker):
         # Replicas of one group on the same host come one after the other.
         replicas[stage(change), change.host, change.group] += 1
@@ -365,9 +362,11 @@ class UpgradePlan:
         for group in stopped:
             if group not in self.rollout.leaders:
                 reasons.append(f"{group} has no working leader: an upgrade cannot keep it available")
-            elif (size := group_sizes[group]) < 3:
-                reasons.append(f"{group} has {plural(size, 'replica')}: stopping one would lose the quorum")
-        reasons += self._batch_push_objections()
+            else:
+                reasons += quorum_objections(group, group_sizes[group])
+        if self.version_pairs:
+            configs = {c.before.service: c.before.config for c in self.updates if c.before and c.is_broker}
+            reasons += batch_push_objections((*self.old_versions, self.version), configs)
         if production and not allow_untested:
             reasons += [
                 f"{pair}; use --allow-untested to upgrade anyway" for pair in self.version_pairs if not pair.tested
@@ -380,25 +379,11 @@ class UpgradePlan:
                 yield f"; {change.service} is unhealthy, so it comes first"
             if not change.interrupts or change.key not in self.rollout.leaders.items():
                 continue
-            if version := _first_without_transfer(_version_of(change), self.version):
+            if version := first_without_transfer(_version_of(change), self.version):
                 reason = f"{version} does not support leadership transfer"
                 yield f"; it leads {change.group}, and {reason}: about 10 s without service"
             else:
                 yield f"; it leads {change.group}: another broker takes over first"
-
-    def _batch_push_objections(self) -> list[str]:
-        """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-        old = _first_without_transfer(*self.old_versions, self.version)
-        if not old or not self.version_pairs:
-            return []
-        brokers = [change.before for change in self.updates if change.before and change.before.is_broker]
-        services = [broker.service for broker in brokers if broker.config.get(BATCH_PUSH, "").lower() == "true"]
-        advice = f"brokers of {old} do not accept batches: unset {BATCH_PUSH} first"
-        return [f"{advice} ({', '.join(services)})"] if services else []
-
-
-def _first_without_transfer(*versions: str) -> str:
-    return next((version for version in versions if supports_transfer(version) is False), "")
 
 
 def _version_of(change: Change) -> str:

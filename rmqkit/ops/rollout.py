@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.peers import Peer, PeerSet, from_spec
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S, trigger_replication, wait_ready
+from rmqkit.cluster.rolling import transfer_targets, try_leadership_transfer
 from rmqkit.cluster.security import redact, secret_keys, verify_access_control
 from rmqkit.cluster.status import (
     ClusterStatus,
@@ -29,9 +29,7 @@ from rmqkit.errors import (
     MachineError,
     NotReadyError,
     PortInUseError,
-    RemoteError,
     RmqkitError,
-    TransportError,
     UsageError,
     WaitTimeoutError,
     plural,
@@ -55,11 +53,10 @@ from rmqkit.ops.site import (
     pull_image,
     transfer_image,
 )
-from rmqkit.replication import Replication
 from rmqkit.resources import program
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
-from rmqkit.transport.pool import ChannelPool, Requester
+from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 LEADER_TIMEOUT_S: Final = 30.0
@@ -540,52 +537,6 @@ def split_for_empty_stores(
         result.append(replace(batch, changes=tuple(change for change in batch.changes if change not in late)))
         result.append(Batch(tuple(late), needs_leader=True))
     return tuple(batch for batch in result if batch.changes)
-
-
-def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: Collection[str]) -> list[Peer]:
-    """Return the peers that can take over leadership, best first.
-
-    Peers in ``changed`` come first, because they are not stopped again. The result is empty if the leader is unknown or
-    not in ``stopping``.
-    """
-    if group.reported_leader is None or group.reported_leader.id not in stopping:
-        return []
-    candidates = [
-        v.peer for v in group.peers if v.peer.id not in stopping and not v.leadership_error and not v.broker_error
-    ]
-    return sorted(candidates, key=lambda peer: peer.id not in changed)
-
-
-def try_leadership_transfer(
-    pool: Requester,
-    group: GroupStatus,
-    successors: Sequence[Peer],
-    *,
-    replication: Replication,
-    on_progress: Callable[[str], None],
-) -> None:
-    """Transfer leadership to the first of ``successors`` that can take it.
-
-    A transfer that fails is not an error: the group elects a new leader when the old one stops.
-    """
-    leader = group.reported_leader
-    assert leader is not None
-    # Not cached between calls: a peer that was changed may run another version.
-    capabilities = Capabilities(pool)
-    obstacle = ""
-    for successor in successors:
-        if reason := replication.transfer_unsupported_reason(capabilities, (leader, successor)):
-            obstacle = obstacle or reason
-            continue
-        began = time.monotonic()
-        try:
-            replication.transfer_leadership(pool, successor, [status.peer for status in group.peers])
-        except (WaitTimeoutError, RemoteError, TransportError) as error:
-            obstacle = error.what
-            break
-        on_progress(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
-        return
-    on_progress(f"{group.name}: stopping {leader} without a leadership transfer, so an election follows: {obstacle}")
 
 
 def examine_hosts(

@@ -7,10 +7,13 @@ import shutil
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 from rmqkit.errors import UsageError
 from rmqkit.ops.changes import RolloutPlan, UpgradePlan, rollback_command
 from rmqkit.ops.deployment import DeploymentPlan, Environment, load_deployment, read_text
+from rmqkit.ops.doctor.parsers import read_properties
+from rmqkit.replication import detect_replication
 from rmqkit.resources import replacing
 from rmqkit.spec.versions import with_version
 
@@ -91,3 +94,29 @@ class Upgrade:
             "version_pairs": [asdict(pair) for pair in plan.version_pairs],
             "rollback": self.rollback or None,
         }
+
+
+def read_own_settings(path: Path, *, say: Callable[[str], None]) -> dict[str, Any]:
+    """Read a ``cluster.yaml`` or ``broker.conf`` for a rehearsal, as arguments of ``ClusterSpec.local``.
+
+    The keys in ``config`` and ``nameserver_config`` may still name the user's hosts and paths. Raises UsageError.
+    """
+    text = read_text(path)
+    if path.suffix not in (".yaml", ".yml"):
+        config = {key: setting.value for key, setting in read_properties(text, str(path))[0].items()}
+        detected = detect_replication({"brokerRole": "ASYNC_MASTER", "dLegerSelfId": "n0", **config})
+        assert detected is not None, "every broker with a role has a mode"
+        mode, own = detected
+        return {"mode": mode.name, "config": config, "peers": (len(own.peers) or None) if mode.has_raft else None}
+    spec = load_deployment(text, source=str(path)).spec
+    first = spec.groups[0]
+    say(f"not taken from {path}: hosts, ports, stores, names, memory, JVM options, image, acl and tls")
+    if any((len(g.peers), g.peers[0].config) != (len(first.peers), first.peers[0].config) for g in spec.groups):
+        say(f"every group gets the size and the keys of {first.name}")
+    return {
+        **{name: getattr(spec, name) for name in ("version", "mode", "timing", "nameserver_config")},
+        "config": {**spec.config, **first.peers[0].config},
+        "groups": len(spec.groups),
+        "peers": len(first.peers),
+        "nameservers": len(spec.nameservers),
+    }

@@ -81,7 +81,7 @@ def read_replay_plan(
     reject_cluster_options(RunPlan, changes, "a replay starts the saved one")
     saved = load(directory, history=History())  # its operations are not needed, and may be millions
     command = str(saved.summary["command"])
-    if command not in ("drill", "chaos"):
+    if command not in ("drill", "chaos", "rehearse"):
         raise UsageError(
             f"{directory} is from `{command}`, which cannot be replayed",
             hint="name the folder of a run of drill, chaos or matrix",

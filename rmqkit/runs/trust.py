@@ -56,7 +56,9 @@ def untrusted_settings(spec: ClusterSpec, plan: RunPlan, schedule: Schedule) -> 
         found.append(f"rate: {plan.rate:g}")
     for number, step in enumerate(schedule.steps, 1):
         texts = ((name, value) for name, value in step.as_dict().items() if isinstance(value, str))
-        found += [f"{name} of step {number}: {value!r}" for name, value in texts if not _NAME.fullmatch(value)]
+        for name, value in texts:  # a step's version, like the cluster's, only selects one of this user's own builds
+            if not (_VERSION if name == "version" else _NAME).fullmatch(value):
+                found.append(f"{name} of step {number}: {value!r}")
     return found
 
 
@@ -105,8 +107,13 @@ def _layout(spec: ClusterSpec) -> Iterator[str]:
 
 def _keys(where: str, config: Mapping[str, str]) -> Iterator[str]:
     for key, value in config.items():
-        if key not in _harmless_keys() or not re.fullmatch(_harmless_keys()[key], value):
+        if not is_harmless_key(key, value):
             yield f"{where}: {key}={value}"
+
+
+def is_harmless_key(key: str, value: str) -> bool:
+    """Return whether a key of broker.conf or namesrv.conf is known to name no code, path or address."""
+    return key in _harmless_keys() and re.fullmatch(_harmless_keys()[key], value) is not None
 
 
 @cache

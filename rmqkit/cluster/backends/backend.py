@@ -155,6 +155,13 @@ class Backend(Closing):
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         """Return the last ``tail`` lines that a process printed, or all of them (None)."""
 
+    def set_version(self, process_id: str, version: str) -> str:
+        """Make a broker or NameServer that has exited run another version when it starts again. Returns its new id.
+
+        It keeps its store, addresses and configuration. The version must be built already.
+        """
+        raise self._unsupported("changing the version of a process")
+
     def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the name and content of each log file of a process. Read each one before asking for the next."""
         return iter(())

@@ -77,6 +77,7 @@ from rmqkit.spec.layout import (
     LABEL_SERVICE,
     LABEL_SPEC,
     LABEL_STARTED_FROM,
+    LABEL_VERSION,
     LOOPBACK,
     PROXY_UID,
 )
@@ -148,6 +149,8 @@ class DockerBackend(Backend):
         self.client = client
         self.host = host
         """The name or address at which published ports are expected."""
+        self._earlier_logs: dict[str, list[str]] = {}
+        """For each container that replaced others, the lines that they printed."""
 
     @classmethod
     def connect(cls, **options: Any) -> DockerBackend:
@@ -211,6 +214,24 @@ class DockerBackend(Backend):
         with engine_errors(f"start {process_id}"):
             self.client.api.start(process_id)
 
+    def set_version(self, process_id: str, version: str) -> str:
+        """Replace the container by one of the other image, with the same name, settings and volumes."""
+        api: Any = self.client.api
+        self._require_image(image := image_name(version))
+        with signals_deferred(), engine_errors(f"replace {process_id[:12]} with a container of {image}"):
+            old, lines = api.inspect_container(process_id), self.logs(process_id, tail=None)
+            of_image = api.inspect_image(old["Image"])["Config"]["Env"] or ()
+            labels = old["Config"]["Labels"] | {LABEL_VERSION: version}
+            config = {key: old["Config"].get(key) for key in ("Cmd", "User", "Healthcheck", "StopSignal")}
+            config |= {"Image": image, "Labels": labels, "HostConfig": old["HostConfig"]}
+            config["Env"] = [variable for variable in old["Config"]["Env"] if variable not in of_image]
+            api.remove_container(process_id)
+            container = str(api.create_container_from_config(config, old["Name"].lstrip("/"))["Id"])
+            self._earlier_logs[container] = lines
+            files = secret_files(ClusterSpec.from_json(labels[LABEL_SPEC]))
+            self._put_files(labels[LABEL_CLUSTER], [file for file in files if file.service == labels[LABEL_SERVICE]])
+        return container
+
     def pause(self, process_id: str) -> None:
         with engine_errors(f"pause {process_id}"):
             self.client.api.pause(process_id)
@@ -222,7 +243,8 @@ class DockerBackend(Backend):
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         with engine_errors(f"read the log of {process_id}"):
             raw = self.client.api.logs(process_id, tail="all" if tail is None else tail)
-        return bytes(raw).decode("utf-8", "replace").splitlines()
+        lines = bytes(raw).decode("utf-8", "replace").splitlines()
+        return lines if tail is not None else [*self._earlier_logs.get(process_id, ()), *lines]
 
     # ---- files and images -------------------------------------------------------------------------------
 

@@ -69,6 +69,8 @@ from rmqkit.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
 
 RECORD_FILE: Final = "run.json"
 SUPERVISOR_TIMEOUT_S: Final = 30.0
+_Programs = tuple[Java, Path, Path, Path | None]
+"""Java, RocketMQ's home, the folder of the class ListenOn, and the launcher that sets the timing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,24 +321,24 @@ def plan_processes(
     NameServers come first, because brokers register with them when they start.
     """
     folders = service_folders(spec, public or folder)
-    locks = [{"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}]
-    home, launcher = distribution.home, None if spec.heartbeat_ms is None else distribution.launcher
+    locks = [_in_use_lock(distribution)]
+    programs = _find_programs(spec, distribution, java, listen_on)
     if public is not None:
-        java, home, listen_on, launcher = _share_programs(public, java, home, listen_on, launcher)
+        programs = _share_programs(public, *programs)
+    java, home, listen_on, _ = programs
     locale = JvmLocale.for_paths(java.home, home, listen_on, *folders.values())
     # ListenOn has no effect on Netty's native transport, so RocketMQ 5 needs this key. RocketMQ 4 ignores it.
     bound = {"bindAddress": LOOPBACK} if spec.advertise == LOOPBACK else {}
     roles = [
-        (server.name, "namesrv", spec.nameserver_heap, bound | nameserver_config(spec, server), server.uid)
-        for server in spec.nameservers
+        (server.name, "namesrv", bound | nameserver_config(spec, server), server.uid) for server in spec.nameservers
     ]
     for name, (group, peer) in spec.brokers().items():
         values = _adapt_config(broker_config(spec, group, peer), locale.decode(folders[name])) | bound
-        roles.append((name, "broker", spec.broker_heap, values, peer.uid))
+        roles.append((name, "broker", values, peer.uid))
     if spec.proxy_port is not None:
-        roles.append((PROXY_SERVICE, "proxy", spec.nameserver_heap, proxy_config(spec), PROXY_UID))
+        roles.append((PROXY_SERVICE, "proxy", proxy_config(spec), PROXY_UID))
     services: dict[str, dict[str, Any]] = {}
-    for name, role, heap, values, uid in roles:
+    for name, role, values, uid in roles:
         data = Path(folders[name])
         created = _create_folders(data, uid if public else None)
         if not spec.store.startswith("/"):
@@ -345,31 +347,16 @@ def plan_processes(
             for path in created:  # now: after a failed start, the next one would refuse folders that root owns
                 os.chown(path, uid, uid, follow_symlinks=False)
         locks.append({"path": str(data / STORE_LOCK), "shared": False, "what": f"the store {data}"})
-        conf = data / "conf" / ("rmq-proxy.json" if role == "proxy" else f"{role}.conf")
-        argv = jvm_command(
-            role,
-            java=java,
-            heap=heap_mb(heap),
-            data=data,
-            home=home,
-            conf=conf,
-            more=spec.java_opts.split(),
-            launcher=launcher if role == "broker" else None,
-            listen_on=(listen_on, LOOPBACK) if bound else None,
-            heartbeat_ms=spec.heartbeat_ms,
-        )
         services[name] = {
-            "argv": argv,
-            "env": _environment(home, java, data) | locale.environment,
+            **_program(spec, role, data, programs, locale),
             "cwd": str(data),
             "created": created,
             "console": str(data / CONSOLE),
-            "files": {str(conf): json.dumps(values) if role == "proxy" else properties_text(values)},
+            "files": {str(_conf_file(role, data)): json.dumps(values) if role == "proxy" else properties_text(values)},
             # If root may not change users, the process at least gives up its capabilities.
             "uid": uid if public else 0 if is_root() else None,
             "reads_all": public is not None and _needs_read_capability(data.parent, isolated=isolated),
             "timer_slack_ns": spec.timer_slack_ms * 1_000_000,
-            "limits": _limits(argv),
         }
     disks = {}
     if size := rules.store_limit(spec.store):
@@ -384,6 +371,36 @@ def plan_processes(
         "disks": disks,
         "network": {"host": LOOPBACK, "ports": spec.ports()} if isolated else None,
     }
+
+
+def _in_use_lock(distribution: Distribution) -> dict[str, Any]:
+    return {"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}
+
+
+def _find_programs(spec: ClusterSpec, distribution: Distribution, java: Java, listen_on: Path) -> _Programs:
+    return java, distribution.home, listen_on, None if spec.heartbeat_ms is None else distribution.launcher
+
+
+def _conf_file(role: str, data: Path) -> Path:
+    return data / "conf" / ("rmq-proxy.json" if role == "proxy" else f"{role}.conf")
+
+
+def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, locale: JvmLocale) -> dict[str, Any]:
+    """Return the part of a process's plan that depends on its version."""
+    java, home, listen_on, launcher = programs
+    argv = jvm_command(
+        role,
+        java=java,
+        heap=heap_mb(spec.broker_heap if role == "broker" else spec.nameserver_heap),
+        data=data,
+        home=home,
+        conf=_conf_file(role, data),
+        more=spec.java_opts.split(),
+        launcher=launcher if role == "broker" else None,
+        listen_on=(listen_on, LOOPBACK) if spec.advertise == LOOPBACK else None,
+        heartbeat_ms=spec.heartbeat_ms,
+    )
+    return {"argv": argv, "env": _environment(home, java, data) | locale.environment, "limits": _limits(argv)}
 
 
 def _limits(argv: Sequence[str]) -> dict[str, int]:
@@ -407,13 +424,15 @@ def _create_folders(data: Path, uid: int | None) -> list[str]:
 
 def _share_programs(
     public: Path, java: Java, home: Path, listen_on: Path, launcher: Path | None, *, again: bool = False
-) -> tuple[Java, Path, Path, Path | None]:
+) -> _Programs:
     """Return the same programs at paths that other users can read. The first call creates the ``public`` folder."""
     for path in (public, public / "data"):
         path.mkdir(exist_ok=again)
         path.chmod(0o711)
     if launcher is not None:
-        launcher = Path(shutil.copy(launcher, public))
+        if not (public / launcher.name).exists():  # a running JVM may have it open
+            shutil.copy(launcher, public)
+        launcher = public / launcher.name
         launcher.chmod(0o644)
     return (
         replace(java, home=readable_by_others(java.home, copy=public / "java", program=java.executable)),
@@ -500,6 +519,20 @@ class ProcessBackend(Backend):
 
     def start(self, process_id: str) -> None:
         self._request(process_id, "start")
+
+    def set_version(self, process_id: str, version: str) -> str:
+        (folder, service), data = self._locate(process_id), self.data_of(process_id)
+        record, distribution = find_cluster(self.cache, folder.name), find_distribution(self.cache, version)
+        spec, java = ClusterSpec.from_json(record.spec_json), self.java_for(distribution)
+        with disk_errors(folder):
+            programs = _find_programs(spec, distribution, java, compile_listen_on(self.cache, java))
+            if record.public:
+                programs = _share_programs(Path(record.public, distribution.folder.name), *programs, again=True)
+        java, home, listen_on, _ = programs
+        locale = JvmLocale.for_paths(java.home, home, listen_on, *record.services.values())
+        plan = _program(spec, "broker" if service in spec.brokers() else "namesrv", data, programs, locale)
+        request_supervisor(folder, "change", service=service, plan=plan, locks=[_in_use_lock(distribution)])
+        return process_id
 
     def pause(self, process_id: str) -> None:
         self.kill(process_id, signal="SIGSTOP")

@@ -391,6 +391,9 @@ class Supervisor:
             number = signal.Signals[request["signal"]]
             child.signal(number)
             child.wait_for_effect(number)
+        elif verb == "change":  # takes effect at the next start
+            self.held += take_locks(request["locks"])
+            child.plan = {**child.plan, **request["plan"]}
         elif verb == "remove":
             self._kill_all([self.children.pop(request["service"])])
         return {**child.state(), "supervisor": os.getpid()}

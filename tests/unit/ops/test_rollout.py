@@ -13,9 +13,9 @@ from scripted_group import GROUP, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 from transferring import Transferring
 
 from rmqkit.cluster import security
+from rmqkit.cluster.rolling import transfer_targets, try_leadership_transfer
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import ClusterError, NotReadyError, UsageError
-from rmqkit.ops.rollout import transfer_targets, try_leadership_transfer
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.replication import DLEDGER

@@ -1,0 +1,137 @@
+"""The steps of ``rmqkit rehearse``: replace one process with another version, as ``rmqkit upgrade`` does."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import ClassVar
+
+from rmqkit.cluster.cluster import Cluster, kill_if_running, wait_exited
+from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.rolling import rolling_stage, transfer_targets, try_leadership_transfer
+from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError, WaitTimeoutError
+from rmqkit.faults.fault import Fault, Revert
+from rmqkit.faults.injection import wait_healthy
+from rmqkit.history.history import ROLLBACK, UPGRADE
+from rmqkit.waiting import Pending, wait_until
+
+
+@dataclass(frozen=True, slots=True)
+class Upgrade(Fault):
+    """Replace the next process that does not run ``version``, and wait until the cluster is healthy again.
+
+    The step is not reverted, unless the process fails with that version. It never builds a version.
+    """
+
+    kind: ClassVar[str] = UPGRADE
+    applies_quickly: ClassVar[bool] = False
+    version: str = ""
+
+    def unsupported_reason(self, cluster: Cluster) -> str:
+        if cluster.backend is None or cluster.start_times is None:
+            return "the step is not reverted, so it needs a new cluster"
+        if not self.version or not cluster.backend.is_built(self.version):
+            return f"version {self.version!r} is not built; if you trust its code, build it with `rmqkit build`"
+        return ""
+
+    def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
+        service = self._next_service(cluster)
+        return tuple(peer for peer in cluster.peers if peer.service == service)
+
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
+        names = [cluster.peer_set.name_of(peer.group, peer.id) for peer in targets] or [self._next_service(cluster)]
+        return f"{names[0]} ({self.version})"
+
+    def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
+        """Raise ReplacementError if the process fails with the other version. It then gets its own version back."""
+        service = targets[0].service if targets else self._next_service(cluster)
+        if not service:
+            raise FaultError(f"every process already runs {self.version}", hint="remove this step from the schedule")
+        before = cluster.version_of(service)
+        reported = [cluster.broker(peer).runtime_info().version for peer in targets]
+        if problem := _replace(cluster, service, self.version, kill=any(self._must_kill(cluster, p) for p in targets)):
+            outcome = "it does not recover" if _replace(cluster, service, before) else "it works again"
+            raise ReplacementError(f"{service} does not work with {self.version} (with {before}, {outcome}): {problem}")
+        for peer, text in zip(targets, reported, strict=True):
+            self._verify_version(cluster, peer, reported_before=text)
+        return lambda: None
+
+    def describe(self) -> str:
+        return f"{self.kind} of the next process to {self.version}"
+
+    def _next_service(self, cluster: Cluster) -> str:
+        """Return the process whose turn it is; "" if all run this version."""
+        assert cluster.spec is not None
+        leaders = {wait_healthy(cluster, group).service for group in cluster.peer_set.groups}
+        ports = {address.rpartition(":")[2] for address in cluster.status().controllers.values()}
+        leaders |= {server.name for server in cluster.spec.nameservers if str(server.controller_port) in ports}
+        brokers = [peer.service for peer in cluster.peers]
+        left = [name for name in (*cluster.nameserver_services, *brokers) if cluster.version_of(name) != self.version]
+        return min(left, key=lambda name: rolling_stage(is_broker=name in brokers, leads=name in leaders), default="")
+
+    def _must_kill(self, cluster: Cluster, peer: Peer) -> bool:
+        """Move the leadership away from a peer. Return True if it leads, but a transfer can lose messages."""
+        group, replication = cluster.wait_caught_up(peer.group), cluster.peer_set.replication
+        changed = [view.peer.id for view in group.peers if cluster.version_of(view.peer.service) == self.version]
+        successors = transfer_targets(group, stopping={peer.id}, changed=changed)
+        if successors and not replication.lossy_transfer:
+            log = logging.getLogger("rmqkit").warning
+            try_leadership_transfer(cluster.pool, group, successors, replication=replication, on_progress=log)
+            cluster.wait_caught_up(peer.group)
+        return bool(successors and replication.lossy_transfer)
+
+    def _verify_version(self, cluster: Cluster, peer: Peer, *, reported_before: str) -> None:
+        """Raise FaultError if a broker reports the same release as before, and that is not the expected one."""
+        assert cluster.backend is not None
+        expected = cluster.backend.build_info(self.version).rocketmq_version
+        reported = cluster.broker(peer).runtime_info().version
+        if reported == reported_before and re.findall(r"\d+", reported) != re.findall(r"\d+", expected)[:3]:
+            what = f"{peer} should run RocketMQ {expected} now, but it still reports {reported}"
+            raise FaultError(what, hint=f"build {self.version} again with `rmqkit build`")
+
+
+@dataclass(frozen=True, slots=True)
+class Rollback(Upgrade):
+    """The same step on the way back."""
+
+    kind: ClassVar[str] = ROLLBACK
+
+
+def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False) -> str:
+    """Stop a process, and start it with ``version``. Return why the cluster is not healthy afterwards; "" if it is."""
+    if not kill:
+        with suppress(EngineError):  # it has exited
+            cluster.terminate(service)
+        wait_exited(cluster, service)
+    kill_if_running(cluster, service)
+    earlier_lines = len(cluster.logs(service, tail=None))
+    cluster.set_version(service, version)
+    cluster.start_process(service)
+
+    def alive() -> None:
+        if not (state := cluster.state(service)).running:
+            raise BrokerExitedError(f"it exited with code {state.exit_code}")
+
+    def healthy() -> bool | Pending:
+        alive()
+        status = cluster.status()
+        problems = [*(group.summary for group in status.groups), *status.stray_controllers.values()]
+        return status.healthy or Pending("; ".join([*problems, *(s.error for s in status.nameservers if s.error)]))
+
+    try:
+        for group in cluster.peer_set.groups:
+            cluster.wait_caught_up(group, alive=alive)
+        wait_until(healthy, label="all processes are healthy", timeout_s=cluster.timeout_s, interval_s=0.5)
+    except (BrokerExitedError, NotReadyError, WaitTimeoutError) as error:
+        return f"{error.what}; its log says: {error_line(cluster.logs(service, tail=None)[earlier_lines:])}"
+    return ""
+
+
+def error_line(lines: Sequence[str]) -> str:
+    """Return the line of a log that best explains a failure: the first exception or error, or else the last line."""
+    patterns = (r"^(Exception in .* )?[\w.$]+(Exception|Error)\b", r"\bERROR\b")
+    found = (line for pattern in patterns for line in lines if re.search(pattern, line))
+    return next(found, lines[-1] if lines else "nothing").strip()[:300]

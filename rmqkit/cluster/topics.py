@@ -39,7 +39,7 @@ def create_topic(
     Raises UsageError, and changes nothing, if fewer queues would hide unread messages, unless ``force`` is true.
     """
     groups = cluster.peer_set.groups if group is None else (group,)
-    leaders = dict(zip(groups, map(cluster.broker, _wait_leaders(cluster, groups)), strict=True))
+    leaders = dict(zip(groups, map(cluster.broker, wait_leaders(cluster, groups)), strict=True))
     existing = {key: config for key, leader in leaders.items() if (config := leader.topic_configs().get(name))}
     counts = {key: max(config.read_queues, config.write_queues) for key, config in existing.items()}
     if queues is None:
@@ -78,7 +78,8 @@ def create_topic(
     return queues
 
 
-def _wait_leaders(cluster: Cluster, groups: Iterable[str]) -> list[Peer]:
+def wait_leaders(cluster: Cluster, groups: Iterable[str]) -> list[Peer]:
+    """Return the leader of each group. During an election, wait for the next one."""
     return [
         wait_until(
             partial(cluster.leader, group),
@@ -171,7 +172,7 @@ def create_consumer_group(cluster: Cluster, name: str) -> bool:
     An existing group keeps its settings. Returns whether a leader lacked it.
     """
     check_client_group(name)
-    leaders = map(cluster.broker, _wait_leaders(cluster, cluster.peer_set.groups))
+    leaders = map(cluster.broker, wait_leaders(cluster, cluster.peer_set.groups))
     lacking = [leader for leader in leaders if name not in leader.subscription_groups()]
     for leader in lacking:
         leader.create_subscription_group(name)

@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
-from rmqkit.faults import disk_clock, message, network, process
+from rmqkit.faults import disk_clock, message, network, process, upgrade
 from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.injection import check_quorum
 
@@ -41,6 +41,8 @@ def _find_faults(*modules: ModuleType, first: str = "") -> dict[str, Any]:
 FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(process, network, disk_clock, first=_SEED_ORDER)
 """Every cluster fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
 MESSAGE_FAULTS: Final[Mapping[str, type[message.MessageFault]]] = _find_faults(message)
+_REPLACEMENTS: Final = _find_faults(upgrade)
+"""These are never reverted, so only a schedule can name them."""
 ALIASES: Final = {"partition": network.Isolate.kind}
 ALL_FAULTS: Final = "all"
 NAMES: Final = (*sorted({*FAULTS, *MESSAGE_FAULTS, *ALIASES}),)
@@ -84,8 +86,11 @@ def create_fault(kind: str, /, **values: object) -> Fault:
 
     Raises UsageError for an unknown kind or field, and for a value whose type differs from the default's.
     """
-    fault = parse_kind(kind)
-    defaults = _defaults(fault)
+    return _create(parse_kind(kind), values)
+
+
+def _create(fault: type[Fault], values: Mapping[str, object]) -> Fault:
+    kind, defaults = fault.kind, _defaults(fault)
     unknown = sorted(set(values) - set(defaults))
     if unknown:
         raise UsageError(
@@ -157,6 +162,8 @@ class Step:
 
     def __str__(self) -> str:
         before = f"after {self.gap_s:g} s: " if self.gap_s else ""
+        if isinstance(self.fault, upgrade.Upgrade):
+            return f"{before}{self.fault}"
         holds = ["until a new leader serves"] if self.failover else []
         holds += [f"for {self.hold_s:g} s"] if self.hold_s or not self.failover else []
         allowed = ", even without a quorum" if self.allow_quorum_loss else ""
@@ -198,13 +205,19 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Faults that are injected one after the other. ``seed`` is None unless the schedule was generated."""
+    """Faults that are injected one after the other. ``seed`` is None unless the schedule was generated.
+
+    After the last step, the traffic goes on for ``quiet_s`` seconds. A control run has only that time, and no step.
+    """
 
     steps: tuple[Step, ...]
     seed: int | None = None
+    quiet_s: float = 0.0
 
     def __post_init__(self) -> None:
-        if not self.steps:
+        if type(self.quiet_s) not in (int, float) or not 0 <= self.quiet_s < 1e6:
+            raise UsageError(f"quiet_s={reprlib.repr(self.quiet_s)} is not a number of seconds", hint="for example 30")
+        if not self.steps and not self.quiet_s:
             raise UsageError("a schedule without a step tests nothing", hint="add at least one step")
 
     @classmethod
@@ -284,7 +297,8 @@ class Schedule:
         return lines
 
     def as_dict(self) -> dict[str, Any]:
-        return {"format": FORMAT, "seed": self.seed, "steps": [step.as_dict() for step in self.steps]}
+        quiet = {"quiet_s": self.quiet_s} if self.quiet_s else {}
+        return {"format": FORMAT, "seed": self.seed, "steps": [step.as_dict() for step in self.steps], **quiet}
 
     def to_json(self) -> str:
         """Return the schedule as JSON, which :meth:`parse` reads."""
@@ -301,14 +315,14 @@ class Schedule:
             raise UsageError(f"{where} has no list of steps", hint=EXAMPLE)
         if data.get("format", FORMAT) != FORMAT:
             raise UsageError(f"{where} uses format {data['format']!r}; this release reads format {FORMAT}")
-        unknown = sorted(set(data) - {"format", "seed", "steps"})
+        unknown = sorted(set(data) - {"format", "seed", "steps", "quiet_s"})
         if unknown:
             raise UsageError(f"{where} has unknown keys: {', '.join(map(repr, unknown))}", hint=EXAMPLE)
         seed = data.get("seed")
         if seed is not None and type(seed) is not int:
             raise UsageError(f"{where}: seed {seed!r} is not a whole number", hint="leave it out")
         steps = (_parse_step(step, f"{where}, step {number}") for number, step in enumerate(data["steps"], 1))
-        return cls(tuple(steps), seed)
+        return cls(tuple(steps), seed, data.get("quiet_s", 0.0))
 
 
 def read_schedule(path: Path) -> Schedule:
@@ -386,7 +400,7 @@ def _parse_step(data: Any, where: str) -> Step:
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         _check_types("a step", options, _defaults(Step))
-        return Step(create_fault(kind, **values), **options)
+        return Step(_create(_REPLACEMENTS.get(kind) or parse_kind(kind), values), **options)
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from rmqkit.history.database import QueryPool, Task, open_database, query
 from rmqkit.history.files import load_history, record_history, save_history
 from rmqkit.history.history import (
+    CHECK_BACK,
     COMMIT,
     HALF,
     NO_ANSWER,
@@ -19,11 +20,13 @@ from rmqkit.history.history import (
     ReadRecord,
     ReceiveRecord,
     SendRecord,
+    WorkloadRecord,
     driver_of,
 )
 from rmqkit.history.table import execute, insert, query_memory
 
 __all__ = [
+    "CHECK_BACK",
     "COMMIT",
     "HALF",
     "NO_ANSWER",
@@ -40,6 +43,7 @@ __all__ = [
     "ReceiveRecord",
     "SendRecord",
     "Task",
+    "WorkloadRecord",
     "driver_of",
     "execute",
     "insert",

@@ -66,7 +66,7 @@ CREATE TABLE reads (
   replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN, seq BIGINT);
 CREATE TABLE receives (
   consumer names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, at_ns BIGINT, seq BIGINT,
-  consumer_group names);
+  consumer_group names, retries BIGINT, failed BOOLEAN);
 CREATE TABLE committed_offsets (
   consumer_group names, topic names, queue BIGINT, committed_offset BIGINT, start_ns BIGINT, end_ns BIGINT,
   deliberate BOOLEAN, seq BIGINT);
@@ -83,6 +83,7 @@ CREATE TABLE fault_events (
 CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
 CREATE TABLE brokers (address names, broker_group VARCHAR);
+CREATE TABLE workloads (workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
 -- An integer with a bit for each replica. There are never more replicas than names.
 CREATE TYPE mask AS {mask};
@@ -109,7 +110,7 @@ _INSERTS = {
         FROM (SELECT *, row_number() OVER () AS seq FROM ({reads})) JOIN stems USING (id_stem)""",
     "receives": """
         INSERT INTO receives SELECT consumer, {message}, topic, queue, "offset", at_ns, seq,
-          split_part(consumer, '/', 1)
+          split_part(consumer, '/', 1), retries, failed
         FROM (SELECT *, row_number() OVER () AS seq FROM ({receives})) JOIN stems USING (id_stem)""",
     "offsets": "INSERT INTO committed_offsets SELECT *, row_number() OVER () FROM ({offsets})",
     "client_events": f"""
@@ -381,16 +382,17 @@ class _Metadata(NamedTuple):
     @classmethod
     def of(cls, history: History) -> Self:
         ranges, consumers = history.ranges[:], list(history.consumers.values())
-        readers, peers = dict(history.readers), dict(history.peers)
+        readers, peers, workloads = dict(history.readers), dict(history.peers), history.workloads[:]
         tables: dict[str, Sequence[Sequence[Any]]] = {
             "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
             "fault_events": [astuple(event) for event in history.fault_events],
             "readers": [(name, done, history.unread.get(name, "")) for name, done in readers.items()],
             "consumer_ends": [astuple(end) for end in consumers],
             "brokers": list(peers.items()),
+            "workloads": [astuple(record) for record in workloads],
             "id_prefixes": [(prefix,) for prefix in list(history.run_prefixes)],
         }
-        names = {*readers, *peers}
+        names = {*readers, *peers, *(record.topic for record in workloads)}
         names |= {name for record in ranges for name in (record.replica, record.topic)}
         names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
         return cls(tables, names)

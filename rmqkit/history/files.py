@@ -37,6 +37,7 @@ from rmqkit.history.history import (
     ReadRecord,
     ReceiveRecord,
     SendRecord,
+    WorkloadRecord,
 )
 from rmqkit.history.table import DAMAGED, Part, Table, connect, is_plain_path, write_parquet
 from rmqkit.resources import refuse_links, replacing
@@ -186,6 +187,8 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
     yield "run", {**run, "id_prefixes": list(history.run_prefixes)}
     for fault in history.fault_events:
         yield "fault", asdict(fault)
+    for workload in history.workloads:
+        yield "workload", asdict(workload)
     for address, group in history.peers.items():
         yield "peer", {"address": address, "group": group}
     for replica, reached_end in history.readers.items():
@@ -252,6 +255,7 @@ def _field_types() -> dict[str, Mapping[str, Any]]:
     """Return the types of the fields for each type of line."""
     declared: dict[str, Any] = {
         "fault": Event,
+        "workload": WorkloadRecord,
         "read": ReadRecord,
         "receive": ReceiveRecord,
         "offset": OffsetRecord,
@@ -306,6 +310,7 @@ def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
     return {
         "run": run,
         "fault": lambda **record: history.fault_events.append(Event(**record)),
+        "workload": lambda **record: history.workloads.append(WorkloadRecord(**record)),
         "send": send,
         "read": lambda **record: history.add_read(ReadRecord(**record)),
         "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),

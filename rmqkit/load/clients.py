@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+import random
 import secrets
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -111,8 +112,10 @@ POLL_TIMEOUT_S = 0.2
 LAG_INTERVAL_S = 1.0
 _RETRY_DELAY_S = 0.2
 _JOIN_TIMEOUT_S = 30.0
+_AWAY_S, _STAY_S = (1.0, 6.0), (4.0, 15.0)
 
 OpenConsumer = Callable[[], AbstractContextManager[GroupConsumer]]
+Handler = Callable[[StoredMessage, ReceivedRow], ReceivedRow]
 
 
 class _MemberView(NamedTuple):
@@ -121,13 +124,15 @@ class _MemberView(NamedTuple):
     queues: int
     lag: Mapping[str, int]
     asked_s: float
+    retries: int = 0
 
 
 class Consumers:
     """The members of a load's consumer group; use it with ``with``. On exit each member commits once more and ends.
 
     ``record`` is called with the messages of each poll, by the member's thread. Without it, :meth:`take` returns them.
-    ``open_consumer`` replaces the built-in client in tests.
+    ``open_consumer`` replaces the built-in client. If ``handle`` marks a row as failed, its message is sent back.
+    With a ``seed``, all members but the first keep leaving and joining.
     """
 
     def __init__(
@@ -139,8 +144,11 @@ class Consumers:
         id_of: Callable[[StoredMessage], str] = unique_key,
         record: Callable[[list[ReceivedRow]], None] | None = None,
         open_consumer: OpenConsumer | None = None,
+        handle: Handler = lambda _message, row: row,
+        seed: str = "",
     ) -> None:
         self.plan = plan
+        self._handle, self._seed = handle, seed
         self._open_consumer = open_consumer or partial(
             GroupConsumer, nameservers, plan.consumer_group, topics={plan.topic: plan.expression}, security=security
         )
@@ -189,7 +197,9 @@ class Consumers:
     def drained_since(self, moment_s: float) -> bool:
         """Return whether a member that was asked after ``moment_s`` (monotonic clock) saw no lag in any queue."""
         views = tuple(self._views.values())
-        return any(view.lag and not any(view.lag.values()) for view in views if view.asked_s >= moment_s)
+        return any(
+            view.lag and not any((view.retries, *view.lag.values())) for view in views if view.asked_s >= moment_s
+        )
 
     def wait_assigned(self, queues: int, *, timeout_s: float, check: Callable[[], None] = lambda: None) -> None:
         """Wait until the members have all ``queues`` of the topic, and call ``check`` meanwhile."""
@@ -204,40 +214,49 @@ class Consumers:
         self._threads.wait_until(probe, label=label, timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
-        while not stop.is_set():
+        turns = random.Random(f"{self._seed}/{number}") if self._seed and number else None
+        while not stop.wait(turns.uniform(*_AWAY_S) if turns else 0):
+            stay_s = turns.uniform(*_STAY_S) if turns else math.inf
             try:
                 with self._open_consumer() as consumer:
                     self._has_joined = True
-                    self._receive(consumer, number, stop)
+                    self._receive(consumer, number, stop, until_s=time.monotonic() + stay_s)
             except RmqkitError as error:
                 # A load must survive a group without a leader, so a new member tries again.
                 self._record_problem(error)
                 stop.wait(_RETRY_DELAY_S)
 
-    def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event) -> None:
+    def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event, *, until_s: float) -> None:
         asked_s = 0.0
-        while not stop.is_set():
+        while not stop.is_set() and time.monotonic() < until_s:
             messages = consumer.poll(POLL_TIMEOUT_S)
             if messages:
                 now_ns = time.monotonic_ns()
-                self._record([self._row(message, number, now_ns) for message in messages])
+                rows = [self._handle(message, self._row(message, number, now_ns)) for message in messages]
+                self._record(rows)
+                for message, row in zip(messages, rows, strict=True):
+                    if row.failed:  # after an error, nothing is committed, and the next member gets the messages
+                        with suppress(UsageError):  # the queue has moved, with the same result
+                            consumer.send_back(message)
             if time.monotonic() - asked_s >= LAG_INTERVAL_S:
                 asked_s = time.monotonic()
                 self._update_view(consumer, number, asked_s)
 
     def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
-        """Update the member's view. Only the topic's own queues count, not the group's retry queue."""
+        """Update the member's view. The group's retry queue is counted apart from the topic's own queues."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
         before = self._views.get(number, _MemberView(0, {}, 0.0))
         self._views[number] = before._replace(queues=queues)
         try:
-            lags = [item for item in consumer.lag() if item.queue.topic == self.plan.topic]
+            every_lag = consumer.lag()
         except RmqkitError as error:  # expected while there is no leader
             self._record_problem(error)
             return
         self.problem = ""
+        lags = [item for item in every_lag if item.queue.topic == self.plan.topic]
+        retries = sum(item.behind for item in every_lag if item.queue.topic != self.plan.topic)
         lag = {f"{item.queue.broker_name}/{item.queue.queue_id}": item.behind for item in lags}
-        self._views[number] = _MemberView(queues, lag, now_s)
+        self._views[number] = _MemberView(queues, lag, now_s, retries)
 
     def _record_problem(self, error: RmqkitError) -> None:
         """Keep a cluster problem in ``problem``; raise a usage error.
@@ -556,6 +575,8 @@ class SteadyTraffic:
     them ``newcomer/0`` and so on. Senders of a second SteadyTraffic in the same history get their own names, such as
     ``built-in/1-0``, because outages are judged per sender.
 
+    ``open_sender`` opens another kind of sender for a thread's number. That sender records its sends itself.
+
     Leaving the block ends the traffic and raises the first error of a thread. That is a bug in rmqkit: cluster problems
     are recorded as outcomes.
     """
@@ -572,6 +593,8 @@ class SteadyTraffic:
         timeout_s: float = 3.0,
         security: ClientSecurity = NO_SECURITY,
         always_new: bool = False,
+        batch: int = 1,
+        open_sender: Callable[[int], AbstractContextManager[Sender]] | None = None,
     ) -> None:
         if not rate > 0 or threads < 1:
             raise UsageError(
@@ -582,8 +605,9 @@ class SteadyTraffic:
         self._history = history
         self._body = body
         self._always_new = always_new
+        self._open_sender = open_sender
         self.run = secrets.token_hex(4)
-        self._plan = SendPlan(topic=topic, tag="", threads=threads, rate=rate, timeout_s=timeout_s)
+        self._plan = SendPlan(topic=topic, tag="", threads=threads, rate=rate, batch=batch, timeout_s=timeout_s)
         self._start_ns = 0
         self._threads = ThreadGroup(self._work, range(threads), name="rmqkit-load")
         self._lock = threading.Lock()
@@ -608,6 +632,10 @@ class SteadyTraffic:
                 raise
         if kind is None:
             self._threads.check()
+
+    def stop(self) -> None:
+        """Stop sending, without waiting for pending sends."""
+        self._threads.stop.set()
 
     def wait_acknowledged(self, count: int, *, timeout_s: float) -> None:
         """Wait until ``count`` further sends are acknowledged. Raises WaitTimeoutError with the number so far."""
@@ -652,11 +680,13 @@ class SteadyTraffic:
             self.run, self._plan, number, start_ns=self._start_ns, body=self._body, record=self._record, catch_up=False
         )
         open_sender = open_new_client_sender if self._always_new else open_built_in_sender
-        worker.run(open_sender(self._nameservers, self._plan, security=self._security), stop)
+        built_in = open_sender(self._nameservers, self._plan, security=self._security)
+        worker.run(self._open_sender(number) if self._open_sender else built_in, stop)
 
     def _record(self, row: SendRow) -> None:
         sender = f"{NEWCOMER if self._always_new else BUILT_IN}/{self._name_prefix}{row.worker}"
-        self._history.add_send(send_record(row.outcome, self._plan.topic, row.start_ns, row.end_ns, sender))
+        if self._open_sender is None:
+            self._history.add_send(send_record(row.outcome, self._plan.topic, row.start_ns, row.end_ns, sender))
         if isinstance(row.outcome, Acknowledged):
             self._served_ns[row.worker] = row.start_ns
             with self._lock:
@@ -664,9 +694,10 @@ class SteadyTraffic:
 
 
 class SteadyConsumer(Consumers):
-    """A consumer group with one member that receives every message of ``topic``; use it with ``with``.
+    """A consumer group that receives every message of ``topic``; use it with ``with``.
 
-    Entering waits until the member has all ``queues`` of the topic. Call :meth:`drain` once nothing is sent any more.
+    Entering waits until the group has all ``queues`` of the topic. Call :meth:`drain` once nothing is sent any more.
+    ``options`` are those of :class:`Consumers`.
     """
 
     def __init__(
@@ -676,15 +707,15 @@ class SteadyConsumer(Consumers):
         topic: str,
         queues: int,
         history: History,
-        security: ClientSecurity = NO_SECURITY,
-        open_consumer: OpenConsumer | None = None,
+        members: int = 1,
+        **options: Any,
     ) -> None:
         self.consumer_group = f"{topic}_group"
         self._queues = queues
         self._history = history
-        plan = ReceivePlan(topic=topic, consumer_group=self.consumer_group)
+        plan = ReceivePlan(topic=topic, consumer_group=self.consumer_group, threads=members)
         record = partial(record_received, history, plan)
-        super().__init__(plan, nameservers, security=security, record=record, open_consumer=open_consumer)
+        super().__init__(plan, nameservers, record=record, **options)
 
     def __enter__(self) -> Self:
         super().__enter__()
@@ -695,12 +726,13 @@ class SteadyConsumer(Consumers):
             raise
         return self
 
-    def drain(self, *, timeout_s: float) -> bool:
+    def drain(self, *, timeout_s: float, since_s: float = 0.0) -> bool:
         """Wait until the group has received every message now in the queues, record the result and return it.
 
         Call it once every replica has caught up: a message enters its queue shortly after its acknowledgement.
+        ``since_s`` is that moment on the monotonic clock; by default, now.
         """
-        since, reason = time.monotonic(), ""
+        since, reason = since_s or time.monotonic(), ""
 
         def probe() -> bool | Pending:
             return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")

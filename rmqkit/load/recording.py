@@ -100,6 +100,8 @@ class ReceivedRow(NamedTuple):
     offset: int
     at_ns: int
     retried: bool = False
+    retries: int = 0
+    failed: bool = False
 
 
 HIDDEN_ATTEMPTS = 5
@@ -132,13 +134,17 @@ def record_received(history: History, plan: ReceivePlan, rows: Sequence[Received
         # A message redelivered from the retry topic is not at the place where it was first stored.
         queue, offset = (-1, -1) if row.retried else (row.queue, row.offset)
         consumer = f"{plan.consumer_group}/{row.member}"
-        history.add_receive(ReceiveRecord(consumer, row.message_id, plan.topic, queue, offset, row.at_ns))
+        history.add_receive(
+            ReceiveRecord(consumer, row.message_id, plan.topic, queue, offset, row.at_ns, row.retries, row.failed)
+        )
 
 
 _STEPS: Final = {Decision.COMMIT: COMMIT, Decision.ROLLBACK: ROLLBACK}
 
 
-def record_transaction(history: History, result: TransactionOutcome, *, topic: str, start_ns: int) -> None:
+def record_transaction(
+    history: History, result: TransactionOutcome, *, topic: str, start_ns: int, sender: str = ""
+) -> None:
     """Record a transactional send that has just ended: its half message, and its commit or rollback if there was one.
 
     ``start_ns`` is the value of ``time.monotonic_ns()`` before the send.
@@ -147,7 +153,7 @@ def record_transaction(history: History, result: TransactionOutcome, *, topic: s
 
     def record(send: SendOutcome, **fields: Any) -> SendRecord:
         # The receipt of a half message names a place in an internal topic.
-        return replace(send_record(send, topic, start_ns, end_ns, "", **fields), queue=-1, offset=-1)
+        return replace(send_record(send, topic, start_ns, end_ns, sender, **fields), queue=-1, offset=-1)
 
     history.add_send(record(result.half, transaction=HALF, attempts=max(1, len(result.half.attempts))))
     if result.decision in _STEPS:

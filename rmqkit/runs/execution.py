@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -33,22 +34,21 @@ from rmqkit.cluster.topics import (
     delete_consumer_group,
     delete_topic,
     prepare_consumer_group,
+    wait_leaders,
     wait_topic_everywhere,
 )
-from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, plural
+from rmqkit.errors import NotReadyError, ReplacementError, RmqkitError, WaitTimeoutError, plural
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import History
-from rmqkit.history.history import EXITED, LOG_CUT
-from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.load.clients import SteadyConsumer
+from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
+from rmqkit.load import read_back
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets, unique_key
 from rmqkit.load.runner import Load, LoadConfig
+from rmqkit.load.workloads import Clients, Workloads, supported_workloads
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.signals import signals_deferred
-
-QUEUES = 8
 
 
 @dataclass(frozen=True)
@@ -158,7 +158,8 @@ def run_schedule(
     name = peers[0].group
     plan.check_faults(step.fault for step in schedule.steps)
     schedule.check(cluster)
-    schedule.check_affects(cluster, name)
+    if schedule.steps:
+        schedule.check_affects(cluster, name)
     record_peers(history, peers)
 
     def exited(service: str, text: str) -> None:
@@ -168,26 +169,21 @@ def run_schedule(
     with (
         cluster.auto_restart(exited),
         recording_restarts(cluster, history),
-        _new_topic(cluster, group=name, on_progress=on_progress) as topic,
         _nameservers_for_clients(cluster, schedule, history=history, on_progress=on_progress) as servers,
-        _new_consumer(cluster, servers, topic, group=name, history=history)
-        if plan.consume
-        else nullcontext() as consumer,
+        _workloads(cluster, servers, group=name, plan=plan, history=history, on_progress=on_progress) as traffic,
         ExitStack() as consuming,
     ):
         log_starts = _log_starts(cluster, peers)
-        if consumer is not None:
-            options: dict[str, Any] = {"topic": topic, "history": history, "security": cluster.security}
-            consuming.enter_context(CommittedOffsets(cluster.nameservers, consumer.consumer_group, **options))
-            consuming.enter_context(consumer)
-        with _traffic(cluster, servers, topic, plan=plan, history=history, on_progress=on_progress) as traffic:
+        for workload in traffic.workloads if plan.consume else ():
+            options: dict[str, Any] = {"topic": workload.topic, "history": history, "security": cluster.security}
+            consuming.enter_context(CommittedOffsets(cluster.nameservers, workload.consumer_group, **options))
+        consuming.enter_context(traffic.running(members=plan.consumers if plan.consume else 0, seed=schedule.seed or 0))
+        with traffic.sending(rate=plan.rate, threads=plan.threads):
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
-        unread = _read_all_back(
-            cluster, peers, topic=topic, history=history, consumer=consumer, on_progress=on_progress
-        )
+        unread = _read_all_back(cluster, peers, traffic=traffic, history=history, on_progress=on_progress)
         with signals_deferred():
             shortened = {item.replica for item in history.ranges if item.log_start}
             hours = (time.monotonic_ns() - history.start_ns) / 3600e9
@@ -201,7 +197,7 @@ def run_schedule(
                 # The cluster recovered late, so the remaining faults were skipped. A verdict would hide that.
                 raise not_recovered
             on_recorded()
-            verdict = judge(history, plan.thresholds(len(peers)))
+            verdict = judge(history, plan.thresholds(len(peers), fault_required=bool(schedule.steps)))
             result = RunResult(name, schedule, tuple(injections), verdict, history, unread)
             on_verdict(result)
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
@@ -211,7 +207,7 @@ def run_schedule(
 
 
 def _inject_all(
-    cluster: Cluster, schedule: Schedule, traffic: SteadyTraffic, history: History, on_progress: OnProgress
+    cluster: Cluster, schedule: Schedule, traffic: Workloads, history: History, on_progress: OnProgress
 ) -> tuple[list[Injection], NotReadyError | None]:
     """Inject the faults one by one. If the cluster does not recover from one, stop and also return that error."""
     injections: list[Injection] = []
@@ -234,8 +230,13 @@ def _inject_all(
         except NotReadyError as error:
             on_progress(f"{error.what}; no further faults are injected")
             return injections, error
+        except ReplacementError as error:
+            on_progress(f"{error.what}; the remaining steps are left out")
+            history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, error.what)
+            break
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
         on_progress(f"{injection}; {hits}{traffic.acknowledged} sends acknowledged so far")
+    traffic.run_for(schedule.quiet_s)
     return injections, None
 
 
@@ -282,19 +283,6 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
 
 
 @contextmanager
-def _new_topic(cluster: Cluster, *, group: str, on_progress: OnProgress) -> Iterator[str]:
-    """Create a topic on every replica of ``group``, and delete it after the block."""
-    topic = f"rmqkit_run_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, queues=QUEUES, group=group)
-    try:
-        on_progress(f"created topic {topic}; waiting until the followers have copied it")
-        wait_topic_everywhere(cluster, topic, group=group)
-        yield topic
-    finally:
-        delete_topic(cluster, topic, group=group)
-
-
-@contextmanager
 def _nameservers_for_clients(
     cluster: Cluster, schedule: Schedule, *, history: History, on_progress: OnProgress
 ) -> Iterator[Sequence[str]]:
@@ -312,59 +300,63 @@ def _nameservers_for_clients(
 
 
 @contextmanager
-def _traffic(
-    cluster: Cluster, servers: Sequence[str], topic: str, *, plan: RunPlan, history: History, on_progress: OnProgress
-) -> Iterator[SteadyTraffic]:
-    """Send during the block, then until every client is served again, so that the length of every outage is known."""
-    with SteadyTraffic(
-        servers,
-        topic=topic,
-        history=history,
-        threads=plan.threads,
-        rate=plan.rate,
-        security=cluster.security,
-    ) as traffic:
+def _workloads(
+    cluster: Cluster,
+    servers: Sequence[str],
+    *,
+    group: str | None,
+    plan: RunPlan,
+    history: History,
+    on_progress: OnProgress,
+) -> Iterator[Workloads]:
+    """Create the topics and consumer groups of the workloads on every replica, and delete them after the block."""
+    leader = cluster.broker(wait_leaders(cluster, [group or cluster.peer_set.groups[0]])[0])
+    config, version = leader.config(), tuple(map(int, re.findall(r"\d+", leader.runtime_info().version)))
+    prefix, clients = f"rmqkit_run_{secrets.token_hex(4)}", Clients(servers, cluster.security)
+    workloads = [
+        kind(prefix, clients=clients, history=history, broker_config=config)
+        for kind in supported_workloads(plan.workload, version, config, say=on_progress)
+    ]
+    with ExitStack() as stack:
+        for workload in workloads:
+            for topic, queues in workload.topics.items():
+                stack.callback(delete_topic, cluster, topic, group=group)
+                message_type = workload.message_type if topic == workload.topic else ""
+                create_topic(cluster, topic, queues=queues, group=group, message_type=message_type)
+            for name in workload.consumer_groups if plan.consume else ():
+                stack.callback(delete_consumer_group, cluster, name, group=group)
+                prepare_consumer_group(cluster, name, topic=workload.topic)
+        traffic = Workloads(workloads, timeout_s=cluster.timeout_s, on_progress=on_progress)
+        created = f"topic {traffic.topics[0]}" if len(traffic.topics) == 1 else f"topics {prefix}_*"
+        on_progress(f"created {created}; waiting until the followers have a copy")
+        for topic in traffic.topics:
+            wait_topic_everywhere(cluster, topic, group=group)
         yield traffic
-        if not traffic.wait_all_served(timeout_s=cluster.timeout_s):
-            on_progress(f"some clients are still not served after {cluster.timeout_s:g} s")
-
-
-@contextmanager
-def _new_consumer(
-    cluster: Cluster, servers: Sequence[str], topic: str, *, group: str, history: History
-) -> Iterator[SteadyConsumer]:
-    """Yield a consumer that has not started yet. Its consumer group is new, and is deleted after the block."""
-    consumer = SteadyConsumer(servers, topic=topic, queues=QUEUES, history=history, security=cluster.security)
-    try:
-        prepare_consumer_group(cluster, consumer.consumer_group, topic=topic)
-        yield consumer
-    finally:
-        delete_consumer_group(cluster, consumer.consumer_group, group=group)
 
 
 def _read_all_back(
     cluster: Cluster,
     peers: tuple[Peer, ...],
     *,
-    topic: str,
+    traffic: Workloads,
     history: History,
-    consumer: SteadyConsumer | None,
     on_progress: OnProgress,
 ) -> dict[str, str]:
-    """Wait until ``consumer`` has every message, then read every replica. Returns the unread replicas and why.
+    """Wait until the consumers have every message, then read every replica. Returns the unread replicas and why.
 
     A replica that has not caught up is not read, because its missing messages are not lost.
     """
+    traffic.settle()
     on_progress("traffic ended; waiting until every replica has caught up")
     unread = _lagging_replicas(cluster, peers[0].group)
     for replica, reason in unread.items():
         on_progress(f"{replica} has not caught up, and is not read: {reason}")
         history.add_read_end(replica, reached_end=False, reason=reason)
-    if consumer is not None and not consumer.drain(timeout_s=cluster.timeout_s):
-        on_progress(f"{consumer.consumer_group} did not receive everything in time")
+    traffic.drain()
     replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
-    unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=unique_key)  # faster
+    for topic in traffic.topics:
+        unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=unique_key)  # faster
     return unread
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Annotated, Any, Final, Self, get_args, get_origin
@@ -15,6 +15,7 @@ from rmqkit.errors import FaultError, UsageError
 from rmqkit.faults import DuplicateSendNewId, Fault, MessageFault, NoOffset, NoRoute, Schedule
 from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
 from rmqkit.history import query_memory
+from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, Option, broker_keys, check_duration, declared_options
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
@@ -51,6 +52,8 @@ class RunPlan:
         ),
     ] = None
     group: Annotated[str | None, GROUP] = None
+    workload: Annotated[str, Option(f"comma-separated kinds of messages, or all: {', '.join(WORKLOADS)}")] = "plain"
+    consumers: Annotated[int, Option("consumers for each workload; all but one keep leaving and joining")] = 1
     rate: Annotated[float, Option("messages per second")] = 200.0
     threads: Annotated[int, Option("number of sending threads")] = 4
     acked: Annotated[int, Option("number of acknowledged messages to wait for, before and after the faults")] = 100
@@ -64,6 +67,11 @@ class RunPlan:
                 object.__setattr__(self, name, tuple(value))
         if not 0 < self.rate < math.inf or self.threads < 1:
             raise UsageError("--rate and --threads must be positive", hint="for example --rate 200 --threads 4")
+        if not 1 <= self.consumers <= 32:
+            raise UsageError("--consumers must be from 1 to 32", hint="for a run without consumers, use --no-consume")
+        needs_consumer = any(kind.needs_consumer for kind in parse_workloads(self.workload))
+        if needs_consumer and not self.consume:
+            raise UsageError(f"--workload {self.workload} needs a consumer", hint="leave --no-consume out")
         if self.acked < 1:
             raise UsageError("--acked must be positive", hint="for example --acked 200")
         if self.max_outage_s is not None:
@@ -120,19 +128,22 @@ class RunPlan:
         }
         return replace(self, **added)
 
-    def thresholds(self, replicas: int) -> Thresholds:
+    def thresholds(self, replicas: int, *, fault_required: bool = True) -> Thresholds:
         """Return the thresholds of the verdict. Half of the planned messages are enough, as machines may be slow."""
         return Thresholds(
             min_acked_before=self.acked // 2,
             min_acked_after=self.acked // 2,
             min_replicas=replicas,
+            fault_required=fault_required,
             max_outage_s=self.max_outage_s or 0.0,
             offsets_may_move_back=True,  # only a note: every release does this when the leader changes (rocketmq #7790)
         )
 
     def check_faults(self, faults: Iterable[Fault]) -> None:
         """Raise UsageError for a message fault that does not fit the traffic of this plan."""
+        names = [kind.name for kind in parse_workloads(self.workload)]
         traffic = Traffic(connected=True, sends=1, deliveries=int(self.consume), divides_queues=self.consume)
+        traffic = replace(traffic, send_backs=names.count("retry"), committed_transactions=names.count("transaction"))
         for fault in (fault for fault in faults if isinstance(fault, MessageFault)):
             if fault.topic is not None or fault.client_group is not None:
                 reason = "a run chooses its own topic and groups, so a step cannot name them"
@@ -166,11 +177,17 @@ class RandomFaults:
 
     seed: Annotated[int | None, Option("seed for the random faults (default: a new one)")] = None
     duration_s: Annotated[float, Option("total time of the faults and the gaps between them (default 60s)")] = 60.0
-    faults: Annotated[str, Option("comma-separated faults, or all; see docs/faults.md")] = "kill,stop,restart,pause"
+    faults: Annotated[str, Option("comma-separated faults, all or none; see docs/faults.md")] = (
+        "kill,stop,restart,pause"
+    )
 
     def __post_init__(self) -> None:
         check_duration("--duration", self.duration_s)
-        parse_kinds(self.faults)
+        self.kinds()
+
+    def kinds(self) -> Sequence[type[Fault]]:
+        """Return the chosen kinds of faults. A control run has none."""
+        return () if self.faults == "none" else parse_kinds(self.faults)
 
     def draw(self, cluster: Cluster, plan: RunPlan, *, on_progress: OnProgress) -> tuple[Self, Schedule]:
         """Return a copy without the faults that the cluster does not support, and its schedule. The seed must be set.
@@ -179,6 +196,8 @@ class RandomFaults:
         FaultError if no fault is left.
         """
         assert self.seed is not None
+        if not self.kinds():
+            return self, Schedule((), self.seed, quiet_s=self.duration_s)
         group, messages = cluster.peer_set.group_name(plan.group), plan.rate * self.duration_s
         kinds, left_out = split_supported(cluster, parse_kinds(self.faults), self.seed, group=group, messages=messages)
         for line in left_out:

@@ -63,10 +63,12 @@ class RunRecorder:
             self.faults = replace(self.faults, seed=secrets.randbelow(2**31))
         self.command = self.command or ("drill" if self.faults is None else "chaos")
         self.folder = self.folder and check_target(self.folder)
-        self.title = self.title or ("Leader kill" if self.command == "drill" else "Scheduled faults")
+        titles = {"drill": "Leader kill", "rehearse": "Rehearsal of an upgrade"}
+        self.title = self.title or titles.get(self.command, "Scheduled faults")
         self.saved: RunFolder | None = None
         self._history = History()
         self._is_recorded = False
+        self._has_faults = True
         self._cluster: dict[str, Any] = {}
         self.result: RunResult | None = None
         self._error: BaseException | None = None
@@ -116,6 +118,7 @@ class RunRecorder:
             self._options |= asdict(self.faults)
         else:
             schedule = self.faults or drill_schedule(cluster, group)
+        self._has_faults = bool(schedule.steps)
         for line in schedule.lines() if self.command == "chaos" else ():
             self.on_progress(f"  {line}")
         with ExitStack() as stack:
@@ -180,7 +183,7 @@ class RunRecorder:
             say=self.say,
             history=self._history,
             summary=summary,
-            thresholds=self.plan.thresholds(len(self._cluster["peers"])),
+            thresholds=self.plan.thresholds(len(self._cluster["peers"]), fault_required=self._has_faults),
             verdict=self.result.verdict if self.result is not None else None,
             title=self.title,
             beside=collector.folder,

@@ -86,7 +86,9 @@ def shrink_run(
         name = f"run {number}, {len(candidate)} of {plural(len(all_steps), 'fault')}"
         try:
             with live(name) as on_step:
-                result = replace(replay, schedule=Schedule(candidate)).run(say_once, on_step, argv=argv)
+                result = replace(replay, schedule=replace(replay.schedule, steps=candidate)).run(
+                    say_once, on_step, argv=argv
+                )
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way
@@ -120,7 +122,7 @@ def shrink_run(
             runs=shrinker.runs[smallest],
             runs_without_result=shrinker.without_result.total(),
             finished=finished,
-            schedule=Schedule(smallest),
+            schedule=replace(replay.schedule, steps=smallest),
             original_steps=len(all_steps),
             folder=folders.get(smallest),
         )

@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.start import print_to_stderr, start_cluster
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
-from rmqkit.faults.schedule import parse_kinds
+from rmqkit.load.workloads import parse_workloads, supported_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys, reject_cluster_options
 from rmqkit.runs.plan import Faults, OnProgress, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
+from rmqkit.spec.versions import DLEDGER_BRANCH, release
 from rmqkit.timing import FAST, STOCK
 
 
@@ -48,10 +50,11 @@ def run_plan(
 
 
 def new_cluster(
-    plan: RunPlan, faults: Faults, *, say: OnProgress, on_progress: OnProgress
+    plan: RunPlan, faults: Faults, *, say: OnProgress, on_progress: OnProgress, timer_wheel: bool = False, **more: Any
 ) -> AbstractContextManager[Cluster]:
     """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
 
+    ``timer_wheel`` leaves it on even with fast timing. ``more`` are further arguments of ``ClusterSpec.local``.
     Raises UsageError for a drill in a mode without elections, and for a message fault that does not fit the traffic.
     """
     settings = plan.settings()
@@ -63,10 +66,16 @@ def new_cluster(
     if isinstance(faults, Schedule):
         planned = [step.fault for step in faults.steps]
     else:
-        planned = [kind() for kind in parse_kinds(faults.faults)] if faults else []
+        planned = [kind() for kind in faults.kinds()] if faults else []
     plan.check_faults(planned)
-    # A run sends no timed messages, and the timer wheel takes a fifth of the CPU time of a 5.x broker.
-    defaults = {"timerWheelEnable": "false"} if settings.timing == FAST else {}
+    # The timer wheel takes a fifth of the CPU time of a 5.x broker.
+    defaults = {"timerWheelEnable": "false"} if settings.timing == FAST and not timer_wheel else {}
+    workloads = parse_workloads(plan.workload)
+    if version := (4, 5, 1) if settings.version == DLEDGER_BRANCH else release(settings.version):
+        config = {"enableDLegerCommitLog": str(mode_of(settings.mode).has_raft).lower(), **broker_keys(plan.config)}
+        workloads = supported_workloads(plan.workload, version, config)
+    for workload in workloads:
+        defaults |= {**workload.config, **(workload.fast_config if settings.timing == FAST else {})}
     return start_cluster(
         settings=settings,
         say=say,
@@ -74,4 +83,5 @@ def new_cluster(
         if_supported={name: value for fault in planned for name, value in fault.spec_overrides.items()},
         config={**defaults, **broker_keys(plan.config)},
         timing=settings.timing or STOCK,
+        **more,
     )

@@ -27,11 +27,11 @@ from rmqkit.faults import ClockSkew, DiskFull, Fault, Injection, Kill, Schedule,
 from rmqkit.history import History, Outcome, SendRecord, load_history
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import SecondStats, Summary
+from rmqkit.load.workloads import QUEUES
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.runs.execution import (
-    QUEUES,
     RunResult,
     _retention_is_possible,
     drill_schedule,

@@ -1,0 +1,482 @@
+"""The kinds of messages that a run sends and receives. Their rules are in ``checks/workload_rules.py``."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import ClassVar, Final
+
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.message import DLQ_PREFIX, OutgoingMessage, retry_topic
+from rmqkit.client.outcomes import Acknowledged, SendOutcome
+from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.drivers import BUILT_IN
+from rmqkit.errors import UsageError, WaitTimeoutError
+from rmqkit.history import CHECK_BACK, History, Outcome, SendRecord, WorkloadRecord
+from rmqkit.load.clients import Consumers, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
+from rmqkit.load.plan import ReceivePlan, SendPlan
+from rmqkit.load.recording import ReceivedRow, property_id, record_transaction, send_record
+from rmqkit.protocol.messages import StoredMessage
+from rmqkit.transport.connect import ClientSecurity
+from rmqkit.waiting import Deadline, Pending, wait_until
+
+QUEUES: Final = 8
+ALL: Final = "all"
+TIMER_DELAY: Final = "TIMER_DELAY_SEC"
+"""The property of a timer message. The broker adds it to its own time, so the client's clock does not matter."""
+_MAX_DUE_S: Final = 600.0
+"""A run does not wait for longer delays or check intervals. Its verdict is then INCONCLUSIVE."""
+WORKLOADS: Final[dict[str, type[Workload]]] = {}
+
+
+@dataclass
+class Clients:
+    """Opens the producers and consumers of workloads with the built-in client."""
+
+    nameservers: Sequence[str]
+    security: ClientSecurity
+    name: str = BUILT_IN
+    hidden_attempts: int = 1
+    """How often the client may transmit a message if it does not report its attempts."""
+
+    def sender(self, workload: Workload) -> AbstractContextManager[Sender]:
+        """Open the sender of one thread."""
+        return open_built_in_sender(self.nameservers, SendPlan(batch=workload.batch), security=self.security)
+
+    def transactions(
+        self, workload: Workload, check: Callable[[str], Decision]
+    ) -> AbstractContextManager[TransactionProducer]:
+        """Open a producer for all threads. ``check`` gets the id of each message that a broker asks about."""
+        return TransactionProducer(
+            self.nameservers,
+            producer_group=workload.topic,
+            check=lambda message: check(message.unique_key),
+            topics=[workload.topic],
+            security=self.security,
+        )
+
+    def member(self, workload: Workload) -> AbstractContextManager[GroupConsumer]:
+        """Open a member of the workload's consumer group."""
+        return GroupConsumer(
+            self.nameservers,
+            workload.consumer_group,
+            topics={workload.topic: "*"},
+            max_reconsume_times=workload.max_retries,
+            security=self.security,
+        )
+
+
+class Workload:
+    """One kind of message, with a topic and a consumer group of its own. A subclass is registered by its ``name``.
+
+    ``broker_config`` is the live configuration of a broker.
+    """
+
+    name: ClassVar[str]
+    since: ClassVar[tuple[int, ...]] = ()
+    """The first release that supports it."""
+    message_type: ClassVar[str] = ""
+    batch: ClassVar[int] = 1
+    max_retries: ClassVar[int] = 16
+    needs_consumer: ClassVar[bool] = True
+    config: ClassVar[Mapping[str, str]] = {}
+    """Keys of broker.conf for a new cluster."""
+    fast_config: ClassVar[Mapping[str, str]] = {}
+    """Keys that shorten RocketMQ's intervals with fast timing. The verdict names them."""
+
+    def __init_subclass__(cls) -> None:
+        WORKLOADS[cls.name] = cls
+
+    def __init__(self, prefix: str, *, clients: Clients, history: History, broker_config: Mapping[str, str]) -> None:
+        self.topic = f"{prefix}_{self.name}"
+        self.consumer_group = f"{self.topic}_group"
+        self.clients, self.history, self.broker_config = clients, history, broker_config
+        self._promised: set[str] = set()
+        self._finished: set[str] = set()
+
+    @classmethod
+    def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:  # noqa: ARG003 - for subclasses
+        """Return what the workload needs that such a broker lacks, or an empty string."""
+        return f"RocketMQ {'.'.join(map(str, cls.since))} or later" if version < cls.since else ""
+
+    @property
+    def topics(self) -> dict[str, int]:
+        """The topics that a run creates, reads back and deletes, each with its number of queues."""
+        return {self.topic: QUEUES}
+
+    @property
+    def consumer_groups(self) -> tuple[str, ...]:
+        """The consumer groups that a run creates and deletes."""
+        return (self.consumer_group,)
+
+    @property
+    def due_s(self) -> float:
+        """How long a healthy broker may hold a message back. Unless it is 0, a run waits for :attr:`outstanding`."""
+        return 0.0
+
+    @property
+    def outstanding(self) -> set[str]:
+        """The ids of the messages whose handling has not finished yet."""
+        return self._promised - self._finished
+
+    def running(self) -> AbstractContextManager[object]:
+        """Open what the workload needs from its first send until the replicas are read."""
+        return nullcontext()
+
+    def prepare(self, message: OutgoingMessage) -> OutgoingMessage:
+        """Turn a plain message into one of this kind."""
+        return message
+
+    @contextmanager
+    def open_sender(self, name: str) -> Iterator[Sender]:
+        """Open the sender of one thread, which records its sends under ``name``."""
+
+        def send(messages: Sequence[OutgoingMessage]) -> list[SendOutcome]:
+            start_ns, outcomes = time.monotonic_ns(), []
+
+            def record(message: OutgoingMessage, outcome: SendOutcome) -> None:
+                level = message.delay_level
+                delay_s = self._delay_s(level) if level else int(message.properties.get(TIMER_DELAY, 0))
+                attempts = len(outcome.attempts) or self.clients.hidden_attempts
+                extra = {"attempts": attempts, "sharding_key": message.sharding_key, "delay_ms": delay_s * 1000}
+                self.history.add_send(send_record(outcome, self.topic, start_ns, time.monotonic_ns(), name, **extra))
+                if isinstance(outcome, Acknowledged) and self.due_s:
+                    self._promised.add(message.message_id)
+                outcomes.append(outcome)
+
+            sender.send([self.prepare(message) for message in messages], record)
+            return outcomes
+
+        with self.clients.sender(self) as sender:
+            yield Sender(send)
+
+    def open_member(self) -> AbstractContextManager[GroupConsumer]:
+        """Open a member of the consumer group."""
+        return self.clients.member(self)
+
+    def open_consumers(self, *, members: int, seed: int) -> SteadyConsumer:
+        """Return the consumer group, which has not started yet."""
+        return SteadyConsumer(
+            self.clients.nameservers,
+            topic=self.topic,
+            queues=QUEUES,
+            history=self.history,
+            open_consumer=self.open_member,
+            handle=self.handle,
+            members=members,
+            seed=f"{seed}/{self.name}",
+        )
+
+    def handle(self, _message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
+        """Handle a delivery, and return its record. If that says ``failed``, the message is sent back."""
+        if self.due_s:
+            self._finished.add(row.message_id)
+        return row
+
+    def _delay_s(self, level: int) -> int:
+        delay = self.broker_config["messageDelayLevel"].split()[:level][-1]
+        return int(delay[:-1]) * {"s": 1, "m": 60, "h": 3600, "d": 86_400}[delay[-1]]
+
+
+def _number(message_id: str) -> int:
+    """Return how many messages the same thread sent before this one; 0 for a message of another producer."""
+    last = message_id.rpartition("-")[2]
+    return int(last) if last.isdecimal() else 0
+
+
+class Plain(Workload):
+    """Single messages. None may be lost or stored twice."""
+
+    name = "plain"
+    needs_consumer = False
+
+
+class Batch(Plain):
+    """Several messages in each request, with the rules of plain messages."""
+
+    name = "batch"
+    since = (4, 8, 0)
+    batch = 4
+
+    @classmethod
+    def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:
+        """Only DLedger mode lacked batches (rocketmq #1304)."""
+        return super().unsupported_reason(version, config) if config.get("enableDLegerCommitLog") == "true" else ""
+
+
+class Ordered(Workload):
+    """Messages with sharding keys. Rule: ``out-of-order``."""
+
+    name = "ordered"
+    message_type = "FIFO"
+
+    def prepare(self, message: OutgoingMessage) -> OutgoingMessage:
+        """Send four messages in a row with each key. The keys reach all queues of several groups."""
+        return replace(message, sharding_key=f"key-{_number(message.message_id) // 4 * 7 % 100}")
+
+
+class Delayed(Workload):
+    """Messages with the first two delay levels. Rules: ``delayed-lost`` and ``delayed-early``."""
+
+    name = "delayed"
+    message_type = "DELAY"
+
+    @property
+    def due_s(self) -> float:
+        return max(1, self._delay_s(1), self._delay_s(2))
+
+    def prepare(self, message: OutgoingMessage) -> OutgoingMessage:
+        return replace(message, delay_level=1 + _number(message.message_id) % 2)
+
+
+class Timer(Workload):
+    """Messages in the timer wheel for one to five seconds, with the rules of delayed messages."""
+
+    name = "timer"
+    since = (5, 0, 0)
+    message_type = "DELAY"
+    # RocketMQ's defaults. Other test clusters change them to save CPU time.
+    config: ClassVar = {"timerWheelEnable": "true", "timerFlushIntervalMs": "1000"}
+    due_s = 5
+
+    @classmethod
+    def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:
+        is_off = config.get("timerWheelEnable") == "false"
+        return super().unsupported_reason(version, config) or ("timerWheelEnable=true" if is_off else "")
+
+    def prepare(self, message: OutgoingMessage) -> OutgoingMessage:
+        return replace(message, properties={TIMER_DELAY: str(1 + _number(message.message_id) % self.due_s)})
+
+
+class Transaction(Workload):
+    """Three commits for each rollback. The broker has to ask for every fifth decision.
+
+    Rules: ``transaction-unresolved``, ``uncommitted-delivered`` and ``phantom``.
+    """
+
+    name = "transaction"
+    message_type = "TRANSACTION"
+    # All are scaled alike. Otherwise, 5.x checks transactions whose commits it has not written down yet, and brokers
+    # give a transaction up during a fault.
+    fast_config: ClassVar = {
+        "transactionCheckInterval": "5000",
+        "transactionOpBatchInterval": "250",
+        "transactionCheckMax": "180",
+    }
+
+    @classmethod
+    def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:  # noqa: ARG003
+        return "rejectTransactionMessage=false" if config.get("rejectTransactionMessage") == "true" else ""
+
+    @property
+    def due_s(self) -> float:
+        """Two checks, because the first may come before the producer has found a new leader."""
+        config = self.broker_config
+        return (int(config["transactionTimeOut"]) + 2 * int(config["transactionCheckInterval"])) / 1000
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        self._decisions: dict[str, Decision] = {}  # stands for the service's database
+        with self.clients.transactions(self, self._check) as self._producer:
+            yield
+
+    @contextmanager
+    def open_sender(self, name: str) -> Iterator[Sender]:
+        yield Sender(partial(map, partial(self._send, name)))
+
+    def _send(self, sender: str, message: OutgoingMessage) -> SendOutcome:
+        start_ns = time.monotonic_ns()
+        result = self._producer.send(message, self._decide)
+        record_transaction(self.history, result, topic=self.topic, start_ns=start_ns, sender=sender)
+        return result.half
+
+    def _decide(self, message: OutgoingMessage) -> Decision:
+        key, number = message.message_id, _number(message.message_id)
+        decision = self._decisions.setdefault(key, Decision.ROLLBACK if number % 4 == 3 else Decision.COMMIT)
+        is_withheld = number % 5 == 1
+        if decision is Decision.COMMIT or is_withheld:
+            self._promised.add(key)
+        if decision is Decision.COMMIT and is_withheld:
+            self._record(key, Outcome.REFUSED, "not sent: the broker has to ask")
+        return Decision.UNKNOWN if is_withheld else decision
+
+    def _check(self, key: str) -> Decision:
+        """Answer a broker. If the half message was not acknowledged, its local transaction never runs."""
+        decision = self._decisions.setdefault(key, Decision.ROLLBACK)
+        self._record(key, Outcome.UNKNOWN, CHECK_BACK)
+        if decision is Decision.ROLLBACK:
+            self._finished.add(key)
+        return decision
+
+    def _record(self, key: str, outcome: Outcome, reason: str) -> None:
+        now_ns, step = time.monotonic_ns(), self._decisions[key].name.lower()
+        self.history.add_send(
+            SendRecord(key, self.topic, now_ns, now_ns, outcome, -1, -1, "", reason, transaction=step)
+        )
+
+
+class Retry(Workload):
+    """Of four messages, one fails once, and one always. Rules: ``retry-lost`` and ``dead-letter-early``."""
+
+    name = "retry"
+    max_retries = 2
+    fast_config: ClassVar = {"messageDelayLevel": "1s 2s 3s 4s"}
+
+    @property
+    def topics(self) -> dict[str, int]:
+        """A dead-letter topic that an older broker creates by itself cannot be read."""
+        return {self.topic: QUEUES, retry_topic(self.consumer_group): 1, DLQ_PREFIX + self.consumer_group: 1}
+
+    @property
+    def consumer_groups(self) -> tuple[str, ...]:
+        return self.consumer_group, f"{self.topic}_dead_letters"
+
+    @property
+    def due_s(self) -> float:
+        """The first retry has delay level 3."""
+        return max(1, sum(self._delay_s(3 + retry) for retry in range(self.max_retries)))
+
+    def running(self) -> Consumers:
+        """Watch the dead letters, to know when the run can end."""
+        return Consumers(
+            ReceivePlan(topic=DLQ_PREFIX + self.consumer_group, consumer_group=self.consumer_groups[1]),
+            self.clients.nameservers,
+            security=self.clients.security,
+            id_of=property_id,
+            record=lambda rows: self._finished.update(row.message_id for row in rows),
+        )
+
+    def handle(self, message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
+        row = row._replace(retries=message.reconsume_times)
+        if row.retries >= (0, 1, 0, math.inf)[_number(row.message_id) % 4]:
+            return super().handle(message, row)
+        self._promised.add(row.message_id)
+        return row._replace(failed=True)
+
+
+def parse_workloads(names: str) -> list[type[Workload]]:
+    """Return the workloads in a comma-separated list, or ``all``. Raises UsageError for an unknown name."""
+    chosen = dict.fromkeys(WORKLOADS if names == ALL else map(str.strip, names.split(",")))
+    for name in chosen:
+        if name not in WORKLOADS:
+            raise UsageError(f"there is no workload {name!r}", hint=f"choose from {', '.join(WORKLOADS)}; or use {ALL}")
+    return [WORKLOADS[name] for name in chosen]
+
+
+def supported_workloads(
+    names: str, version: tuple[int, ...], config: Mapping[str, str], *, say: Callable[[str], None] = lambda _text: None
+) -> list[type[Workload]]:
+    """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one raises UsageError."""
+    supported = []
+    for kind in parse_workloads(names):
+        if not (needs := kind.unsupported_reason(version, config)):
+            supported.append(kind)
+        elif names == ALL:
+            say(f"the workload {kind.name} is left out: it needs {needs}")
+        else:
+            raise UsageError(f"the workload {kind.name} needs {needs}")
+    return supported
+
+
+class Workloads:
+    """The clients of several workloads. ``timeout_s`` limits each wait."""
+
+    def __init__(self, workloads: Sequence[Workload], *, timeout_s: float, on_progress: Callable[[str], None]) -> None:
+        self.workloads = workloads
+        self.topics = [topic for workload in workloads for topic in workload.topics]
+        self._timeout_s, self._on_progress = timeout_s, on_progress
+        self._senders: list[SteadyTraffic] = []
+        self._consumers: list[SteadyConsumer] = []
+
+    @contextmanager
+    def running(self, *, members: int, seed: int) -> Iterator[None]:
+        """Run everything but the senders. Each consumer group has up to ``members`` members, which may be 0."""
+        with ExitStack() as stack:
+            for workload in self.workloads:
+                shortened = sorted(workload.fast_config.items() & workload.broker_config.items())
+                record = WorkloadRecord(
+                    workload.name,
+                    topic=workload.topic,
+                    overdue_ns=int((workload.due_s + self._timeout_s / 2) * 1e9),
+                    max_retries=workload.max_retries,
+                    shortened=", ".join(map("=".join, shortened)),
+                )
+                workload.history.workloads.append(record)
+                stack.enter_context(workload.running())
+                if members:
+                    self._consumers.append(stack.enter_context(workload.open_consumers(members=members, seed=seed)))
+            yield
+
+    @contextmanager
+    def sending(self, *, rate: float, threads: int) -> Iterator[None]:
+        """Send during the block, then until every client is served again, so that the length of every outage is known.
+
+        The workloads share ``rate`` and ``threads``.
+        """
+        with ExitStack() as stack:
+            for workload in self.workloads:
+                traffic = SteadyTraffic(
+                    workload.clients.nameservers,
+                    topic=workload.topic,
+                    history=workload.history,
+                    threads=math.ceil(threads / len(self.workloads)),
+                    rate=rate / len(self.workloads),
+                    batch=workload.batch,
+                    open_sender=partial(self._open_sender, workload),
+                )
+                self._senders.append(stack.enter_context(traffic))
+            try:
+                yield
+                deadline = Deadline.after(self._timeout_s)
+                if not all(sender.wait_all_served(timeout_s=max(deadline.left_s, 1)) for sender in self._senders):
+                    self._on_progress(f"some clients are still not served after {self._timeout_s:g} s")
+            finally:
+                for sender in self._senders:
+                    sender.stop()
+
+    def _open_sender(self, workload: Workload, number: int) -> AbstractContextManager[Sender]:
+        prefix = f"{workload.name}-" if len(self.workloads) > 1 else ""
+        return workload.open_sender(f"{workload.clients.name}/{prefix}{number}")
+
+    @property
+    def acknowledged(self) -> int:
+        """How many sends have been acknowledged so far."""
+        return sum(sender.acknowledged for sender in self._senders)
+
+    def wait_acknowledged(self, count: int, *, timeout_s: float) -> None:
+        """Wait until each workload has its share of ``count`` further acknowledgements. Raises WaitTimeoutError."""
+        goals = [sender.acknowledged + math.ceil(count / len(self._senders)) for sender in self._senders]
+        for sender, goal in zip(self._senders, goals, strict=True):
+            sender.wait_acknowledged(goal - sender.acknowledged, timeout_s=timeout_s)
+
+    def run_for(self, seconds: float) -> None:
+        """Let the traffic run for ``seconds``. Raises the first error of a thread."""
+        for sender in self._senders:
+            sender.run_for(seconds / len(self._senders))
+
+    def settle(self) -> None:
+        """Wait for delays, retries and the checks of transactions. The verdict reports what is still missing then."""
+
+        def probe() -> bool | Pending:
+            counts = [f"{item.name} {len(ids)}" for item in self.workloads if (ids := item.outstanding)]
+            has_failed = any(consumer.failure for consumer in self._consumers)  # drain raises it
+            return not counts or has_failed or Pending(", ".join(counts))
+
+        if waiting := [workload for workload in self.workloads if workload.outstanding]:
+            limit_s = min(max(workload.due_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
+            self._on_progress(f"waiting up to {limit_s:g} s for the messages that the brokers hold back")
+            try:
+                wait_until(probe, label="every message has arrived", timeout_s=limit_s, interval_s=0.2)
+            except WaitTimeoutError as error:
+                self._on_progress(f"messages that did not arrive: {error.last_seen}")
+
+    def drain(self) -> None:
+        """Wait until the consumer groups have received every message that is now in their queues."""
+        since_s, deadline = time.monotonic(), Deadline.after(self._timeout_s)
+        for consumer in self._consumers:
+            if not consumer.drain(timeout_s=max(deadline.left_s, 1), since_s=since_s):
+                self._on_progress(f"{consumer.consumer_group} did not receive everything in time")

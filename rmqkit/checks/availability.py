@@ -209,7 +209,7 @@ def _group_by_driver(gaps: Iterable[AckGap]) -> dict[str, list[AckGap]]:
 
 def _parties(db: DuckDBPyConnection) -> dict[tuple[str, str], list[tuple[str, str]]]:
     """Return the kind and name of each client and group, with the senders and addresses of the sends that it counts."""
-    routes = db.execute("SELECT DISTINCT sender, address FROM sends").fetchall()
+    routes = db.execute("SELECT DISTINCT sender, address FROM message_sends").fetchall()
     groups = dict(db.execute("SELECT address, broker_group FROM brokers").fetchall())
     targets = set(groups.values())
     if len(targets) > 1:
@@ -225,7 +225,8 @@ def _parties(db: DuckDBPyConnection) -> dict[tuple[str, str], list[tuple[str, st
 
 
 _ACK_GAPS = """
-WITH sent AS NOT MATERIALIZED (SELECT party, start_ns, end_ns, outcome FROM sends JOIN parties USING (sender, address)),
+WITH sent AS NOT MATERIALIZED (
+  SELECT party, start_ns, end_ns, outcome FROM message_sends JOIN parties USING (sender, address)),
 -- A long gap never fits into one of these time buckets, so the acknowledgements need not all be sorted.
 acks AS (
   SELECT party, min(end_ns) AS oldest_ns, max(end_ns) AS newest_ns FROM sent WHERE outcome = 'ACKNOWLEDGED'
@@ -343,7 +344,7 @@ def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> int:
 
 
 _OUTAGES = """
-WITH sent AS (SELECT {name} AS name, start_ns, end_ns, outcome FROM sends),
+WITH sent AS (SELECT {name} AS name, start_ns, end_ns, outcome FROM message_sends),
 acks AS (
   SELECT name, start_ns, end_ns, lag(end_ns) OVER by_end AS last_ns, lag(end_ns - start_ns) OVER by_end AS last_took_ns,
     -- the last send to end before the gap is not always the last to start

@@ -130,8 +130,11 @@ CREATE MACRO on_any_replica(replica_mask) AS coalesce(replica_mask <> 0, false);
 -- Each send with its possible effect: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
 -- certainly not (``refused``). A half message is seen once it is committed, for which the broker may also ask the
 -- producer later. A delayed message is due its delay after the acknowledgement; a delay of -1 is unknown.
+-- Most clients get no answer to a commit. In a workload, it counts as stored if a replica shows the message.
 CREATE VIEW send_effects AS
-  SELECT *, outcome = 'ACKNOWLEDGED' AND transaction NOT IN ('half', 'rollback') AS stored,
+  SELECT *, outcome = 'ACKNOWLEDGED' AND transaction NOT IN ('half', 'rollback')
+      OR outcome = 'UNKNOWN' AND transaction = 'commit' AND message IN (
+        SELECT message FROM reads SEMI JOIN (FROM workloads WHERE workload = 'transaction') USING (topic)) AS stored,
     outcome = 'UNKNOWN' AND transaction NOT IN ('commit', 'rollback')
       OR outcome = 'ACKNOWLEDGED' AND transaction = 'half' AS maybe,
     outcome = 'REFUSED' AND transaction NOT IN ('commit', 'rollback') AS refused,
@@ -255,7 +258,8 @@ TABLES = (
         -- was received before it could have existed. ``again``: it was received more often than it was sent.
         SELECT consumer_group, message, sent IS TRUE AS sent, acknowledged IS TRUE AS acknowledged,
           coalesce(first_ns < soonest_ns, false) AS early, message <> 0 AND times > greatest(1, attempts) AS again
-        FROM (SELECT consumer_group, message, count(*) AS times, min(at_ns) AS first_ns FROM receives GROUP BY ALL)
+        FROM (SELECT consumer_group, message, count(*) FILTER (retries = 0) AS times, min(at_ns) AS first_ns
+          FROM receives GROUP BY ALL)
         LEFT JOIN messages USING (message)
         """,
     ),
@@ -435,18 +439,39 @@ TABLES = (
         """,
     ),
     DerivedTable(
+        "overtaking",
+        """
+        -- The messages that came before an earlier one with the same key. ``promised``: it is the workload ordered.
+        WITH came AS (
+          SELECT keyed_messages.*, consumer_group, min((at_ns, seq)) AS came
+          FROM keyed_messages JOIN receives USING (message) GROUP BY ALL),
+        so_far AS (
+          SELECT consumer_group, topic, sharding_key, end_ns, max((came, message)) OVER (
+            PARTITION BY consumer_group, topic, sharding_key ORDER BY end_ns) AS last FROM came)
+        SELECT c.consumer_group AS about, format('{}: came before {}; both have the sharding key {}',
+          message_id(c.message), message_id(last[2]), c.sharding_key) AS example,
+          c.message, c.topic IN (SELECT topic FROM workloads WHERE workload = 'ordered') AS promised
+        FROM came c ASOF JOIN so_far s ON c.consumer_group = s.consumer_group AND c.topic = s.topic
+          AND c.sharding_key = s.sharding_key AND c.start_ns >= s.end_ns
+        WHERE c.came < last[1]
+        """,
+    ),
+    DerivedTable(
         "unsettled_halves",
         """
         -- Stored half messages that were never seen, with no acknowledged commit and no decided rollback.
-        -- ``overdue``: the broker should have asked the producer long before the read-back.
+        -- ``overdue``: the broker should have asked the producer long before the read-back. For a workload, this time
+        -- begins after the last fault, and ends when its consumer group was drained.
         WITH halves AS (
           SELECT message, min(end_ns) FILTER (transaction = 'half' AND outcome = 'ACKNOWLEDGED') AS half_ns,
             bool_or(transaction = 'rollback' OR transaction = 'commit' AND outcome = 'ACKNOWLEDGED') AS settled,
-            bool_or(transaction = 'commit') AS decided
+            bool_or(transaction = 'commit') AS decided, any_value(topic) AS topic
           FROM sends WHERE transaction <> '' GROUP BY message)
         SELECT message, decided AND NOT EXISTS (FROM deletions)
-            AND half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas) AS overdue
-        FROM halves JOIN messages USING (message) ANTI JOIN deliveries USING (message)
+            AND if(workload IS NULL, half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas),
+              greatest(half_ns, (SELECT max(end_ns) FROM faults)) + overdue_ns
+                <= (SELECT coalesce(min(at_ns), 0) FROM consumer_ends WHERE drained AND topic IN topics)) AS overdue
+        FROM halves LEFT JOIN workloads USING (topic) JOIN messages USING (message) ANTI JOIN deliveries USING (message)
         WHERE half_ns IS NOT NULL AND NOT settled AND NOT on_any_replica(replica_mask)
         """,
     ),
@@ -600,7 +625,8 @@ RULES = (
         VIOLATION,
         """
         -- A replica has a message of this run at more positions than the client may have transmitted it. During the
-        -- fault duplicate-send, the interceptor may have doubled each transmission.
+        -- fault duplicate-send, the interceptor may have doubled each transmission. Some workloads only count their
+        -- copies, because the broker itself moves these messages to their topic at least once.
         WITH doubled AS (
           SELECT message FROM sends s JOIN (FROM faults WHERE kind = 'duplicate-send') f
             ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never()))
@@ -608,6 +634,7 @@ RULES = (
         FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM doubled), 2, 1) AS allowed
           FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
         JOIN replicas ON in_mask(p.replica_mask, number)
+        WHERE topic NOT IN (SELECT topic FROM workloads WHERE workload IN ('delayed', 'timer', 'transaction'))
         GROUP BY replica, message, allowed HAVING count(*) > allowed
         """,
         text="duplicated: {about} has more copies of {count:message} than the client sent",
@@ -702,7 +729,7 @@ RULES = (
         -- message is still missing. The broker should have asked the producer.
         SELECT '' AS about, message FROM unsettled_halves WHERE overdue
         """,
-        text="transaction-unresolved: {count:committed transaction} still had no visible message after {settle_s:g} s",
+        text="transaction-unresolved: {count:committed transaction} never got a visible message",
         advice="keep a producer of the group running, so that the broker can check the transaction",
         needs_rows_in="unsettled_halves",
     ),
@@ -761,22 +788,12 @@ RULES = (
         -- A consumer group received a message before an earlier message with the same topic and sharding key, although
         -- the earlier message was acknowledged before the later one was sent. Messages that were sent more than once
         -- have no such order.
-        WITH came AS (
-          SELECT keyed_messages.*, consumer_group, min((at_ns, seq)) AS came
-          FROM keyed_messages JOIN receives USING (message) GROUP BY ALL),
-        so_far AS (
-          SELECT consumer_group, topic, sharding_key, end_ns, max((came, message)) OVER (
-            PARTITION BY consumer_group, topic, sharding_key ORDER BY end_ns) AS last FROM came)
-        SELECT c.consumer_group AS about, format('{}: came before {}; both have the sharding key {}',
-          message_id(c.message), message_id(last[2]), c.sharding_key) AS example
-        FROM came c ASOF JOIN so_far s ON c.consumer_group = s.consumer_group AND c.topic = s.topic
-          AND c.sharding_key = s.sharding_key AND c.start_ns >= s.end_ns
-        WHERE c.came < last[1]
+        SELECT about, example FROM overtaking WHERE NOT promised
         """,
         text="out-of-order: {about} received {count:message} before an earlier one with the same sharding key",
         advice="check whether two members had the queue at the same time, or a retry overtook the message",
         only_note=lambda thresholds: not thresholds.ordered,
-        needs_rows_in="keyed_messages",
+        needs_rows_in="overtaking",
     ),
     Rule(
         "offset-moved-back",
@@ -1159,7 +1176,7 @@ RULES = (
         -- Some sends had an unknown outcome. Their messages may have been stored, which is allowed.
         SELECT '' AS about, count(*) AS amount FROM messages
         WHERE possible AND NOT acknowledged AND on_any_replica(replica_mask)
-        HAVING (SELECT count(*) FROM sends WHERE outcome = 'UNKNOWN') > 0
+        HAVING (SELECT count(*) FROM message_sends WHERE outcome = 'UNKNOWN') > 0
         """,
         text="recovered: the brokers stored {count} of {unknown:send} with an unknown outcome",
     ),
@@ -1187,6 +1204,16 @@ RULES = (
         """,
         text="{count:lost message} had been acknowledged {about}",
         needs_rows_in="missing",
+    ),
+    Rule(
+        "replacement-failed",
+        VIOLATION,
+        """
+        -- A broker or NameServer exited or did not rejoin after it was replaced with another version.
+        SELECT target AS about FROM fault_events WHERE step = 'replacement-failed'
+        """,
+        text="replacement-failed: {about}",
+        advice="see its log in the saved run, and docs/rehearse.md; a slow machine needs a longer --timeout",
     ),
     Rule(
         "exited",

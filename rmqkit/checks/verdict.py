@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from enum import StrEnum
 from functools import cache
 from string import Formatter
@@ -30,6 +30,7 @@ from rmqkit.checks.rules import (
     Severity,
     Thresholds,
 )
+from rmqkit.checks.workload_rules import WORKLOAD_COUNTS, WORKLOAD_RULES, WORKLOAD_TABLES, describe_counts
 from rmqkit.errors import UsageError, installed_paths, marked_breaks, plural, printable
 from rmqkit.history import History, QueryPool, Task, driver_of, execute, open_database
 
@@ -50,7 +51,9 @@ LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
 """The kinds of violations that :func:`lost_ids` covers."""
 
 ADVICE = {
-    rule.kind: installed_paths(rule.advice) for rule in (*RULES, *CLIENT_RULES, *EVIDENCE_RULES) if rule.advice
+    rule.kind: installed_paths(rule.advice)
+    for rule in (*RULES, *WORKLOAD_RULES, *CLIENT_RULES, *EVIDENCE_RULES)
+    if rule.advice
 } | {
     "outage": "compare it with the fault's timeline; if the failover was faster, check the client's timeouts and route",
     "outage-not-over": "keep sending until every client is served again (SteadyTraffic.wait_all_served)",
@@ -77,6 +80,17 @@ class Verdict:
     notes: tuple[Finding, ...]
     counts: dict[str, int]
     ack_gaps: tuple[AckGap, ...] = ()
+    workloads: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The counts of each workload; docs/workloads.md describes them."""
+
+    @property
+    def workload_lines(self) -> list[str]:
+        """The counts of each workload, and the intervals that were shortened. An uneventful plain run has none."""
+        plain = self.workloads.get("plain")
+        if plain and len(self.workloads) == 1 and not (plain["redelivered"] or plain["duplicated"] or plain["late"]):
+            return []
+        lines = [f"{name}: {describe_counts(counts)}" for name, counts in self.workloads.items()]
+        return lines + [note.text for note in self.notes if note.kind == "intervals-shortened"]
 
     @property
     def exit_code(self) -> int:
@@ -93,6 +107,7 @@ class Verdict:
 
     def __str__(self) -> str:
         lines = [f"verdict: {self.status}" + (f" ({self.caveat})" if self.caveat else "")]
+        lines += [f"  {line}" for line in self.workload_lines[: len(self.workloads)]]
         for mark, findings in (("✗", self.violations), ("?", self.doubts), ("·", self.notes)):
             for finding in findings:
                 lines.append(f"  {mark} {finding.text}")
@@ -115,6 +130,7 @@ class Verdict:
             "doubts": plain(self.doubts),
             "notes": plain(self.notes),
             "counts": dict(self.counts),
+            "workloads": dict(self.workloads),
             "ack_gaps": [gap.as_dict() for gap in self.ack_gaps],
         }
 
@@ -128,10 +144,11 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     with _open_pool(history) as (db, pool):
         pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
         counts, findings = _evaluate_rules(history, db, pool, thresholds)
+        workloads = _workload_counts(history, db)
     ack_gaps = pending_gaps.result()
     findings[VIOLATION] += _outage_violations(ack_gaps, bound_s)
     findings[DOUBT] += _open_outage_doubts(ack_gaps, bound_s)
-    return _conclude(history, findings, counts, ack_gaps)
+    return replace(_conclude(history, findings, counts, ack_gaps), workloads=workloads)
 
 
 def judge_clients(history: History) -> Verdict:
@@ -188,10 +205,10 @@ def _evaluate_rules(
     tasks = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
     tasks["faults"] = pool.submit(insert_faults, history.fault_events)
     tasks["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
-    for table in TABLES:
+    for table in (*TABLES, *WORKLOAD_TABLES) if history.workloads else TABLES:
         inputs = _inputs(f"{table.name} {table.sql}", tasks)
         tasks[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
-    rules = (*RULES, *CLIENT_RULES) if history.client_event_count else RULES
+    rules = (*RULES, *WORKLOAD_RULES * bool(history.workloads), *CLIENT_RULES * bool(history.client_event_count))
     results = [
         pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in rules
     ]
@@ -320,13 +337,22 @@ def _mark_not_counted(violations: Sequence[Finding]) -> list[Finding]:
     return [replace(finding, text=f"not counted: {finding.text}") for finding in violations]
 
 
+def _workload_counts(history: History, db: DuckDBPyConnection) -> dict[str, dict[str, int]]:
+    if not history.workloads:
+        return {}
+    names = [column[0] for column in db.execute(WORKLOAD_COUNTS).description[1:]]
+    rows = {workload: dict(zip(names, counts, strict=True)) for workload, *counts in db.fetchall()}
+    return {record.workload: rows[record.workload] for record in history.workloads if record.workload in rows}
+
+
 def _counts(history: History, db: DuckDBPyConnection) -> dict[str, int]:
     row = db.execute("""
-        SELECT (SELECT count(*) FILTER (outcome = 'REFUSED') FROM sends), acknowledged, before, after, unchecked,
-          (SELECT count(*) FILTER (outcome = 'UNKNOWN') FROM sends) FROM evidence""").fetchone()
-    refused, acknowledged, before, after, unchecked, unknown = row or (0,) * 6
+        SELECT (SELECT count(*) FILTER (outcome = 'REFUSED') FROM message_sends), acknowledged, before, after, unchecked,
+          (SELECT count(*) FILTER (outcome = 'UNKNOWN') FROM message_sends), (SELECT count(*) FROM message_sends)
+        FROM evidence""").fetchone()
+    refused, acknowledged, before, after, unchecked, unknown, sent = row or (0,) * 7
     counts = {
-        "sent": history.send_count,
+        "sent": sent,
         "acknowledged": acknowledged,
         "refused": refused,
         "unknown": unknown,

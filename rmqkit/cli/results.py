@@ -7,11 +7,12 @@ from pathlib import Path
 
 from rmqkit.artifacts.locate import LocationReport
 from rmqkit.artifacts.saved_runs import RunFolder
+from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Outage, Timeline, Verdict
 from rmqkit.cli.output import say, table
 from rmqkit.errors import UsageError, plural
 from rmqkit.report import render_report
-from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
+from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
 from rmqkit.runs.options import command_line
 
 
@@ -19,7 +20,19 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     """Summarize a run: the verdict and its reason, a row for each fault, and any further reasons."""
     first, *others = reasons(verdict)
     faults = ["", *table([FAULT_COLUMNS, *map(fault_row, timelines)])] if timelines else []
-    return [f"{verdict.status}: {first}", *faults, *([""] if others else []), *(f"also: {text}" for text in others)]
+    return [
+        f"{verdict.status}: {first}",
+        *(f"  {line}" for line in verdict.workload_lines),
+        *rehearsal_lines(verdict, timelines),
+        *faults,
+        *([""] if others else []),
+        *(f"also: {text}" for text in others),
+    ]
+
+
+def bug_lines(bugs: BugMatches) -> list[str]:
+    """Return the paragraph about known bugs, if there is anything to say."""
+    return ["", *lines] if (lines := bugs.lines()) else []
 
 
 def detail_lines(

@@ -85,6 +85,8 @@ CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[
 CREATE TABLE brokers (address names, broker_group VARCHAR);
 CREATE TABLE workloads (workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
+-- For outages and counts. Most decisions of a workload get no answer, which says nothing about the brokers.
+CREATE VIEW message_sends AS FROM sends WHERE transaction IN ('', 'half') OR topic NOT IN (SELECT topic FROM workloads);
 -- An integer with a bit for each replica. There are never more replicas than names.
 CREATE TYPE mask AS {mask};
 """

@@ -20,8 +20,8 @@ FORMAT = 1
 
 HALF, COMMIT, ROLLBACK = "half", "commit", "rollback"
 """The steps of a transaction in :attr:`SendRecord.transaction`."""
-CHECK_BACK = "the answer to a broker's check"
-"""The :attr:`SendRecord.reason` of such a step in a workload."""
+CHECK_BACK = "check-back"
+"""The :attr:`SendRecord.reason` of a workload's step that answers a broker's check."""
 
 
 class Outcome(IntEnum):

@@ -15,7 +15,7 @@ from rmqkit.client.message import DLQ_PREFIX, OutgoingMessage, retry_topic
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.drivers import BUILT_IN
-from rmqkit.errors import UsageError, WaitTimeoutError
+from rmqkit.errors import NotSupportedError, UsageError, WaitTimeoutError
 from rmqkit.history import CHECK_BACK, History, Outcome, SendRecord, WorkloadRecord
 from rmqkit.load.clients import Consumers, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
 from rmqkit.load.plan import ReceivePlan, SendPlan
@@ -370,7 +370,7 @@ def parse_workloads(names: str) -> list[type[Workload]]:
 def supported_workloads(
     names: str, version: tuple[int, ...], config: Mapping[str, str], *, say: Callable[[str], None] = lambda _text: None
 ) -> list[type[Workload]]:
-    """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one raises UsageError."""
+    """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one is an error."""
     supported = []
     for kind in parse_workloads(names):
         if not (needs := kind.unsupported_reason(version, config)):
@@ -378,7 +378,7 @@ def supported_workloads(
         elif names == ALL:
             say(f"the workload {kind.name} is left out: it needs {needs}")
         else:
-            raise UsageError(f"the workload {kind.name} needs {needs}")
+            raise NotSupportedError(f"the workload {kind.name} needs {needs}")
     return supported
 
 

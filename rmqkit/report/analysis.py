@@ -190,11 +190,11 @@ _DRIVER = f"coalesce(nullif(split_part(sender, '/', 1), ''), '{UNNAMED}')"
 _SENDS = f"""
 SELECT (end_ns - $origin) / 1e9, (end_ns - start_ns) / 1e6, outcome = 'ACKNOWLEDGED',
   list_position($drivers, {_DRIVER}) - 1
-FROM sends"""
+FROM message_sends"""
 
 _ERRORS = """
 SELECT lower(outcome), reason, list((end_ns - $origin) / 1e9)
-FROM sends WHERE outcome <> 'ACKNOWLEDGED' GROUP BY outcome, reason ORDER BY count(*) DESC, outcome, reason"""
+FROM message_sends WHERE outcome <> 'ACKNOWLEDGED' GROUP BY outcome, reason ORDER BY count(*) DESC, outcome, reason"""
 
 _DELIVERIES = """
 WITH acked AS (SELECT message, min(end_ns) AS at_ns FROM sends WHERE outcome = 'ACKNOWLEDGED' GROUP BY message),
@@ -225,7 +225,7 @@ class Analysis:
             self.origin_ns: int = start_ns or 0
             self.lasted_s: float = self.at_s(end_ns or 0)
             self.edges_s = steps_between(0, self.lasted_s)
-            self.drivers = _names(db, f"SELECT DISTINCT {_DRIVER} AS name FROM sends")
+            self.drivers = _names(db, f"SELECT DISTINCT {_DRIVER} AS name FROM message_sends")
             self.ended_s, self.latency_ms, self.acked, self.driver = _arrays(
                 db, _SENDS, origin=self.origin_ns, drivers=self.drivers
             )

@@ -24,7 +24,7 @@ from rmqkit.cluster.locks import try_lock
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.ports import FIRST_PORT
 from rmqkit.cluster.start import print_to_stderr
-from rmqkit.errors import MachineError, RmqkitError, UsageError, plural
+from rmqkit.errors import MachineError, NotSupportedError, RmqkitError, UsageError, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.faults.schedule import named_step, parse_step_names, unsupported_in_run
 from rmqkit.resources import Closing, refuse_links
@@ -102,6 +102,7 @@ class Run:
 
     ``status``: one of :data:`STATUSES`. ``exit_code``: the exit code of the command line for it.
     ``reason``: what went wrong, in one sentence. ``error``: the whole message of an error.
+    ``known_bugs``: the known bugs that the run matches, as ``rmqkit check`` prints them.
     ``build``: what the version was built from. ``label``: the same in short (``store_with_dledger=4.5.1``).
     ``fingerprint``: the commits and checksums of that build.
     ``artifacts``: the folder with the run's data, relative to that of the matrix, if there is one.
@@ -115,6 +116,7 @@ class Run:
     exit_code: int
     reason: str = ""
     error: str = ""
+    known_bugs: str = ""
     build: str = ""
     label: str = ""
     fingerprint: str = ""
@@ -480,6 +482,8 @@ class _Runner(Closing):
         except RmqkitError as error:
             if any(other.number == number and other.done for other in self.matrix.of(cell)):
                 self.say(f"rmqkit: {error}")  # an error after the verdict does not replace it
+            elif isinstance(error, NotSupportedError):  # such as a workload that this version lacks
+                finish(replace(run, status=IMPOSSIBLE, reason=error.what))
             else:
                 finish(run.ended_by(error))
 
@@ -530,6 +534,8 @@ class _Runner(Closing):
                         run = replace(run, metrics=_metrics(recorder.result))
                     finally:
                         finish(run)
+        if "transaction" in result.verdict.workloads:
+            return  # on 4.x, the deletion of this run's topics can damage the queues of transactions
         if result.verdict.status != INCONCLUSIVE and not result.unread:  # a FAILED run may leave a replica down, too
             self._healthy[key] = cluster
 
@@ -539,6 +545,7 @@ def _judged(run: Run, result: RunResult) -> Run:
         run,
         status=str(result.verdict.status),
         exit_code=result.verdict.exit_code,
+        known_bugs="\n".join(result.known_bugs.lines()),
         reason="; ".join(finding.text for finding in (*result.verdict.violations, *result.verdict.doubts)),
     )
 

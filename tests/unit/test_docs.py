@@ -18,6 +18,7 @@ import yaml
 
 from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.checks.rules import DOUBT, RULES
+from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.cli.app import app
 from rmqkit.faults import FAULTS, MESSAGE_FAULTS
 from rmqkit.fixtures import plugin
@@ -319,8 +320,9 @@ def test_every_fault_and_every_violation_and_note_is_described() -> None:
     missing = [kind for kind in FAULTS if f"| `{kind}` |" not in faults]
     assert not missing, "describe them in docs/faults.md"
     rules = (ROOT / "docs" / "verdict.md").read_text(encoding="utf-8")
-    doubts = {rule.kind for rule in RULES if rule.severity is DOUBT}
-    missing = [rule.kind for rule in RULES if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
+    every = (*RULES, *WORKLOAD_RULES)
+    doubts = {rule.kind for rule in every if rule.severity is DOUBT}
+    missing = [rule.kind for rule in every if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
     assert not missing, "describe them in docs/verdict.md, under Rules"
     page = (ROOT / "docs" / "message-faults.md").read_text(encoding="utf-8")
     missing = [kind for kind in MESSAGE_FAULTS if f"| `{kind}` |" not in page]

@@ -5,7 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from rmqkit.history import Event, History, OffsetRecord, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
+from rmqkit.history import (
+    Event,
+    History,
+    OffsetRecord,
+    Outcome,
+    RangeRecord,
+    ReadRecord,
+    ReceiveRecord,
+    SendRecord,
+    WorkloadRecord,
+)
 
 TOPIC = "T"
 REPLICAS = ("n0", "n1", "n2")
@@ -36,12 +46,14 @@ class Run:
     offsets: list[OffsetRecord] = field(default_factory=list)
     drained: tuple[str, ...] = ()
     """The consumer groups that were drained."""
+    workloads: tuple[WorkloadRecord, ...] = ()
 
     def history(self) -> History:
         """Return the run as a history."""
         history = History()
         history.add_run_prefix(PREFIX)
         history.fault_events += self.faults
+        history.workloads += self.workloads
         for send in self.sends:
             history.add_send(send)
         for read in self.reads:

@@ -53,6 +53,11 @@ def broker_keys() -> str:
     return (_PACKAGE / "ops" / "doctor" / "broker_keys.txt").read_text(encoding="utf-8")
 
 
+def known_bugs_file() -> str:
+    """Return the text of ``bugs/known_bugs.toml``."""
+    return (_PACKAGE / "bugs" / "known_bugs.toml").read_text(encoding="utf-8")
+
+
 def program(name: str) -> str:
     """Return the text of a program in ``programs/``, for example for ``sh -c`` or ``perl -e`` in a container."""
     return (_PACKAGE / "programs" / name).read_text(encoding="utf-8")

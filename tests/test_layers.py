@@ -34,12 +34,13 @@ DIRECT: Mapping[str, frozenset[str]] = {
         "replication": "timing client",
         "spec": "replication",
         "cluster": "errors waiting resources settings spec client interceptor",
-        "ops": "spec cluster",
+        "ops": "bugs spec cluster",
         "drivers": "spec cluster",
         "faults": "spec cluster history checks",
         "load": "client history drivers",
         "checks": "errors history protocol",
-        "artifacts": "cluster faults load checks",
+        "bugs": "spec checks",
+        "artifacts": "bugs cluster faults load checks",
         "runs": "settings artifacts",
         "report": "runs",
         "testcontainers": "cluster",
@@ -52,7 +53,7 @@ DIRECT: Mapping[str, frozenset[str]] = {
 }
 """Each package, and packages that it may import. It may also import what those may import."""
 
-PURE = ("protocol/", "spec/", "checks/", "ops/doctor/")
+PURE = ("protocol/", "spec/", "checks/", "bugs/", "ops/doctor/")
 """Folders that do no I/O and start nothing."""
 OUTSIDE_MODULES = frozenset(
     {

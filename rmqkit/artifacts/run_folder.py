@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit import __version__
+from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import MachineError, UsageError, printable
@@ -46,6 +47,9 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
                 lines.append(f"  - for example {', '.join(map(escape_markdown, finding.examples))}")
             if finding.kind in ADVICE and heading != "Notes":
                 lines.append(f"  - {escape_markdown(ADVICE[finding.kind])}")
+    if bugs := saved.known_bugs(verdict).lines():
+        lines += ["", "### Known bugs", ""]
+        lines += [f"{'  ' if line.startswith(' ') else ''}- {escape_markdown(line)}" for line in bugs]
     if notes := [*saved.notes, *remarks]:
         lines += ["", "### About the run", "", *(f"- {escape_markdown(note)}" for note in notes)]
     return "\n".join(lines) + "\n"
@@ -131,6 +135,10 @@ class SavedRun:
     def notes(self) -> list[str]:
         """The notes that the run itself made."""
         return [str(note) for note in self.summary.get("notes") or ()]
+
+    def known_bugs(self, verdict: Verdict) -> BugMatches:
+        """Compare the run with the bugs that are known today."""
+        return match_bugs(verdict, self.history, Circumstances.parse(self.summary.get("circumstances")))
 
     def about_cluster(self, key: str) -> str:
         """Return a fact about the run's cluster, such as its ``build``; "" if the summary does not have it."""

@@ -10,6 +10,7 @@ from typing import Any
 
 from rmqkit.artifacts import run_folder
 from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target
+from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import (
     LENIENT_THRESHOLDS,
     Finding,
@@ -62,6 +63,11 @@ class RecheckResult:
         return timelines(self.saved.history)
 
     @property
+    def known_bugs(self) -> BugMatches:
+        """The known bugs that the run matches."""
+        return self.saved.known_bugs(self.verdict)
+
+    @property
     def remarks(self) -> list[str]:
         """Important remarks about the verdict."""
         if self.saved.thresholds is None:
@@ -79,6 +85,7 @@ class RecheckResult:
             "path": str(self.path),
             "title": self.saved.title,
             "verdict": self.verdict.as_dict(),
+            "known_bugs": self.known_bugs.as_dict(),
             "recorded_verdict": self.saved.recorded,
             "outages": [asdict(outage) for outage in self.outages],
             "timelines": [timeline.as_dict() for timeline in self.timelines],

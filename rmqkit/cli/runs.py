@@ -14,7 +14,7 @@ import typer
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Trust, Verbose
 from rmqkit.cli.output import progress_printer, say, show, show_json
-from rmqkit.cli.results import detail_lines, draw_page, result_lines
+from rmqkit.cli.results import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cli.running import attach_own_cluster
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
@@ -171,7 +171,7 @@ def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose:
         show_json({"build": str(cluster.build_info()), "timing": cluster.timing, **result.as_dict()})
         return
     timing = cluster.peer_set.replication.describe_timing(cluster.timing)
-    lines = [*result_lines(result.verdict, result.timelines), "", f"timing: {timing}"]
+    lines = [*result_lines(result.verdict, result.timelines), *bug_lines(result.known_bugs), "", f"timing: {timing}"]
     if verbose:
         lines.append(f"build: {cluster.build_info()}")
         lines += detail_lines(

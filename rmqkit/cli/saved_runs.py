@@ -19,7 +19,7 @@ from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Verdict, lost_ids
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
-from rmqkit.cli.results import append_markdown, check_markdown_file, detail_lines, result_lines
+from rmqkit.cli.results import append_markdown, bug_lines, check_markdown_file, detail_lines, result_lines
 from rmqkit.cli.running import connect
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
@@ -58,6 +58,7 @@ def check(
         show_json(checked.as_dict())
     else:
         lines = result_lines(checked.verdict, checked.timelines)
+        lines += bug_lines(checked.known_bugs)
         if verbose:
             locations = _recorded_locations(checked.saved)
             lines += ["", checked.saved.title, *checked.saved.notes]

@@ -10,7 +10,7 @@ import typer
 
 from rmqkit.cli.options import AsJson, BackendName, Trust, duration
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, say, show, show_json
-from rmqkit.errors import plural
+from rmqkit.errors import marked_breaks, plural
 from rmqkit.runs.options import command_line
 from rmqkit.runs.shrink import DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S, DEFAULT_REPEAT, ShrinkResult, shrink_run
 
@@ -41,6 +41,7 @@ def shrink(
         how_often = f" in {result.failures} of {plural(result.runs, 'run')}" if result.runs else ""
         size = f"{len(result.schedule.steps)} of {plural(result.original_steps, 'fault')}"
         lines = [f"{result.finding}{how_often} with {size}:", *(f"  {line}" for line in result.schedule.lines())]
+        lines += map(marked_breaks, result.known_bugs.lines())
         if result.runs_without_result:
             lines.append(f"not counted: {plural(result.runs_without_result, 'run')} with an error or INCONCLUSIVE")
         if result.folder is not None:

@@ -16,6 +16,7 @@ from rmqkit.interceptor.groups import ConsumerGroups, Copy, Rewind
 from rmqkit.interceptor.producers import SendFields, message_fields
 from rmqkit.protocol.bodies import parse_consumer_ids
 from rmqkit.protocol.codes import ResponseCode
+from rmqkit.protocol.frames import sender_header
 from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
 
 COMMIT_TIMEOUT_S: Final = 10.0
@@ -323,6 +324,8 @@ class SendBack(_Retry):
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups.shared, connection, request)
         self._groups, self.client_group = groups, self.ext["group"]
+        language = str(sender_header(request.raw).get("language"))
+        self._detail = {"GO": "by a Go client", "CPP": "by a C++ client"}.get(language, "")  # both have known bugs
         position = connection.endpoint.group, int(self.ext["offset"])
         self.topic, self._message = groups.delivered.get(position, (self.ext.get("originTopic", ""), {}))
         level, limit = int(self.ext["delayLevel"]), int(self.ext.get("maxReconsumeTimes", _DEFAULT_MAX_RETRIES))

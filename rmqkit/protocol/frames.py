@@ -116,13 +116,17 @@ def encode(command: Command, *, opaque: int | None = None) -> bytes:
     return join_frame(_to_json(header).encode("ascii"), command.body)
 
 
+def sender_header(frame: bytes) -> dict[str, object]:
+    """Return the header of a valid frame; of a binary header, only ``language`` and ``version``."""
+    if frame[4] == 0:
+        return dict(json.loads(frame[8 : 8 + int.from_bytes(frame[5:8])]))
+    _, language, version, *_ = _BINARY_FIXED.unpack_from(frame, 8)
+    return {"language": _LANGUAGES.get(language, "OTHER"), "version": version}
+
+
 def encode_like(original: bytes, command: Command) -> bytes:
     """Encode a changed command with the language and version of its ``original`` frame, because peers act on both."""
-    if original[4] == 0:
-        header = json.loads(original[8 : 8 + int.from_bytes(original[5:8])])
-    else:
-        _, language, version, *_ = _BINARY_FIXED.unpack_from(original, 8)
-        header = {"language": _LANGUAGES.get(language, "OTHER"), "version": version}
+    header = sender_header(original)
     header |= {"code": command.code, "opaque": command.opaque, "flag": command.flag, "extFields": dict(command.ext)}
     if command.remark or "remark" in header:
         header["remark"] = command.remark

@@ -131,6 +131,10 @@ class Controller(Replication):
             return Pending(error.what)
         return Pending(f"{target} was elected, but the controller does not report it yet")
 
+    def single_copy_setting(self, config: Mapping[str, str]) -> str:
+        is_asynchronous = config.get("allAckInSyncStateSet") == "false" and config.get("inSyncReplicas", "1") == "1"
+        return "allAckInSyncStateSet=false" if is_asynchronous else ""
+
     def acknowledged_copies(self, peers: int) -> int:
         """Return ``minInSyncReplicas`` of rmqkit's clusters: each replica in the SyncStateSet has the message."""
         return 2 if peers > 2 else 1

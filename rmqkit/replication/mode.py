@@ -156,6 +156,10 @@ class Replication(abc.ABC):
         """Ask for the transfer, unless ``target`` leads already."""
         raise NotSupportedError(f"{target} cannot become the master: {self.no_election_reason}")
 
+    def single_copy_setting(self, config: Mapping[str, str]) -> str:
+        """Return the setting with which a failover may lose what only the old leader had; "" if there is none."""
+        return ""
+
     @abc.abstractmethod
     def acknowledged_copies(self, peers: int) -> int:
         """Return how many of a group's peers have stored a message when it is acknowledged."""

@@ -117,6 +117,9 @@ def remarks(matrix: Matrix) -> Iterator[str]:
         for run in runs:
             if run.reason:
                 problems.setdefault(f"{run.status}: {run.reason}", []).append(run.number)
+            if run.known_bugs:
+                text = "; ".join(line.strip(" .") for line in run.known_bugs.splitlines())
+                problems.setdefault(text, []).append(run.number)
         for text, numbers in problems.items():
             which = f", run {', '.join(map(str, numbers))} of {matrix.repeat}" if len(runs) > 1 else ""
             yield f"{name}{which}: {text}"

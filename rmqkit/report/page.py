@@ -200,6 +200,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
         min_outage_s=MIN_OUTAGE_S,
         remark=remark,
+        known_bugs=saved.known_bugs(verdict).lines() if verdict else [],
         tiles=list(key_figures(run)),
         facts=list(facts(saved, run)),
         build=saved.about_cluster("build"),

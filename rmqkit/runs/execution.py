@@ -13,7 +13,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.artifacts.locate import LocationReport, locate
+from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import (
     LOST,
     Outage,
@@ -66,6 +68,13 @@ class RunResult:
     """The locations of the lost messages; None if the verdict found none."""
     folder: Path | None = None
     """The folder in which the run was saved, if it was."""
+    circumstances: Circumstances | None = None
+    """What tells the known bugs apart; None if the run passed."""
+
+    @cached_property
+    def known_bugs(self) -> BugMatches:
+        """The known bugs that the run matches."""
+        return match_bugs(self.verdict, self.history, self.circumstances or Circumstances())
 
     @property
     def longest_outage_s(self) -> float:
@@ -104,6 +113,7 @@ class RunResult:
         facts = {
             "seed": self.schedule.seed,
             "chaos": self.faults_dict(),
+            "circumstances": self.circumstances and asdict(self.circumstances),
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "lost": self.locations.as_dict() if self.locations is not None else None,
         }
@@ -113,6 +123,7 @@ class RunResult:
         """Return the result as plain values for ``--json``."""
         return {
             "verdict": self.verdict.as_dict(),
+            "known_bugs": self.known_bugs.as_dict(),
             "group": self.group,
             **self.faults_dict(),
             "timelines": [timeline.as_dict() for timeline in self.timelines],
@@ -203,6 +214,9 @@ def run_schedule(
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
         result = replace(result, locations=find_lost(cluster, verdict, history, group=name, on_progress=on_progress))
         on_verdict(result)
+        if verdict.violations or verdict.doubts:
+            result = replace(result, circumstances=read_circumstances(cluster, history, result.locations))
+            on_verdict(result)
     return result
 
 

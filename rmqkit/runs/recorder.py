@@ -108,7 +108,7 @@ class RunRecorder:
         self._options = asdict(self.plan) | {  # a replay must not depend on the defaults of its own environment
             "version": cluster.spec.version if cluster.spec else None,
             "backend": cluster.backend.name if cluster.backend else None,
-            "mode": cluster.peer_set.replication.name,
+            "mode": cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
             "timing": cluster.spec.timing if cluster.spec else None,
             "timeout_s": cluster.timeout_s,
             "config": tuple(map(hide_secrets, self.plan.config)),

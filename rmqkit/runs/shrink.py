@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from rmqkit.artifacts.saved_runs import recheck_run
+from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Finding, Verdict, VerdictStatus
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.start import print_to_stderr
@@ -46,6 +47,8 @@ class ShrinkResult:
     schedule: Schedule
     original_steps: int
     folder: Path | None
+    known_bugs: BugMatches
+    """The known bugs that the last failed run of ``schedule`` matches."""
 
 
 def shrink_run(
@@ -72,10 +75,10 @@ def shrink_run(
     """
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
-    failure = _failure(directory)
+    failure, known_bugs = _failure(directory)
     replay = read_replay_plan(directory, {"backend": backend} if backend else {}, say=say, trust=trust)
     all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
-    folders = {all_steps: directory}
+    folders, bugs = {all_steps: directory}, {all_steps: known_bugs}
     say_once = cache(say)  # every cluster has the same warnings
     errors: dict[Steps, RmqkitError] = {}
 
@@ -103,7 +106,7 @@ def shrink_run(
         failed, text = _shows(result.verdict, failure.kind)
         on_progress(f"{name}: {text}")
         if failed and result.folder is not None:
-            folders[candidate] = result.folder
+            folders[candidate], bugs[candidate] = result.folder, result.known_bugs
         return failed
 
     shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
@@ -125,6 +128,7 @@ def shrink_run(
             schedule=replace(replay.schedule, steps=smallest),
             original_steps=len(all_steps),
             folder=folders.get(smallest),
+            known_bugs=bugs.get(smallest, known_bugs),
         )
         on_end(found)
     return _require_runs(found, errors.get(smallest))
@@ -147,14 +151,15 @@ def _shows(verdict: Verdict, kind: str) -> tuple[bool | None, str]:
     return False, f"a different result, {status}: {findings[0].text}" if findings else status
 
 
-def _failure(directory: Path) -> Finding:
-    """Return the reason for the verdict of a finished run. Raises UsageError if it passed or is incomplete."""
-    verdict = recheck_run(directory).verdict
+def _failure(directory: Path) -> tuple[Finding, BugMatches]:
+    """Return the reason for a run's verdict, and its known bugs. Raises UsageError if it passed or is incomplete."""
+    checked = recheck_run(directory)
+    verdict = checked.verdict
     if not (findings := [*verdict.violations, *verdict.doubts]):
         raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
     if findings[0].kind == "incomplete":
         raise UsageError(f"{directory}: {findings[0].text}", hint=f"repeat it: {command_line('replay', directory)}")
-    return findings[0]
+    return findings[0], checked.known_bugs
 
 
 # ---- the search ------------------------------------------------------------------------------------------------------

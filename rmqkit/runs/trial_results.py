@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Finding, Trace, Verdict, VerdictStatus
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import plural
@@ -38,6 +39,7 @@ class Attempt:
     mode: str = ""
     tail: Sequence[str] = ()
     traces: Sequence[Trace] = ()
+    known_bugs: BugMatches = field(default_factory=BugMatches)
 
     @property
     def violations(self) -> dict[str, str]:
@@ -61,7 +63,8 @@ class Attempt:
 
     def as_dict(self) -> dict[str, Any]:
         names = ("folder", "mode", "hits", "exit_code", "duration_s", "failures", "tail")
-        return {**{name: getattr(self, name) for name in names}, "clients": self.clients.as_dict()}
+        judged = {"clients": self.clients.as_dict(), "known_bugs": self.known_bugs.as_dict()}
+        return {**{name: getattr(self, name) for name in names}, **judged}
 
 
 def _explain(finding: Finding) -> str:
@@ -156,6 +159,8 @@ class Trial:
         lines = [f"{name}: {self.failures[name] or 'failed'}" for name in self.new_failures] + self.doubts
         if self.attempts and (self.new_failures or self.fault == NO_FAULT):
             lines += [f"note: {_explain(note)}" for note in self.attempts[0].clients.notes]
+        if self.new_failures:
+            lines += max((attempt.known_bugs.lines() for attempt in self.attempts), key=len)
         return lines
 
     @property

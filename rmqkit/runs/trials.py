@@ -15,8 +15,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any, Final, Self
 
+from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.artifacts.collect import ArtifactCollector, save_logs
 from rmqkit.artifacts.run_folder import HISTORY
+from rmqkit.bugs.matching import match_bugs
 from rmqkit.checks import Traffic, judge_clients, traces, traffic_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, RmqkitError, UsageError, error_summary, installed_paths
@@ -271,6 +273,11 @@ class TrialRunner:
                     traces=traces(history, limit=MAX_TRACES),
                 )
                 trial.attempts.append(attempt)
+                if attempt.failures:
+                    with (folder / OUTPUT).open(encoding="utf-8", errors="replace") as output:
+                        run = read_circumstances(cluster, history, output=output)
+                    bugs = match_bugs(attempt.clients, history, run, tests_failed=True)
+                    trial.attempts[-1] = replace(attempt, known_bugs=bugs)
             finally:
                 with signals_deferred():
                     save_history(history, folder / HISTORY)

@@ -39,9 +39,6 @@ NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}
 BATCH_PUSH: Final = "enableBatchPush"
 TRANSFER_SINCE: Final = (4, 8, 0)
 """The first release with leadership transfer: DLedgerServer.handleLeadershipTransfer was added in dledger 0.2."""
-REPUT_RECHECK_SINCE: Final = (5, 2, 0)
-"""The first release with the bug of rocketmq #9084. PR #7599 added it (DLedgerCommitLog.dledgerRecoverAbnormally), and
-5.5.0 still has it."""
 
 TESTED_PAIRS: Final[Mapping[frozenset[str], str]] = {
     frozenset(("4.5.1", "4.9.8")): "tested; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
@@ -116,11 +113,6 @@ def supports_transfer(version: str) -> bool | None:
     """Return whether a version supports leadership transfer, or None if its name is not a release number."""
     number = release(version)
     return None if number is None else number >= TRANSFER_SINCE
-
-
-def needs_reput_recheck(version: str) -> bool:
-    """Return whether brokers need ``recheckReputOffsetFromCq=true`` after they were killed (rocketmq #9084)."""
-    return (release(version) or (0,)) >= REPUT_RECHECK_SINCE
 
 
 @dataclass(frozen=True, slots=True)

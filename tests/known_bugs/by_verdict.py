@@ -121,7 +121,7 @@ def _wait_dispatched(cluster: Cluster, peer: Peer) -> None:
 
 
 def finding_from(
-    issue: str, title: str, verdict: Verdict, kind: str, *evidence: str, allowed: Collection[str] = ()
+    bug: str, history: History, verdict: Verdict, kind: str, *evidence: str, allowed: Collection[str] = ()
 ) -> BugFinding:
     """Report the bug as reproduced if there is a violation of ``kind``. Otherwise the run must have PASSED.
 
@@ -132,6 +132,5 @@ def finding_from(
     assert not others, f"something else, too: {verdict}"
     assert matching or verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {verdict}"
     seen = BugStatus.REPRODUCED if matching else BugStatus.NOT_SEEN
-    return BugFinding(
-        issue, title, seen, (*evidence, f"verdict: {verdict.status}", *(finding.text for finding in matching))
-    )
+    evidence = (*evidence, f"verdict: {verdict.status}", *(finding.text for finding in matching))
+    return BugFinding(bug, seen, evidence, judged=(verdict, history))

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, BugStatus, Check
+from known_bug import BugFinding, BugStatus, Check, assert_recognized
 
 from rmqkit import start_cluster
 from rmqkit.artifacts.collect import copy_logs
@@ -107,6 +107,7 @@ def check(
                 if finding.seen is BugStatus.NOT_SEEN and expected is BugStatus.REPRODUCED and attempt < MOST_ATTEMPTS:
                     continue
                 assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
+                assert_recognized(cluster, finding)
                 return
 
     return check_scenario

@@ -10,10 +10,16 @@ from enum import StrEnum
 
 import pytest
 
+from rmqkit.artifacts.circumstances import read_circumstances
+from rmqkit.bugs.catalog import known_bugs
+from rmqkit.bugs.matching import match_bugs
+from rmqkit.checks import Verdict
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import GroupStatus
 from rmqkit.faults import Fault
+from rmqkit.history import History
+from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 
@@ -26,15 +32,35 @@ class BugStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BugFinding:
-    """The result of one scenario. ``evidence`` holds rmqkit's observations, one per line."""
+    """The result of one scenario. ``evidence`` holds rmqkit's observations, one per line.
 
-    issue: str
-    title: str
+    ``bug`` is an id in known_bugs.toml. If that has a signature, the run in ``judged`` must match it, with the
+    ``output`` of its client.
+    """
+
+    bug: str
     seen: BugStatus
     evidence: tuple[str, ...]
+    judged: tuple[Verdict, History] | None = None
+    output: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return "\n".join([f"{self.issue}, {self.title}: {self.seen}", *(f"  {line}" for line in self.evidence)])
+        return "\n".join([f"{known_bugs()[self.bug]}: {self.seen}", *(f"  {line}" for line in self.evidence)])
+
+
+SAME_CAUSE = {"lost-by-partition": "late-acknowledgement", "dead-letter-lost": "send-back-lost"}
+"""A run with the first bug also has the second."""
+
+
+def assert_recognized(cluster: Cluster, finding: BugFinding) -> None:
+    """Check that a run which reproduced its bug matches this bug, and no other."""
+    if finding.judged is None or finding.seen is BugStatus.NOT_SEEN:
+        return
+    verdict, history = finding.judged
+    run = read_circumstances(cluster, history, find_lost(cluster, verdict, history), output=finding.output)
+    found = match_bugs(verdict, history, run, tests_failed=True)
+    expected = {finding.bug} if known_bugs()[finding.bug].match else set()
+    assert {match.id for match in found.matches} - {SAME_CAUSE.get(finding.bug)} == expected, f"{found} from {run}"
 
 
 Check = Callable[..., None]

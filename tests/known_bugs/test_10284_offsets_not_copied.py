@@ -68,8 +68,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     with kill_leader(cluster) as failover:
         now = committed(failover.successor)
     return BugFinding(
-        "rocketmq #10284",
-        "consumer groups begin again when another broker becomes the master",
+        "offsets-not-copied",
         BugStatus.NOT_SEEN if now == offset else BugStatus.REPRODUCED,
         (f"offset {offset} was committed at {master}, which was killed; its successor has {now}",),
     )

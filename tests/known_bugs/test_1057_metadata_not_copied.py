@@ -84,8 +84,8 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
         # Followers without the topic cannot be read either, so the verdict has doubts as well as the outage.
         verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3, max_outage_s=bound_s))
     return finding_from(
-        "rocketmq #1057, #4140",
-        "topics are not copied when followers cannot reach the leader's brokerIP1",
+        "metadata-not-copied",
+        history,
         verdict,
         "outage",
         copied,

@@ -77,6 +77,8 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     cluster.start_process(old)
     master = master_with(3)
     if kill_again:
+        history.add_fault_event("kill", "undone", str(old))
+        history.add_fault_event("kill", "injected", str(old))
         cluster.kill(old)
     with senders(cluster, topic, master, history) as acked:
         wait_until(lambda: acked() >= 2 * REMOVED or Pending(f"{acked()}"), label="new messages", timeout_s=90)
@@ -88,8 +90,8 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return finding_from(
-        "rocketmq #10666",
-        "a broker that truncated its log brings the removed messages back",
+        "truncation-undone",
+        history,
         verdict,
         "acknowledged-lost",
         f"{old} was killed with {REMOVED} messages that nobody else had, and followed {master}"

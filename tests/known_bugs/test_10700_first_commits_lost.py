@@ -53,8 +53,7 @@ def commit_all_queues(cluster: Cluster, *, first_alone: bool) -> BugFinding:
     offsets = broker.consumer_offsets()
     incomplete = [pair for pair in product(TOPICS, GROUPS) if len(offsets[pair]) < QUEUES]
     return BugFinding(
-        "rocketmq #10700",
-        "a broker loses the first commits of a consumer group",
+        "first-commits-lost",
         BugStatus.REPRODUCED if incomplete else BugStatus.NOT_SEEN,
         (f"{len(incomplete)} of {len(TOPICS) * len(GROUPS)} pairs of topic and group lost a confirmed commit",),
     )

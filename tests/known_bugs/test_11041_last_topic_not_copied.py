@@ -52,8 +52,7 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
     create_topic(cluster, "another", queues=1)
     assert is_copied(cluster), "a change of any topic makes the slaves copy all of them"
     return BugFinding(
-        "rocketmq #11041",
-        "a slave misses the newest topic until another topic changes",
+        "last-topic-not-copied",
         BugStatus.NOT_SEEN if at_first or later else BugStatus.REPRODUCED,
         (f"copied from the last page: {at_first}", f"copied later, with the default page size: {later}"),
     )

@@ -72,8 +72,8 @@ def send_batches(cluster: Cluster) -> BugFinding:
     refusals = [what for _, what in counts if what != "acknowledged"]
     assert all(what.startswith("13 MESSAGE_ILLEGAL") for what in refusals), f"not for being a batch: {refusals}"
     return finding_from(
-        "rocketmq #690, #1304",
-        "every batch is refused",
+        "batch-refused",
+        history,
         judge_topic(cluster, topic, history, Thresholds(fault_required=False, max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
         *(f"{sender}: {count} messages {what}" for (sender, what), count in sorted(counts.items())),

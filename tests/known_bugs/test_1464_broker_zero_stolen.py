@@ -80,8 +80,8 @@ def restart_a_follower(cluster: Cluster) -> BugFinding:
                 break
     assert cluster.leader() == leader, "the leadership moved: this was no mere restart of a follower"
     return finding_from(
-        "rocketmq #1464",
-        "a restarted follower takes broker 0 from the leader",
+        "broker-zero-stolen",
+        history,
         judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
         f"{leader} led all the time; {victim} was killed and started again",

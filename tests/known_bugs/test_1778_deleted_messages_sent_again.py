@@ -83,7 +83,7 @@ def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture
         evidence.append(f"{follower} caught up after {leader} was restarted")
     assert main(["status", "--cluster", cluster.name]) == EXIT_OK
     seen = BugStatus.NOT_SEEN if stuck is None else BugStatus.REPRODUCED
-    return BugFinding("rocketmq #1778", "a follower that lacks deleted messages stays behind", seen, tuple(evidence))
+    return BugFinding("deleted-messages-sent", seen, tuple(evidence))
 
 
 @red_and_green("store_with_dledger", "4.9.8")

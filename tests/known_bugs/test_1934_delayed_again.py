@@ -1,7 +1,8 @@
-"""rocketmq #1934, #2357: delayed messages are redelivered after a failover. 4.5.x to 4.8.0; fixed in 4.9.0 (#2518).
+"""rocketmq #1934, #2357: a new leader repeats every delayed message since its own start. 4.5.x to 4.8.0.
 
 Followers copy the delivery progress of delayed messages into a file (SlaveSynchronize.syncDelayOffset). But a new
-leader continues from the progress that it loaded at startup, so it delivers all of them again.
+leader continues from the progress that it loaded at startup, so it delivers all of them again. Since 4.9.0 (#2518),
+it repeats only those that became due after its last copy. The test waits for that copy.
 
 Seen on 4.5.1:
     verdict: FAILED
@@ -16,12 +17,13 @@ from dataclasses import replace
 
 import pytest
 from by_verdict import finding_from, judge_topic
+from held_back import wait_copied_by_followers
 from known_bug import BugFinding, Check, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
-from rmqkit.client.pull import pull_once, read_topic_from
+from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
@@ -59,20 +61,6 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
     return ids
 
 
-def wait_copied_by_followers(cluster: Cluster, topic: str) -> None:
-    """Wait until every follower has copied the leader's state again. Groups come last (SlaveSynchronize.syncAll)."""
-    leader = cluster.leader()
-    assert leader.address is not None
-    group = f"marker-{secrets.token_hex(4)}"
-    pull_once(cluster.pool, leader.address, topic=topic, queue_id=0, offset=0, consumer_group=group)
-
-    def copied() -> bool | Pending:
-        lacking = [peer.id for peer in cluster.peers if group not in cluster.broker(peer).subscription_groups()]
-        return not lacking or Pending(f"not by {', '.join(lacking)}")
-
-    wait_until(copied, label=f"group {group} is copied by every follower", timeout_s=60, interval_s=0.2)
-
-
 def change_the_leader(cluster: Cluster) -> BugFinding:
     topic, history = f"delayed-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
@@ -84,8 +72,8 @@ def change_the_leader(cluster: Cluster) -> BugFinding:
         send_delayed(cluster, topic, history)
     thresholds = Thresholds(min_acked_before=MESSAGES, min_acked_after=MESSAGES, min_replicas=3)
     return finding_from(
-        "rocketmq #1934, #2357",
-        "delayed messages come again after a change of leader",
+        "all-delayed-again",
+        history,
         judge_topic(cluster, topic, history, thresholds),
         "duplicated",
         f"{len(before)} were delivered, and each follower knew, before {failover.victim} was killed",

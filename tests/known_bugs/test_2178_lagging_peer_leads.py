@@ -109,8 +109,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     assert lost or verdict.status is VerdictStatus.PASSED, f"{verdict}\n{unread}"
     places = find_lost(cluster, verdict, history)
     return BugFinding(
-        "rocketmq #2178, dledger #52",
-        "a peer that lacks acknowledged messages is elected",
+        "lagging-peer-leads",
         BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (
             f"{victim} was killed when {witness} had {all_of_it} bytes of log, and {lagging} {has}",
@@ -119,6 +118,7 @@ def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
             *(f"{peer} could not be read to its end: {why}" for peer, why in unread.items()),
             *(places.lines(shown=0)[:1] if places is not None else ()),
         ),
+        judged=(verdict, history),
     )
 
 

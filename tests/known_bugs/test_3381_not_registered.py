@@ -85,6 +85,7 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
         history.add_fault_event("kill", "injected", str(leader))
         cluster.kill(leader)
         successor = wait_succeeded(cluster, leader)
+        history.add_fault_event("kill", "serving", str(successor))
         watch = StatusWatcher(cluster)
         wait_registered(successor, watch)
         group, unregistered = watch.poll(), watch.of("has no broker 0")
@@ -94,9 +95,10 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
         traffic.wait_acknowledged(1, timeout_s=60)
         history.add_fault_event("kill", "probe-acked", str(successor))
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
+    cluster.broker(successor).update_config({"forceRegister": "false"})  # for the search among the known bugs
     return finding_from(
-        "rocketmq #3381",
-        "with forceRegister off a new leader never registers",
+        "leader-not-registered",
+        history,
         judge_topic(cluster, topic, history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
         *(f"{successor} serves, but {text}" for text in unregistered),

@@ -100,6 +100,7 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
                 SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20, always_new=True)
             )
             traffic.wait_acknowledged(1, timeout_s=60)
+            history.add_fault_event("stop", "registered", str(successor))
             history.add_fault_event("stop", "probe-acked", str(successor))
             traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
             assert unsent_from(cluster, ports), "nothing was held back: the goodbye was delivered early"
@@ -107,8 +108,8 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
     group = watch.poll()
     assert group.serving == (successor,), f"{successor} does not serve any more: {group.summary}"
     return finding_from(
-        "rocketmq #5374",
-        "the goodbye of a stopped leader unregisters its successor",
+        "successor-unregistered",
+        history,
         judge_topic(cluster, topic, history, Thresholds(min_acked_before=0, max_outage_s=MAX_OUTAGE_S), on=[successor]),
         "outage",
         f"{leader} was stopped; {successor} was elected, and broker 0 of the NameServer, before its goodbye came",

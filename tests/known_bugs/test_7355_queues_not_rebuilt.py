@@ -68,7 +68,8 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
         send_acked(cluster, few, history, FEW)
         send_acked(cluster, many, History(), MANY)
         with raw_fault(cluster, PowerCut(str(follower))):
-            pass
+            history.add_fault_event("power-cut", "injected", str(follower))
+        history.add_fault_event("power-cut", "undone", str(follower))
         cluster.wait_caught_up()
         kept = cluster.broker(follower).max_offset(few, 0)
         if kept < history.send_count:
@@ -83,8 +84,8 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     send_acked(cluster, few, history)
     verdict = judge_topic(cluster, few, history, Thresholds(min_replicas=3))
     return finding_from(
-        "rocketmq #7355",
-        "a broker that lost its power assigns queue offsets again",
+        "queues-not-rebuilt",
+        history,
         verdict,
         "acknowledged-lost",
         f"after its power failure, {follower} had {kept} of {sent} messages in the queue",

@@ -74,8 +74,7 @@ def kill_all_brokers(cluster: Cluster) -> BugFinding:
     else:
         seen = BugStatus.NOT_SEEN
     return BugFinding(
-        "rocketmq #7477",
-        "after all brokers were killed, messages are not found by their ids",
+        "key-not-found",
         seen,
         (
             f"before: each peer found {MESSAGES} of {MESSAGES} by their unique keys",

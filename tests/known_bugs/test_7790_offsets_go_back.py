@@ -75,8 +75,8 @@ def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
     send_acked(cluster, topic, history)
     when = "when every follower had copied it" if wait else "a moment later"
     return finding_from(
-        "rocketmq #7790, #3210",
-        "consumer offsets go back when the leader changes",
+        "offsets-go-back",
+        history,
         judge_topic(cluster, topic, history, Thresholds(min_replicas=3)),
         "offset-moved-back",
         f"offset {CONSUMED} was committed at {failover.victim}, which was killed {when}",

@@ -81,8 +81,8 @@ def kill_all_while_idle(cluster: Cluster) -> BugFinding:
     verdict = judge_topic(cluster, topic, history, Thresholds(min_acked_before=MESSAGES, min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return finding_from(
-        "rocketmq #9084",
-        "brokers that were killed no longer deliver the last messages before",
+        "queue-ends-cut",
+        history,
         verdict,
         "acknowledged-lost",
         *(places.lines(shown=0)[:1] if places is not None else ()),
@@ -130,8 +130,7 @@ def kill_a_follower_with_a_new_queue(cluster: Cluster) -> BugFinding:
         pass
     after = cluster.broker(follower).max_offset(new, 0)
     return BugFinding(
-        "rocketmq #9084",
-        "a killed broker skips its last messages despite recheckReputOffsetFromCq",
+        "queue-ends-cut",
         BugStatus.REPRODUCED if after < before else BugStatus.NOT_SEEN,
         (f"{follower} has {after} of the {before} messages of a new queue",),
     )

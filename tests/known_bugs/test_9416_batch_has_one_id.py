@@ -10,6 +10,7 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import JAVA, SEND_OK, Client
 
+from rmqkit import intercept, judge_clients
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 
@@ -24,15 +25,18 @@ def spec_overrides() -> dict[str, str]:
 def send_a_batch(cluster: Cluster, client_version: str) -> BugFinding:
     bodies = ["order-1", "order-2", "order-3"]
     create_topic(cluster, "orders", queues=1)
-    with Client(JAVA, cluster.namesrv_addr, "orders", version=client_version) as client:
+    with (
+        intercept(cluster) as interceptor,
+        Client(JAVA, interceptor.namesrv_addr, "orders", version=client_version) as client,
+    ):
         client.consume("from-first")
         assert client.produce(*bodies) == SEND_OK
         client.wait_handled(*bodies, timeout_s=90)  # a new consumer sometimes has to wait for its next heartbeat
     return BugFinding(
-        "rocketmq #9416",
-        f"the messages of a batch of the Java client {client_version} have one id",
+        "batch-has-one-id",
         {1: BugStatus.REPRODUCED, 3: BugStatus.NOT_SEEN}[len({call.message_id for call in client.handled})],
         tuple(f"{call.body}: {call.message_id}" for call in client.handled),
+        judged=(judge_clients(interceptor.history), interceptor.history),
     )
 
 

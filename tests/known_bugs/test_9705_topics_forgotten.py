@@ -60,8 +60,7 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
     verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"something else, too: {verdict}"
     return BugFinding(
-        "rocketmq #9705",
-        "a broker forgets its topics in a power failure",
+        "topics-forgotten",
         BugStatus.REPRODUCED if forgotten else BugStatus.NOT_SEEN,
         (
             f"after the power failure, {broker} {'does not know' if forgotten else 'knows'} the topic",

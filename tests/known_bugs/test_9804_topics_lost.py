@@ -52,8 +52,7 @@ def change_the_master(cluster: Cluster) -> BugFinding:
     CONTROLLER.transfer_leadership(cluster.pool, new, cluster.peers)
     lost = names - cluster.broker(new).topic_configs().keys()
     return BugFinding(
-        "rocketmq #9804",
-        "topics are lost when another broker becomes the master",
+        "typed-topics-lost",
         BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (f"{new} replaced {old} as the master, and lacks {len(lost)} of {len(names)} topics",),
     )

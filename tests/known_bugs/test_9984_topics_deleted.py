@@ -43,8 +43,7 @@ def watch_topics(cluster: Cluster) -> BugFinding:
             polls[peer] += topic_count < TOPICS
             fewest[peer] = min(fewest[peer], topic_count)
     return BugFinding(
-        "rocketmq #9984",
-        "followers have no topics for a moment, every ten seconds",
+        "topics-deleted",
         BugStatus.REPRODUCED if any(polls.values()) else BugStatus.NOT_SEEN,
         tuple(
             f"{peer} lacked some of {TOPICS} topics at {polls[peer]} looks; it had {fewest[peer]} at the worst"

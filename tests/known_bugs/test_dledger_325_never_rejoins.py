@@ -41,7 +41,6 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-BUG = "dledger #325", "an isolated follower never follows again"
 ISOLATED_S = 10.0
 """A follower misses its leader after 6 s."""
 VOTE_S = 3.5
@@ -96,7 +95,7 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     evidence = [f"verdict: {result.verdict.status}", *(doubt.text for doubt in result.verdict.doubts)]
     if not result.unread:
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
-        return BugFinding(*BUG, BugStatus.NOT_SEEN, tuple(evidence))
+        return BugFinding("never-rejoins", BugStatus.NOT_SEEN, tuple(evidence))
     assert result.verdict.status is VerdictStatus.INCONCLUSIVE, str(result.verdict)
     assert f"cannot follow {leader}, the leader of term" in result.unread[follower.id]
 
@@ -111,7 +110,7 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     cluster.start_process(leader)
     cluster.wait_caught_up(timeout_s=60)
     evidence.append(f"{follower} caught up after {other} was elected")
-    return BugFinding(*BUG, BugStatus.REPRODUCED, tuple(evidence))
+    return BugFinding("never-rejoins", BugStatus.REPRODUCED, tuple(evidence), judged=(result.verdict, result.history))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import GO, JAVA, SEND_OK, Client
 
-from rmqkit import intercept
+from rmqkit import intercept, judge_clients
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import DriverError
@@ -42,7 +42,8 @@ def lose_the_answer(cluster: Cluster, language: str) -> BugFinding:
                 client.release()
                 seen, evidence = BugStatus.REPRODUCED, [line for line in client.last_lines if "SendResponse" in line]
         assert fault.hits == 1
-    return BugFinding("rocketmq-client-go #1102", "an unanswered send crashes the process", seen, tuple(evidence))
+    judged = judge_clients(interceptor.history), interceptor.history
+    return BugFinding("async-send-panics", seen, tuple(evidence), judged, output=tuple(client.last_lines))
 
 
 @pytest.mark.parametrize(

@@ -38,13 +38,13 @@ def refuse_the_send_back(cluster: Cluster, language: str) -> BugFinding:
         assert client.produce("fail-6") == SEND_OK
         client.wait_handled(*["fail-6"] * 7)
         is_lost = client.bodies.count("fail-1") == 1
-    violations = judge_clients(interceptor.history).violations
-    assert [violation.kind for violation in violations] == ["lost-after-send-back"] * is_lost
+    verdict = judge_clients(interceptor.history)
+    assert [violation.kind for violation in verdict.violations] == ["lost-after-send-back"] * is_lost
     return BugFinding(
-        "rocketmq-client-go #1106, rocketmq-client-cpp #208",
-        f"the {language} client loses a message after a refused send-back",
+        "send-back-lost",
         BugStatus.REPRODUCED if is_lost else BugStatus.NOT_SEEN,
         tuple(line for trace in traces(interceptor.history, key="fail-1") for line in trace.lines()),
+        judged=(verdict, interceptor.history),
     )
 
 

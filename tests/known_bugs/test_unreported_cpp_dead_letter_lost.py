@@ -38,10 +38,10 @@ def fail_every_attempt(cluster: Cluster, version: str) -> BugFinding:
     (finding,) = (*verdict.violations, *verdict.notes)
     assert finding.kind == ("dead-letter" if dead_letters else "lost-after-send-back")
     return BugFinding(
-        "not reported",
-        "the dead letters of the C++ client are lost",
+        "dead-letter-lost",
         BugStatus.NOT_SEEN if dead_letters else BugStatus.REPRODUCED,
         (f"messages in %DLQ%orders: {dead_letters}", finding.text, *traces(interceptor.history)[0].lines()[-3:]),
+        judged=(verdict, interceptor.history),
     )
 
 

@@ -69,8 +69,8 @@ def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int
     send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     return finding_from(
-        "unreported",
-        "a killed leader comes back with damaged consume queues",
+        "damaged-queues",
+        history,
         verdict,
         "corrupt",
         f"{old} was killed with messages that no follower had",

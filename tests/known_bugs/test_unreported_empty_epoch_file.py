@@ -37,7 +37,7 @@ def cut_the_power(cluster: Cluster, *, flushed: bool) -> BugFinding:
         seen, evidence = BugStatus.NOT_SEEN, [cluster.wait_ready().groups[0].summary]
     except BrokerExitedError as error:
         seen, evidence = BugStatus.REPRODUCED, [error.what]
-    return BugFinding("unreported", "new brokers do not start after a power failure", seen, tuple(evidence))
+    return BugFinding("empty-epoch-file", seen, tuple(evidence))
 
 
 @pytest.mark.parametrize(

@@ -76,8 +76,7 @@ def change_the_master(cluster: Cluster, *, old_master_runs: bool) -> BugFinding:
         status = cluster.status().groups[0]
     connected = len(connections(cluster, slave, old))
     return BugFinding(
-        "not reported",
-        "a slave goes on copying from the old master",
+        "follows-old-master",
         BugStatus.NOT_SEEN if len(status.in_sync) == len(cluster.peers) else BugStatus.REPRODUCED,
         (
             f"{new} replaced {old} as the master; {slave} is connected to {old} {connected} times",

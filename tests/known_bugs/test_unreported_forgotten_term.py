@@ -117,10 +117,10 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     assert lost or verdict.status is VerdictStatus.PASSED, f"it says nothing of the bug: {verdict}"
     when = [note for note in verdict.notes if note.kind == "lost-at-power-cut"]
     return BugFinding(
-        "unreported",
-        "after a power failure DLedger forgets its term, and then acknowledged messages",
+        "forgotten-term",
         BugStatus.REPRODUCED if lost else BugStatus.NOT_SEEN,
         (*evidence, f"verdict: {verdict.status}", *(finding.text for finding in (*lost, *when))),
+        judged=(verdict, history),
     )
 
 

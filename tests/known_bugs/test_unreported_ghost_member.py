@@ -109,8 +109,7 @@ def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
     assert listed > 1 or not undrained, f"not for a connection that is gone: {verdict}"
     lists = f"the broker lists {listed}"
     return BugFinding(
-        "rocketmq, no issue",
-        "a member whose connection is gone keeps its share of the queues",
+        "ghost-member",
         BugStatus.REPRODUCED if undrained else BugStatus.NOT_SEEN,
         (
             f"the group's one member has 1 connection; {HANDLED_WITHIN_S:.0f} s after the other was closed {lists}",

@@ -71,8 +71,8 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
         history.add_fault_event("isolate", "undone", str(old))
     return finding_from(
-        "not reported",
-        "a master that has been replaced acknowledges messages that no other broker has",
+        "late-acknowledgement",
+        history,
         judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),
         "acknowledged-lost",
         f"{new} replaced {old}, which was still running",

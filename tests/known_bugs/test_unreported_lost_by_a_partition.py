@@ -63,8 +63,8 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))
     places = find_lost(cluster, verdict, history)
     return finding_from(
-        "not reported",
-        "a master in a network partition acknowledges messages that will be lost",
+        "lost-by-partition",
+        history,
         verdict,
         "acknowledged-lost",
         f"{master} and {companion} were cut off from {successor} and the controllers, which elected {successor}",

@@ -102,8 +102,8 @@ def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
     assert sum(found.count for found in verdict.violations if found.kind == "divergent") < RESTARTS, str(verdict)
     places = find_lost(cluster, verdict, history)
     return finding_from(
-        "not reported",
-        "a leader that is back at once gives queue offsets twice",
+        "offsets-given-twice",
+        history,
         verdict,
         "acknowledged-lost",
         f"a leader was killed, started again, and elected again in its term: {again} times; the last was {leader}",

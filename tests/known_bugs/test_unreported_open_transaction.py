@@ -72,8 +72,8 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         assert traffic.wait_all_served(timeout_s=60)
     return finding_from(
-        "not reported",
-        "a leader with an open transaction needs a minute to step down",
+        "open-transaction",
+        history,
         judge_topic(cluster, "Orders", history, Thresholds(max_outage_s=MAX_OUTAGE_S), on=[leader]),
         "outage",
         f"{leader} was the master again {served_after_s:.0f} s after its election",

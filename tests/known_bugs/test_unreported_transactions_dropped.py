@@ -47,7 +47,7 @@ def delete_another_topic(cluster: Cluster) -> BugFinding:
             seen, evidence = BugStatus.NOT_SEEN, "the broker checked the open transaction"
         except WaitTimeoutError as error:
             seen, evidence = BugStatus.REPRODUCED, f"the open transaction was not checked in {error.waited_s:.0f} s"
-    return BugFinding("not reported", "deleting a topic drops open transactions", seen, (evidence,))
+    return BugFinding("transactions-dropped", seen, (evidence,))
 
 
 @red_and_green("4.9.8", "5.3.2")

@@ -6,7 +6,9 @@ import re
 from pathlib import Path
 
 import pytest
+from known_bugs_page import PAGE, render
 
+from rmqkit.bugs.catalog import known_bugs
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import load_history
 
@@ -27,7 +29,7 @@ def new_cluster():
 def test_it(version, check):
     hits = iter({red!r} if version == "1.0.0" else {green!r})
     seen = lambda: BugStatus.REPRODUCED if next(hits) else BugStatus.NOT_SEEN
-    check(lambda cluster: BugFinding("rocketmq #0", "it breaks", seen(), {evidence!r}))
+    check(lambda cluster: BugFinding("offsets-go-back", seen(), {evidence!r}))
 """
 EVIDENCE = ("n0 said so",)
 
@@ -63,7 +65,7 @@ def test_an_unexpected_result_fails(
     result.assert_outcomes(**outcomes)
     result.stdout.fnmatch_lines([expected])
     if evidence:
-        result.stdout.fnmatch_lines(["*known bugs*", "1.0.0: rocketmq #0, it breaks: *", "  n0 said so"])
+        result.stdout.fnmatch_lines(["*known bugs*", "1.0.0: Committed offsets move back *: *", "  n0 said so"])
 
 
 def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
@@ -72,7 +74,7 @@ def found_in(saved: str, *, kind: str, monkeypatch: pytest.MonkeyPatch) -> str:
     from by_verdict import finding_from
 
     history = load_history(ROOT / "tests" / "histories" / f"{saved}.jsonl")
-    return str(finding_from("rocketmq #0", "it breaks", judge(history, ENOUGH), kind, "n0 said so"))
+    return str(finding_from("offsets-go-back", history, judge(history, ENOUGH), kind, "n0 said so"))
 
 
 def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,13 +84,21 @@ def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monk
     assert green.endswith("NOT SEEN\n  n0 said so\n  verdict: PASSED")
 
 
-def test_the_page_lists_every_scenario_and_each_expects_both_results() -> None:
-    page = (ROOT / "docs" / "known-bugs.md").read_text(encoding="utf-8")
+def test_the_page_is_up_to_date() -> None:
+    page = PAGE.read_text(encoding="utf-8")
+    assert render(page) == page, "edit rmqkit/bugs/known_bugs.toml, and run scripts/known-bugs"
+    for bug in known_bugs().values():
+        assert page.count(f"### {bug.title}\n") == 1, f"the page has no section {bug.section}"
+        assert render(page.replace(bug.title, "stale")) == page
+
+
+def test_every_scenario_belongs_to_a_bug_and_expects_both_results() -> None:
+    ids = {bug.test: bug.id for bug in known_bugs().values()}
     scenarios = sorted(FOLDER.glob("test_*.py"))
     assert len(scenarios) >= 5
     for path in scenarios:
         text = path.read_text(encoding="utf-8")
-        assert path.name in page, f"{path.name} is not in docs/known-bugs.md"
+        assert f'"{ids.get(path.name)}"' in text, f"{path.name} and its bug in known_bugs.toml must name each other"
         assert "red_and_green(" in text or {"BugStatus.REPRODUCED", "BugStatus.NOT_SEEN"} <= set(
             re.findall(r"BugStatus\.\w+", text)
         )

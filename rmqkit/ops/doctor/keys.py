@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from rmqkit.bugs.catalog import known_bugs
 from rmqkit.ops.doctor.model import (
     Checks,
     ConfigSnapshot,
@@ -20,7 +21,7 @@ from rmqkit.ops.doctor.model import (
     wrong_value,
 )
 from rmqkit.resources import broker_keys
-from rmqkit.spec.versions import DLEDGER_BRANCH, needs_reput_recheck
+from rmqkit.spec.versions import DLEDGER_BRANCH
 
 RELEASES: Final[tuple[str, ...]] = ("4.5.1", "4.9.8", "5.3.2", "5.5.0")
 
@@ -353,40 +354,39 @@ def _preferred_leader(broker: ProcessConfig) -> bool:
     return bool(broker.get("preferredLeaderId"))
 
 
+def _because_of(*ids: str) -> dict[str, str]:
+    """Return ``why`` and ``fix`` of a check for known bugs that have the same workaround."""
+    bugs = [known_bugs()[name] for name in ids]
+    texts = {"why": f"{'. '.join(map(str, bugs))}; see {bugs[0].link}", "fix": bugs[0].workaround.rstrip(".")}
+    return {name: text[0].lower() + text[1:].replace("`", "") for name, text in texts.items()}
+
+
 @checks.error(
     "role-not-registered",
     what="forceRegister=false together with DLedger",
-    why="a new leader does not register: clients use the dead one until the next full registration "
-    "(BrokerController.registerBrokerAll, #3381)",
-    fix="remove the key: the default is true",
+    **_because_of("leader-not-registered"),
 )
 @wrong_value("forceRegister")
 def _role_not_registered(broker: ProcessConfig) -> bool:
-    ignored = broker.release is not None and (4, 9, 3) <= broker.release < (5,)
+    ignored = broker.release is not None and not known_bugs()["leader-not-registered"].affects(broker.release)
     return broker.get("forceRegister").lower() == "false" and broker.flag("enableDLegerCommitLog") and not ignored
 
 
 @checks.warning(
     "queue-ends-cut",
     what="DLedger on 5.2.0 or later without recheckReputOffsetFromCq=true",
-    why="after a kill or a power failure, a sixth of the last log file is never delivered, if its messages are small "
-    "(DLedgerCommitLog.dledgerRecoverAbnormally, #9084)",
-    fix="set recheckReputOffsetFromCq=true",
+    **_because_of("queue-ends-cut"),
 )
 @wrong_value("enableDLegerCommitLog")
 def _queue_ends_cut(broker: ProcessConfig) -> bool:
-    affected = broker.flag("enableDLegerCommitLog") and needs_reput_recheck(broker.version or "")
+    affected = broker.flag("enableDLegerCommitLog") and known_bugs()["queue-ends-cut"].affects(broker.release)
     return affected and not broker.flag(_RECHECK_KEY)
 
 
 @checks.warning(
     "master-at-start",
     what="DLedger without brokerRole=SLAVE",
-    why="a leader that is killed and restarts within seconds accepts messages too early, and half of these are never "
-    "delivered (DLedgerRoleChangeHandler). Before 4.6, each start also replaces the leader's entry at the NameServer "
-    "(#1464)",
-    fix="set brokerRole=SLAVE, and brokerId to the number of dLegerSelfId plus one; the elected leader still becomes "
-    "master",
+    **_because_of("offsets-given-twice", "broker-zero-stolen"),
 )
 @wrong_value("brokerRole")
 def _master_at_start(broker: ProcessConfig) -> bool:

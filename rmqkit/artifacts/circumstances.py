@@ -1,0 +1,113 @@
+"""Ask the cluster of a failed run for everything that tells the known bugs apart."""
+
+from __future__ import annotations
+
+import re
+import tarfile
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from rmqkit.artifacts.collect import MAX_LINES, read_log_tails
+from rmqkit.artifacts.locate import LocationReport, MessageState
+from rmqkit.bugs.catalog import known_bugs
+from rmqkit.bugs.matching import Circumstances, Loss
+from rmqkit.checks.availability import FaultInterval, fault_intervals
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import PeerSet
+from rmqkit.errors import RmqkitError
+from rmqkit.history import History, Outcome, SendRecord
+from rmqkit.history.history import INJECTED, PROBE_ACKED
+from rmqkit.spec.broker_conf import broker_config
+
+_MARGIN_NS = 3e9
+"""How long before or after a fault an acknowledgement counts as made during it."""
+_ASYNC_FLUSH_NS = 11e9
+"""With little traffic, ASYNC_FLUSH writes only every 10 s (flushCommitLogThoroughInterval)."""
+
+
+def read_circumstances(
+    cluster: Cluster, history: History, locations: LocationReport | None = None, *, output: Iterable[str] = ()
+) -> Circumstances:
+    """Return the circumstances of a run, without what cannot be read. ``output`` is that of the user's command."""
+    version, config = _version_and_config(cluster)
+    signatures = [signature for bug in known_bugs().values() for signature in bug.match]
+    patterns = {signature.log for signature in signatures if signature.log}
+
+    def search(text: str) -> Counter[str]:
+        return Counter(match[0] for pattern in patterns for match in re.finditer(pattern, text))
+
+    by_group: dict[str, Counter[str]] = defaultdict(Counter)
+    logged = search("\n".join(deque(output, MAX_LINES)))
+    for peer in cluster.peers:
+        with suppress(RmqkitError, OSError, tarfile.TarError):
+            files = cluster.backend.log_files(cluster.process_id_of(peer)) if cluster.backend else ()
+            for _, content in read_log_tails(files):
+                by_group[peer.group] += search(content.decode(errors="replace"))
+        logged |= by_group[peer.group]
+    upgrades = (event.target for event in history.fault_events if (event.kind, event.step) == ("upgrade", INJECTED))
+    return Circumstances(
+        releases=tuple(dict.fromkeys(re.findall(r"\d+\.\d+\.\d+", " ".join([version, *upgrades])))),
+        mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
+        config={key: config[key] for signature in signatures for key in signature.config if key in config},
+        logged=dict(logged),
+        losses=group_losses(locations, history, cluster.peer_set, config) if locations else (),
+    )
+
+
+def _version_and_config(cluster: Cluster) -> tuple[str, dict[str, str]]:
+    version, config = "", {}
+    for peer in cluster.peers:
+        with suppress(RmqkitError):
+            config = dict(cluster.broker(peer).config())
+            version = cluster.broker(peer).runtime_info().version.replace("_", ".")
+            break
+    if not cluster.peer_set.replication.no_election_reason:
+        config.pop("brokerRole", None)  # an election has replaced the configured role
+    if cluster.spec is not None:
+        config |= broker_config(cluster.spec, *cluster.spec.all_peers()[0])
+    with suppress(RmqkitError):
+        version = info.rocketmq_version if (info := cluster.build_info()) else version
+    return version, config
+
+
+def group_losses(
+    locations: LocationReport, history: History, peers: PeerSet, config: Mapping[str, str]
+) -> tuple[Loss, ...]:
+    """Group lost messages by their location, by the faults at their acknowledgement, and by what allows their loss."""
+    sends = history.sends({place.message_id for place in locations.places})
+    acks = {send.message_id: send for send in sends if send.outcome is Outcome.ACKNOWLEDGED}
+    faults = fault_intervals(event for event in history.fault_events if event.step != PROBE_ACKED)  # until undone
+    losses = Counter({Loss("not searched for"): locations.left_out})
+    for place in locations.places:
+        loss = Loss(str(place.kind), place.peers)
+        if ack := acks.get(place.message_id):
+            loss = replace(loss, during=tuple(sorted({fault.kind for fault in faults if _is_during(ack, fault)})))
+            if place.kind is MessageState.DATA_LOSS:
+                loss = replace(loss, allowed=_allowed(ack, faults, peers, config))
+        losses[loss] += 1
+    return tuple(replace(loss, count=count) for loss, count in losses.items() if count)
+
+
+def _is_during(ack: SendRecord, fault: FaultInterval) -> bool:
+    return fault.start_ns - _MARGIN_NS <= ack.end_ns <= (fault.end_ns or ack.end_ns) + _MARGIN_NS
+
+
+def _allowed(ack: SendRecord, faults: Iterable[FaultInterval], peers: PeerSet, config: Mapping[str, str]) -> str:
+    """Return why the configuration allows the loss of a message in one of these faults; "" if it does not."""
+    mode = peers.replication
+    group = next((peers.of(peer.group) for peer in peers.peers if peer.address == ack.address), ())
+    copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(group))  # slaves give nothing back
+    for fault in faults:
+        if _is_during(ack, fault) and (setting := mode.single_copy_setting(config)):
+            return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
+        hit = [peer.address for peer in group if peers.name_of(peer.group, peer.id) in fault.target.split(",")]
+        age_ns = fault.start_ns - ack.end_ns
+        if fault.kind == "power-cut" and len(hit) >= copies and ack.address in hit and age_ns > -_MARGIN_NS:
+            text = "had been acknowledged just before a power failure; {} does not wait for the disk"
+            if mode.has_raft and age_ns < _MARGIN_NS:
+                return text.format("DLedger")
+            if not mode.has_raft and config.get("flushDiskType") == "ASYNC_FLUSH" and age_ns < _ASYNC_FLUSH_NS:
+                return text.format("flushDiskType=ASYNC_FLUSH")
+    return ""

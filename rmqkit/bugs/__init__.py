@@ -1,0 +1,1 @@
+"""The known bugs of RocketMQ and its clients, and which of them a failed run matches."""

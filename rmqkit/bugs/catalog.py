@@ -1,0 +1,94 @@
+"""The known bugs, as ``known_bugs.toml`` describes them."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+
+from rmqkit.errors import installed_paths
+from rmqkit.resources import known_bugs_file
+from rmqkit.spec.versions import release
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Signature:
+    """One way in which a bug shows in a run. Every condition that is given must hold.
+
+    * ``findings``: the verdict has a violation or a doubt of one of these kinds.
+    * ``lost``: a lost message was located in one of these states (``MessageState``), and the configuration does not
+      allow its loss. With ``findings``, such messages are explained, but not required.
+    * ``lost_during``: that message was acknowledged during or just before one of these faults.
+    * ``faults``, ``without_faults``: the run had one of these faults, or none of them.
+    * ``hits``: ``faults`` hit each replica that lacks the message at least this often.
+    * ``config``: these keys of ``broker.conf`` match these regular expressions.
+    * ``log``: a broker or the user's command logged a match of this regular expression. The brokers of one group logged
+      the same text at least ``log_times`` times.
+    * ``sql``: this query of the history returns a row, as in ``rmqkit sql``.
+
+    ``shows`` says what ``sql`` or ``log`` proves. ``explains`` has further kinds of findings that the bug causes.
+    """
+
+    findings: Sequence[str] = ()
+    lost: Sequence[str] = ()
+    lost_during: Sequence[str] = ()
+    faults: Sequence[str] = ()
+    without_faults: Sequence[str] = ()
+    hits: int = 0
+    config: Mapping[str, str] = field(default_factory=dict)
+    log: str = ""
+    log_times: int = 1
+    sql: str = ""
+    shows: str = ""
+    explains: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KnownBug:
+    """A bug. A run matches it if its release and mode are affected, and one signature in ``match`` holds.
+
+    ``releases`` are ranges without their end, such as ``..5.2.0`` or ``5.4.0..``. Without ``releases`` or ``modes``,
+    any will do. ``section``, ``seen_on`` and the Markdown in ``details`` are for the page. ``test`` is the scenario.
+    """
+
+    id: str
+    title: str
+    section: str
+    seen_on: str
+    workaround: str
+    issues: Sequence[str] = ()
+    loses_data: bool = False
+    fixed_in: str = ""
+    releases: Sequence[str] = ()
+    modes: Sequence[str] = ()
+    test: str = ""
+    details: str = ""
+    match: Sequence[Signature] = ()
+
+    def __str__(self) -> str:
+        about = [", ".join(self.issues), self.fixed_in and f"fixed in {self.fixed_in}"]
+        return f"{self.title} ({'; '.join(filter(None, about))})" if any(about) else self.title
+
+    @property
+    def anchor(self) -> str:
+        return "#" + re.sub(r"[^\w -]", "", self.title.lower()).replace(" ", "-")
+
+    @property
+    def link(self) -> str:
+        return installed_paths("docs/known-bugs.md") + self.anchor
+
+    def affects(self, number: tuple[int, ...] | None) -> bool:
+        """Return whether a release has the bug. An unknown release has only the bugs of all releases."""
+        ranges = (map(release, text.split("..")) for text in self.releases)
+        return not self.releases or any(number and (first or ()) <= number < (end or (999,)) for first, end in ranges)
+
+
+@cache
+def known_bugs() -> Mapping[str, KnownBug]:
+    """Return all known bugs by their ids."""
+    return {
+        name: KnownBug(**{**bug, "id": name, "match": [Signature(**each) for each in bug.get("match", ())]})
+        for name, bug in tomllib.loads(known_bugs_file()).items()
+    }

@@ -1,0 +1,169 @@
+"""Compare a failed run with the known bugs. The result is a suggestion, and never changes the verdict."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any, Self
+
+from rmqkit.bugs.catalog import KnownBug, Signature, known_bugs
+from rmqkit.checks import LOST, Verdict, fault_intervals
+from rmqkit.errors import installed_paths, plural
+from rmqkit.history import History, query
+from rmqkit.spec.versions import release
+
+_EFFECTS_OF_A_LOSS = ("vanished", "misplaced")
+"""A consumer may have received a message before it was lost, and another message then takes its offset."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """``count`` lost messages that were located in the same ``state`` on the same ``peers``.
+
+    They were acknowledged during or just before the faults ``during``. ``allowed`` says why the configuration does not
+    protect them; it is empty if it should.
+    """
+
+    state: str
+    peers: Sequence[str] = ()
+    during: Sequence[str] = ()
+    allowed: str = ""
+    count: int = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Circumstances:
+    """What matching needs besides the history. ``logged`` counts the texts that signatures look for."""
+
+    releases: Sequence[str] = ()
+    mode: str = ""
+    config: Mapping[str, str] = field(default_factory=dict)
+    logged: Mapping[str, int] = field(default_factory=dict)
+    losses: Sequence[Loss] = ()
+
+    @classmethod
+    def parse(cls, data: Any) -> Self:
+        """Read the result of ``asdict`` back. If it is missing or invalid, nothing is known."""
+        try:
+            return cls(
+                releases=_texts(data["releases"]),
+                mode=str(data["mode"]),
+                config={key: str(value) for key, value in data["config"].items()},
+                logged={text: int(times) for text, times in data["logged"].items()},
+                losses=tuple(
+                    Loss(str(x["state"]), _texts(x["peers"]), _texts(x["during"]), str(x["allowed"]), int(x["count"]))
+                    for x in data["losses"]
+                ),
+            )
+        except (KeyError, TypeError, ValueError, AttributeError):
+            return cls()
+
+
+def _texts(values: Iterable[object]) -> tuple[str, ...]:
+    return tuple(map(str, values))
+
+
+@dataclass(frozen=True, slots=True)
+class BugMatch:
+    """A known bug that a run matches, and why."""
+
+    id: str
+    title: str
+    why: str
+    workaround: str
+    link: str
+
+
+@dataclass(frozen=True, slots=True)
+class BugMatches:
+    """The bugs that a run matches, the losses that its configuration allows, and the violations that remain."""
+
+    matches: Sequence[BugMatch] = ()
+    allowed: Sequence[str] = ()
+    unexplained: Sequence[str] = ()
+    release_known: bool = True
+
+    def lines(self) -> list[str]:
+        """Describe the result; empty if there is neither a violation nor a match."""
+        lines = []
+        for match in self.matches:
+            lines += [f"matches a known bug: {match.title}", f"  why: {match.why}"]
+            lines += [f"  workaround: {match.workaround}", f"  see {match.link}"]
+        lines += [f"not a bug: {text}" for text in self.allowed]
+        if self.unexplained:
+            text = f"no known bug explains the rest: {'; '.join(self.unexplained)}" if lines else "no known bug matches"
+            text += "" if self.release_known else ", but the release of RocketMQ is unknown"
+            lines.append(installed_paths(f"{text}; docs/known-bugs.md also lists bugs that rmqkit cannot recognize"))
+        return lines
+
+    def as_dict(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+def match_bugs(verdict: Verdict, history: History, run: Circumstances, *, tests_failed: bool = False) -> BugMatches:
+    """Return what explains a verdict. If the user's ``tests_failed``, also try the bugs that break no rule."""
+    kinds = {finding.kind for finding in (*verdict.violations, *verdict.doubts)}
+    losses = run.losses if kinds & LOST else ()
+    allowed = [loss for loss in losses if loss.allowed]
+    explained: set[object] = {*allowed, *(_EFFECTS_OF_A_LOSS if allowed else ())}
+    matches: dict[str, BugMatch] = {}
+    for bug in known_bugs().values():
+        for signature in bug.match:
+            found = sorted(kinds.intersection(signature.findings))
+            lost = [loss for loss in losses if _explains(signature, loss, history)]
+            shown = found if signature.findings else lost if signature.lost else tests_failed
+            if shown and (reasons := _reasons(bug, signature, history, run)) is not None:
+                why = "; ".join([*(f"the finding {kind}" for kind in found), *_describe(lost), *reasons])
+                matches.setdefault(bug.id, BugMatch(bug.id, str(bug), why, bug.workaround, bug.link))
+                explained.update(found, lost, signature.explains)
+    explained.update(LOST if losses else ())  # these are listed by their locations instead
+    rest = [*dict.fromkeys(finding.kind for finding in verdict.violations if finding.kind not in explained)]
+    rest += _describe(loss for loss in losses if loss not in explained)
+    return BugMatches(tuple(matches.values()), _describe(allowed), tuple(rest), not rest or bool(run.releases))
+
+
+def _explains(signature: Signature, loss: Loss, history: History) -> bool:
+    faults = (fault for fault in fault_intervals(history.fault_events) if fault.kind in signature.faults)
+    hits = Counter(target for fault in faults for target in fault.target.split(","))
+    return (
+        not loss.allowed
+        and loss.state in signature.lost
+        and (not signature.lost_during or any(kind in signature.lost_during for kind in loss.during))
+        and all(hits[peer] >= signature.hits for peer in loss.peers)
+    )
+
+
+def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circumstances) -> list[str] | None:
+    """Describe the conditions on the cluster, its faults and its logs. Returns None if one does not hold."""
+    releases = [name for name in run.releases if bug.affects(release(name))]
+    injected = {fault.kind for fault in fault_intervals(history.fault_events)}
+    faults = sorted(injected.intersection(signature.faults or signature.lost_during))
+    logged = [text for text, n in run.logged.items() if re.fullmatch(signature.log, text) and n >= signature.log_times]
+    if (
+        (bug.releases and not releases)
+        or (bug.modes and run.mode not in bug.modes)
+        or (signature.faults and not faults)
+        or injected.intersection(signature.without_faults)
+        or not all(re.fullmatch(value, run.config.get(key, "")) for key, value in signature.config.items())
+        or (signature.log and not logged)
+        or (signature.sql and not query(history, f"FROM ({signature.sql}) LIMIT 1")[1])
+    ):
+        return None
+    reasons = [
+        *(f"the fault {kind}" for kind in faults),
+        f"RocketMQ {' and '.join(releases)}" if bug.releases else "",
+        f"the mode {run.mode}" if bug.modes else "",
+        *(f"{key}={run.config[key]}" for key in signature.config),
+        signature.shows,
+        f'"{logged[0]}" in a log' if signature.log else "",
+    ]
+    return list(filter(None, reasons))
+
+
+def _describe(losses: Iterable[Loss]) -> tuple[str, ...]:
+    counts: Counter[str] = Counter()
+    for loss in losses:
+        counts[loss.allowed or f'located as "{loss.state}"'] += loss.count
+    return tuple(f"{plural(count, 'lost message')} {text}" for text, count in counts.items())

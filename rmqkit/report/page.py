@@ -32,7 +32,7 @@ from rmqkit.report.figures import (
     sanitize_text,
     save_figure,
 )
-from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons
+from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons, rehearsal_lines
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
@@ -197,6 +197,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         saved=saved,
         verdict=verdict,
         reason=reasons(verdict)[0] if verdict else "",
+        rehearsal=rehearsal_lines(verdict, run.timelines) if verdict else (),
         faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
         min_outage_s=MIN_OUTAGE_S,
         remark=remark,

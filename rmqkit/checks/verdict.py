@@ -85,12 +85,17 @@ class Verdict:
 
     @property
     def workload_lines(self) -> list[str]:
-        """The counts of each workload, and the intervals that were shortened. An uneventful plain run has none."""
-        plain = self.workloads.get("plain")
+        """The counts of each workload, the driver and shortened intervals. An uneventful plain run has none."""
+        plain = None if self.driver else self.workloads.get("plain")
         if plain and len(self.workloads) == 1 and not (plain["redelivered"] or plain["duplicated"] or plain["late"]):
             return []
         lines = [f"{name}: {describe_counts(counts)}" for name, counts in self.workloads.items()]
-        return lines + [note.text for note in self.notes if note.kind == "intervals-shortened"]
+        return lines + [note.text for note in self.notes if note.kind in ("driver", "intervals-shortened")]
+
+    @property
+    def driver(self) -> str:
+        """The driver of a run and the version of its client; empty for the built-in client."""
+        return next((note.text.removeprefix("driver: ") for note in self.notes if note.kind == "driver"), "")
 
     @property
     def exit_code(self) -> int:
@@ -347,7 +352,8 @@ def _workload_counts(history: History, db: DuckDBPyConnection) -> dict[str, dict
 
 def _counts(history: History, db: DuckDBPyConnection) -> dict[str, int]:
     row = db.execute("""
-        SELECT (SELECT count(*) FILTER (outcome = 'REFUSED') FROM message_sends), acknowledged, before, after, unchecked,
+        SELECT (SELECT count(*) FILTER (outcome = 'REFUSED') FROM message_sends),
+          acknowledged, before, after, unchecked,
           (SELECT count(*) FILTER (outcome = 'UNKNOWN') FROM message_sends), (SELECT count(*) FROM message_sends)
         FROM evidence""").fetchone()
     refused, acknowledged, before, after, unchecked, unknown, sent = row or (0,) * 7

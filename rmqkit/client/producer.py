@@ -337,6 +337,7 @@ class QueueSelector:
         self.producer_group = check_client_group(producer_group)
         self.routes = Routes(pool, nameservers, timeout_s=timeout_s)
         self.capabilities = Capabilities(pool, timeout_s=timeout_s)
+        self.checks_support = True
         self._targets: dict[str, TopicTargets] = {}
         self._failed_at: dict[str, str] = {}  # by message id: the address at which it last failed
 
@@ -362,7 +363,7 @@ class QueueSelector:
         )
         if target is None:
             return Refused(message_id=message.message_id, reason=reason)
-        if message.delay_level and (facts := self.capabilities.of(target.address)) is not None:
+        if message.delay_level and self.checks_support and (facts := self.capabilities.of(target.address)) is not None:
             facts.check_delay_level(message.delay_level)
         return target
 
@@ -401,7 +402,8 @@ class Producer:
     overtake older ones that are not consumed yet. While the queue's group has no leader, the message is refused and
     never sent to another queue. (Java's client leaves out the queues of such a group, which moves the keys.)
 
-    Bodies longer than ``compress_over`` bytes are compressed. None disables compression.
+    Bodies longer than ``compress_over`` bytes are compressed. None disables compression. With ``check_support``, each
+    new master is asked whether it has batches and a delay level. A 5.x broker may take seconds to answer.
     """
 
     def __init__(
@@ -412,11 +414,13 @@ class Producer:
         producer_group: str = "rmqkit_producer",
         timeout_s: float = 3.0,
         compress_over: int | None = COMPRESS_OVER_BYTES,
+        check_support: bool = True,
     ) -> None:
         self._pool = pool
         self._timeout_s = timeout_s
         self._compress_over = compress_over
         self._selector = QueueSelector(pool, nameservers, producer_group=producer_group, timeout_s=timeout_s)
+        self._selector.checks_support = check_support
 
     def send(
         self,
@@ -516,7 +520,7 @@ class Producer:
         if isinstance(target, Refused):
             outcomes: list[SendOutcome] = [replace(target, message_id=message.message_id) for message in messages]
         else:
-            facts = self._selector.capabilities.of(target.address)
+            facts = self._selector.capabilities.of(target.address) if self._selector.checks_support else None
             if facts is not None:
                 facts.check_batches()
             outcomes = send_batch_to(self._pool, target, messages, self._selector.producer_group, self._timeout_s)

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Protocol, Self, TypeVar
 
-from rmqkit.client.consumer import GroupConsumer
-from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.consumer import GroupConsumer, QueueLag
+from rmqkit.client.message import MessageQueue, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
 from rmqkit.drivers import BUILT_IN, DriverProducer
@@ -114,7 +114,18 @@ _RETRY_DELAY_S = 0.2
 _JOIN_TIMEOUT_S = 30.0
 _AWAY_S, _STAY_S = (1.0, 6.0), (4.0, 15.0)
 
-OpenConsumer = Callable[[], AbstractContextManager[GroupConsumer]]
+
+class Member(Protocol):
+    """A member of a consumer group, with these methods of :class:`~rmqkit.client.consumer.GroupConsumer`."""
+
+    @property
+    def assignment(self) -> Sequence[MessageQueue]: ...
+    def poll(self, timeout_s: float) -> Sequence[Any]: ...
+    def send_back(self, message: Any) -> None: ...
+    def lag(self) -> Sequence[QueueLag]: ...
+
+
+OpenConsumer = Callable[[], AbstractContextManager[Member]]
 Handler = Callable[[StoredMessage, ReceivedRow], ReceivedRow]
 
 
@@ -226,7 +237,7 @@ class Consumers:
                 self._record_problem(error)
                 stop.wait(_RETRY_DELAY_S)
 
-    def _receive(self, consumer: GroupConsumer, number: int, stop: threading.Event, *, until_s: float) -> None:
+    def _receive(self, consumer: Member, number: int, stop: threading.Event, *, until_s: float) -> None:
         asked_s = 0.0
         while not stop.is_set() and time.monotonic() < until_s:
             messages = consumer.poll(POLL_TIMEOUT_S)
@@ -242,7 +253,7 @@ class Consumers:
                 asked_s = time.monotonic()
                 self._update_view(consumer, number, asked_s)
 
-    def _update_view(self, consumer: GroupConsumer, number: int, now_s: float) -> None:
+    def _update_view(self, consumer: Member, number: int, now_s: float) -> None:
         """Update the member's view. The group's retry queue is counted apart from the topic's own queues."""
         queues = sum(queue.topic == self.plan.topic for queue in consumer.assignment)
         before = self._views.get(number, _MemberView(0, {}, 0.0))
@@ -318,6 +329,7 @@ def open_built_in_sender(
     *,
     shared: ChannelPool | None = None,
     security: ClientSecurity = NO_SECURITY,
+    check_support: bool = True,
 ) -> Iterator[Sender]:
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
 
@@ -333,7 +345,9 @@ def open_built_in_sender(
             ) as pipeline:
                 yield WindowSender(pipeline)
         else:
-            producer = Producer(pool, nameservers, timeout_s=plan.timeout_s, compress_over=None)
+            producer = Producer(
+                pool, nameservers, timeout_s=plan.timeout_s, compress_over=None, check_support=check_support
+            )
             yield Sender(producer.send_batch if plan.batch > 1 else partial(map, producer.send_message))
 
 

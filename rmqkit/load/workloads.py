@@ -5,29 +5,31 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import ClassVar, Final
 
 from rmqkit.client.consumer import GroupConsumer
-from rmqkit.client.message import DLQ_PREFIX, OutgoingMessage, retry_topic
+from rmqkit.client.message import DLQ_PREFIX, TIMER_DELAY, OutgoingMessage, retry_topic
+from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
+from rmqkit.client.pop import INVISIBLE_S, PopConsumer
+from rmqkit.client.pull import read_queue
 from rmqkit.client.transactions import Decision, TransactionProducer
-from rmqkit.drivers import BUILT_IN
-from rmqkit.errors import NotSupportedError, UsageError, WaitTimeoutError
+from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, JAVA, NATIVE
+from rmqkit.errors import NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.history import CHECK_BACK, History, Outcome, SendRecord, WorkloadRecord
-from rmqkit.load.clients import Consumers, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
-from rmqkit.load.plan import ReceivePlan, SendPlan
-from rmqkit.load.recording import ReceivedRow, property_id, record_transaction, send_record
+from rmqkit.load.clients import Member, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
+from rmqkit.load.plan import SendPlan
+from rmqkit.load.recording import ReceivedRow, property_id, record_transaction, send_record, unique_key
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.transport.connect import ClientSecurity
+from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 QUEUES: Final = 8
 ALL: Final = "all"
-TIMER_DELAY: Final = "TIMER_DELAY_SEC"
-"""The property of a timer message. The broker adds it to its own time, so the client's clock does not matter."""
 _MAX_DUE_S: Final = 600.0
 """A run does not wait for longer delays or check intervals. Its verdict is then INCONCLUSIVE."""
 WORKLOADS: Final[dict[str, type[Workload]]] = {}
@@ -42,13 +44,27 @@ class Clients:
     name: str = BUILT_IN
     hidden_attempts: int = 1
     """How often the client may transmit a message if it does not report its attempts."""
+    recovery_s: float = 0.0
+    """How much later a message may come if the client has to find a new leader, or returned the message unseen."""
+    id_of: Callable[[StoredMessage], str] = unique_key
+    client: str = ""
+    """The name and version of an official client."""
+
+    def group_settings(self, _workload: Workload, /) -> dict[str, object]:
+        """Return the settings of a consumer that this client takes from the brokers (SubscriptionGroupConfig)."""
+        return {}
+
+    def wait_receiving(self, *, timeout_s: float) -> None:
+        """Wait until each consumer group receives messages, if its start does not show that."""
 
     def sender(self, workload: Workload) -> AbstractContextManager[Sender]:
         """Open the sender of one thread."""
-        return open_built_in_sender(self.nameservers, SendPlan(batch=workload.batch), security=self.security)
+        return open_built_in_sender(
+            self.nameservers, SendPlan(batch=workload.batch), security=self.security, check_support=False
+        )
 
     def transactions(
-        self, workload: Workload, check: Callable[[str], Decision]
+        self, workload: Workload, check: Callable[..., Decision]
     ) -> AbstractContextManager[TransactionProducer]:
         """Open a producer for all threads. ``check`` gets the id of each message that a broker asks about."""
         return TransactionProducer(
@@ -59,7 +75,7 @@ class Clients:
             security=self.security,
         )
 
-    def member(self, workload: Workload) -> AbstractContextManager[GroupConsumer]:
+    def member(self, workload: Workload) -> AbstractContextManager[Member]:
         """Open a member of the workload's consumer group."""
         return GroupConsumer(
             self.nameservers,
@@ -79,6 +95,7 @@ class Workload:
     name: ClassVar[str]
     since: ClassVar[tuple[int, ...]] = ()
     """The first release that supports it."""
+    drivers: ClassVar[tuple[str, ...]] = DRIVERS
     message_type: ClassVar[str] = ""
     batch: ClassVar[int] = 1
     max_retries: ClassVar[int] = 16
@@ -109,14 +126,14 @@ class Workload:
         return {self.topic: QUEUES}
 
     @property
-    def consumer_groups(self) -> tuple[str, ...]:
-        """The consumer groups that a run creates and deletes."""
-        return (self.consumer_group,)
+    def due_s(self) -> float:
+        """How long a healthy broker may hold a message back."""
+        return 0.0
 
     @property
-    def due_s(self) -> float:
-        """How long a healthy broker may hold a message back. Unless it is 0, a run waits for :attr:`outstanding`."""
-        return 0.0
+    def wait_s(self) -> float:
+        """:attr:`due_s` and the delays of the client. Unless it is 0, a run waits for :attr:`outstanding`."""
+        return self.due_s + self.clients.recovery_s
 
     @property
     def outstanding(self) -> set[str]:
@@ -144,7 +161,7 @@ class Workload:
                 attempts = len(outcome.attempts) or self.clients.hidden_attempts
                 extra = {"attempts": attempts, "sharding_key": message.sharding_key, "delay_ms": delay_s * 1000}
                 self.history.add_send(send_record(outcome, self.topic, start_ns, time.monotonic_ns(), name, **extra))
-                if isinstance(outcome, Acknowledged) and self.due_s:
+                if isinstance(outcome, Acknowledged) and self.wait_s:
                     self._promised.add(message.message_id)
                 outcomes.append(outcome)
 
@@ -154,7 +171,7 @@ class Workload:
         with self.clients.sender(self) as sender:
             yield Sender(send)
 
-    def open_member(self) -> AbstractContextManager[GroupConsumer]:
+    def open_member(self) -> AbstractContextManager[Member]:
         """Open a member of the consumer group."""
         return self.clients.member(self)
 
@@ -166,6 +183,7 @@ class Workload:
             queues=QUEUES,
             history=self.history,
             open_consumer=self.open_member,
+            id_of=self.clients.id_of,
             handle=self.handle,
             members=members,
             seed=f"{seed}/{self.name}",
@@ -173,7 +191,7 @@ class Workload:
 
     def handle(self, _message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
         """Handle a delivery, and return its record. If that says ``failed``, the message is sent back."""
-        if self.due_s:
+        if self.wait_s:
             self._finished.add(row.message_id)
         return row
 
@@ -199,6 +217,7 @@ class Batch(Plain):
     """Several messages in each request, with the rules of plain messages."""
 
     name = "batch"
+    drivers = (BUILT_IN, JAVA)
     since = (4, 8, 0)
     batch = 4
 
@@ -223,6 +242,7 @@ class Delayed(Workload):
     """Messages with the first two delay levels. Rules: ``delayed-lost`` and ``delayed-early``."""
 
     name = "delayed"
+    drivers = (BUILT_IN, JAVA, NATIVE)
     message_type = "DELAY"
 
     @property
@@ -259,6 +279,7 @@ class Transaction(Workload):
     """
 
     name = "transaction"
+    drivers = (BUILT_IN, JAVA, GRPC)
     message_type = "TRANSACTION"
     # All are scaled alike. Otherwise, 5.x checks transactions whose commits it has not written down yet, and brokers
     # give a transaction up during a fault.
@@ -294,26 +315,34 @@ class Transaction(Workload):
         record_transaction(self.history, result, topic=self.topic, start_ns=start_ns, sender=sender)
         return result.half
 
+    @staticmethod
+    def decisions_of(message_id: str) -> tuple[Decision, Decision]:
+        """Return what a message's local transaction reports at first, and its final result."""
+        final = Decision.ROLLBACK if _number(message_id) % 4 == 3 else Decision.COMMIT
+        return Decision.UNKNOWN if _number(message_id) % 5 == 1 else final, final
+
     def _decide(self, message: OutgoingMessage) -> Decision:
-        key, number = message.message_id, _number(message.message_id)
-        decision = self._decisions.setdefault(key, Decision.ROLLBACK if number % 4 == 3 else Decision.COMMIT)
-        is_withheld = number % 5 == 1
+        key, (first, final) = message.message_id, self.decisions_of(message.message_id)
+        decision, is_withheld = self._decisions.setdefault(key, final), first is Decision.UNKNOWN
         if decision is Decision.COMMIT or is_withheld:
             self._promised.add(key)
         if decision is Decision.COMMIT and is_withheld:
             self._record(key, Outcome.REFUSED, "not sent: the broker has to ask")
         return Decision.UNKNOWN if is_withheld else decision
 
-    def _check(self, key: str) -> Decision:
-        """Answer a broker. If the half message was not acknowledged, its local transaction never runs."""
-        decision = self._decisions.setdefault(key, Decision.ROLLBACK)
-        self._record(key, Outcome.UNKNOWN, CHECK_BACK)
+    def _check(self, key: str, answer: Decision = Decision.ROLLBACK, at_ns: int = 0) -> Decision:
+        """Answer a broker. If the half message was not acknowledged, its local transaction never runs.
+
+        An official client has answered by itself, and reports its ``answer``.
+        """
+        decision = self._decisions.setdefault(key, answer)
+        self._record(key, Outcome.UNKNOWN, CHECK_BACK, at_ns)
         if decision is Decision.ROLLBACK:
             self._finished.add(key)
         return decision
 
-    def _record(self, key: str, outcome: Outcome, reason: str) -> None:
-        now_ns, step = time.monotonic_ns(), self._decisions[key].name.lower()
+    def _record(self, key: str, outcome: Outcome, reason: str, at_ns: int = 0) -> None:
+        now_ns, step = at_ns or time.monotonic_ns(), self._decisions[key].name.lower()
         self.history.add_send(
             SendRecord(key, self.topic, now_ns, now_ns, outcome, -1, -1, "", reason, transaction=step)
         )
@@ -332,28 +361,53 @@ class Retry(Workload):
         return {self.topic: QUEUES, retry_topic(self.consumer_group): 1, DLQ_PREFIX + self.consumer_group: 1}
 
     @property
-    def consumer_groups(self) -> tuple[str, ...]:
-        return self.consumer_group, f"{self.topic}_dead_letters"
-
-    @property
     def due_s(self) -> float:
         """The first retry has delay level 3."""
         return max(1, sum(self._delay_s(3 + retry) for retry in range(self.max_retries)))
 
-    def running(self) -> Consumers:
-        """Watch the dead letters, to know when the run can end."""
-        return Consumers(
-            ReceivePlan(topic=DLQ_PREFIX + self.consumer_group, consumer_group=self.consumer_groups[1]),
-            self.clients.nameservers,
-            security=self.clients.security,
-            id_of=property_id,
-            record=lambda rows: self._finished.update(row.message_id for row in rows),
-        )
+    @property
+    def outstanding(self) -> set[str]:
+        """A message is also finished when a master has it as a dead letter."""
+        topic = DLQ_PREFIX + self.consumer_group
+        if super().outstanding:
+            with suppress(RmqkitError), ChannelPool(security=self.clients.security) as pool:
+                brokers = Routes(pool, self.clients.nameservers).refresh(topic).brokers
+                for master in filter(None, (broker.master for broker in brokers)):
+                    self._finished.update(map(property_id, read_queue(pool, master, topic=topic, queue_id=0)))
+        return super().outstanding
 
     def handle(self, message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
         row = row._replace(retries=message.reconsume_times)
         if row.retries >= (0, 1, 0, math.inf)[_number(row.message_id) % 4]:
             return super().handle(message, row)
+        self._promised.add(row.message_id)
+        return row._replace(failed=True)
+
+
+class Pop(Workload):
+    """Consumers in POP mode, which leave every fourth message unacknowledged once. Rule: ``retry-lost``."""
+
+    name = "pop"
+    drivers = (BUILT_IN, GRPC)
+    config = Timer.config
+    due_s = INVISIBLE_S + 10  # reviveScanTime
+
+    @classmethod
+    def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:
+        """A broker keeps track of unacknowledged messages with timer messages."""
+        return Timer.unsupported_reason(version, config)
+
+    def open_member(self) -> AbstractContextManager[Member]:
+        clients = self.clients
+        if clients.name != BUILT_IN:
+            return clients.member(self)
+        return PopConsumer(clients.nameservers, self.consumer_group, topic=self.topic, security=clients.security)
+
+    def handle(self, message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
+        if _number(row.message_id) % 4 != 1:
+            return super().handle(message, row)
+        if message.reconsume_times:  # only the first retry was asked for
+            return super().handle(message, row._replace(retries=1))
         self._promised.add(row.message_id)
         return row._replace(failed=True)
 
@@ -368,12 +422,20 @@ def parse_workloads(names: str) -> list[type[Workload]]:
 
 
 def supported_workloads(
-    names: str, version: tuple[int, ...], config: Mapping[str, str], *, say: Callable[[str], None] = lambda _text: None
+    names: str,
+    version: tuple[int, ...],
+    config: Mapping[str, str],
+    *,
+    driver: str = BUILT_IN,
+    say: Callable[[str], None] = lambda _text: None,
 ) -> list[type[Workload]]:
     """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one is an error."""
+    if driver == GRPC and (needs := Pop.unsupported_reason(version, config)):
+        raise NotSupportedError(f"the grpc driver needs {needs}")
     supported = []
     for kind in parse_workloads(names):
-        if not (needs := kind.unsupported_reason(version, config)):
+        other_driver = "" if driver in kind.drivers else f"--driver {' or '.join(kind.drivers)}"
+        if not (needs := other_driver or kind.unsupported_reason(version, config)):
             supported.append(kind)
         elif names == ALL:
             say(f"the workload {kind.name} is left out: it needs {needs}")
@@ -386,7 +448,7 @@ class Workloads:
     """The clients of several workloads. ``timeout_s`` limits each wait."""
 
     def __init__(self, workloads: Sequence[Workload], *, timeout_s: float, on_progress: Callable[[str], None]) -> None:
-        self.workloads = workloads
+        self.workloads, self.clients = workloads, workloads[0].clients
         self.topics = [topic for workload in workloads for topic in workload.topics]
         self._timeout_s, self._on_progress = timeout_s, on_progress
         self._senders: list[SteadyTraffic] = []
@@ -401,9 +463,10 @@ class Workloads:
                 record = WorkloadRecord(
                     workload.name,
                     topic=workload.topic,
-                    overdue_ns=int((workload.due_s + self._timeout_s / 2) * 1e9),
+                    overdue_ns=int((workload.wait_s + self._timeout_s / 2) * 1e9),
                     max_retries=workload.max_retries,
                     shortened=", ".join(map("=".join, shortened)),
+                    client=workload.clients.client,
                 )
                 workload.history.workloads.append(record)
                 stack.enter_context(workload.running())
@@ -466,11 +529,11 @@ class Workloads:
             has_failed = any(consumer.failure for consumer in self._consumers)  # drain raises it
             return not counts or has_failed or Pending(", ".join(counts))
 
-        if waiting := [workload for workload in self.workloads if workload.outstanding]:
-            limit_s = min(max(workload.due_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
+        if waiting := [workload for workload in self.workloads if self._consumers and workload.outstanding]:
+            limit_s = min(max(workload.wait_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
             self._on_progress(f"waiting up to {limit_s:g} s for the messages that the brokers hold back")
             try:
-                wait_until(probe, label="every message has arrived", timeout_s=limit_s, interval_s=0.2)
+                wait_until(probe, label="every message has arrived", timeout_s=limit_s, interval_s=1)
             except WaitTimeoutError as error:
                 self._on_progress(f"messages that did not arrive: {error.last_seen}")
 

@@ -27,6 +27,8 @@ from rmqkit.checks import (
     outages,
     timelines,
 )
+from rmqkit.client.broker import BrokerClient
+from rmqkit.client.pop import pop_retry_topic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import Peer, PeerSet
@@ -36,6 +38,7 @@ from rmqkit.cluster.topics import (
     delete_consumer_group,
     delete_topic,
     prepare_consumer_group,
+    wait_consumer_group_everywhere,
     wait_leaders,
     wait_topic_everywhere,
 )
@@ -45,10 +48,11 @@ from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import History
 from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
 from rmqkit.load import read_back
+from rmqkit.load.official_clients import open_clients
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import CommittedOffsets, unique_key
+from rmqkit.load.recording import READ_TIMEOUT_S, CommittedOffsets
 from rmqkit.load.runner import Load, LoadConfig
-from rmqkit.load.workloads import Clients, Workloads, supported_workloads
+from rmqkit.load.workloads import Workloads, supported_workloads
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.signals import signals_deferred
 
@@ -191,6 +195,7 @@ def run_schedule(
         consuming.enter_context(traffic.running(members=plan.consumers if plan.consume else 0, seed=schedule.seed or 0))
         with traffic.sending(rate=plan.rate, threads=plan.threads):
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
+            traffic.clients.wait_receiving(timeout_s=cluster.timeout_s)
             injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
@@ -325,26 +330,33 @@ def _workloads(
 ) -> Iterator[Workloads]:
     """Create the topics and consumer groups of the workloads on every replica, and delete them after the block."""
     leader = cluster.broker(wait_leaders(cluster, [group or cluster.peer_set.groups[0]])[0])
-    config, version = leader.config(), tuple(map(int, re.findall(r"\d+", leader.runtime_info().version)))
-    prefix, clients = f"rmqkit_run_{secrets.token_hex(4)}", Clients(servers, cluster.security)
-    workloads = [
-        kind(prefix, clients=clients, history=history, broker_config=config)
-        for kind in supported_workloads(plan.workload, version, config, say=on_progress)
-    ]
-    with ExitStack() as stack:
+    runtime = BrokerClient(cluster.pool, leader.address, timeout_s=READ_TIMEOUT_S).runtime_info()  # slow on a new 5.x
+    config, version = leader.config(), tuple(map(int, re.findall(r"\d+", runtime.version)))
+    prefix = f"rmqkit_run_{secrets.token_hex(4)}"
+    kinds = supported_workloads(plan.workload, version, config, driver=plan.driver, say=on_progress)
+    with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:
+        workloads = [kind(prefix, clients=clients, history=history, broker_config=config) for kind in kinds]
         for workload in workloads:
             for topic, queues in workload.topics.items():
                 stack.callback(delete_topic, cluster, topic, group=group)
                 message_type = workload.message_type if topic == workload.topic else ""
                 create_topic(cluster, topic, queues=queues, group=group, message_type=message_type)
-            for name in workload.consumer_groups if plan.consume else ():
+            if plan.consume:
+                name = workload.consumer_group
                 stack.callback(delete_consumer_group, cluster, name, group=group)
+                if version >= (5,):
+                    stack.callback(delete_topic, cluster, pop_retry_topic(name, workload.topic), group=group)
+                if settings := clients.group_settings(workload):
+                    for peer in wait_leaders(cluster, [group] if group else cluster.peer_set.groups):
+                        cluster.broker(peer).create_subscription_group(name, **settings)
                 prepare_consumer_group(cluster, name, topic=workload.topic)
         traffic = Workloads(workloads, timeout_s=cluster.timeout_s, on_progress=on_progress)
         created = f"topic {traffic.topics[0]}" if len(traffic.topics) == 1 else f"topics {prefix}_*"
         on_progress(f"created {created}; waiting until the followers have a copy")
         for topic in traffic.topics:
             wait_topic_everywhere(cluster, topic, group=group)
+        for workload in filter(clients.group_settings, workloads):
+            wait_consumer_group_everywhere(cluster, workload.consumer_group, group=group)
         yield traffic
 
 
@@ -370,7 +382,7 @@ def _read_all_back(
     replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
     for topic in traffic.topics:
-        unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=unique_key)  # faster
+        unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=traffic.clients.id_of)
     return unread
 
 

@@ -34,7 +34,9 @@ EXAMPLES = {
     "config": ("flushDiskType=SYNC_FLUSH", "maxMessageSize=65536"),
     "timing": "500ms",
     "group": "RaftNode00",
+    "workload": "plain,batch",
     "faults": "pause,kill",
+    "driver": "native",
 }
 """A value for each option that takes text. Numbers and flags need none."""
 

@@ -96,7 +96,7 @@ class Rule:
     finds_lost: bool = False
     """Whether the examples are ids of lost messages, which a run then looks for in the stores."""
     compares_replicas: bool = False
-    """Whether the rule compares the replicas of a group, which requires a history of one group."""
+    """Whether the rule compares the replicas of a group, which requires that their groups are known."""
     needs_rows_in: str = ""
     """A table that the query reads: one of :data:`TABLES`, ``faults`` or ``committed_offsets``. If that table has no
     rows, the query is skipped to save time."""
@@ -127,6 +127,11 @@ CREATE MACRO is_trimmed(queue_offset, kept_from) AS coalesce(queue_offset < null
 CREATE MACRO in_mask(replica_mask, number) AS coalesce((replica_mask >> number) & 1 = 1, false);
 CREATE MACRO on_any_replica(replica_mask) AS coalesce(replica_mask <> 0, false);
 
+-- Each broker group has its own queue 0, so ``broker_group`` is part of a position. It is '' if there is only one.
+CREATE MACRO several_groups() AS (SELECT count(DISTINCT broker_group) > 1 FROM brokers);
+CREATE MACRO group_key(name) AS if(several_groups(), name, ''::names);
+CREATE MACRO of_group(name) AS if(several_groups(), ' of ' || name, '');
+
 -- Each send with its possible effect: ``stored`` a message that consumers see, perhaps stored it (``maybe``), or
 -- certainly not (``refused``). A half message is seen once it is committed, for which the broker may also ask the
 -- producer later. A delayed message is due its delay after the acknowledgement; a delay of -1 is unknown.
@@ -142,9 +147,11 @@ CREATE VIEW send_effects AS
   FROM sends;
 
 -- The positions that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
+-- ``broker_group`` is NULL if the client does not say which of several groups answered.
 CREATE VIEW receipts AS
-  FROM sends WHERE outcome = 'ACKNOWLEDGED' AND queue_offset >= 0 AND delay_ms = 0 AND transaction = '';
-CREATE VIEW acked_positions AS SELECT message, topic, queue, queue_offset, end_ns AS at_ns FROM receipts;
+  SELECT sends.*, group_key(broker_group) AS broker_group FROM sends LEFT JOIN brokers USING (address)
+  WHERE outcome = 'ACKNOWLEDGED' AND queue_offset >= 0 AND delay_ms = 0 AND transaction = '';
+CREATE VIEW acked_positions AS SELECT message, broker_group, topic, queue, queue_offset, end_ns AS at_ns FROM receipts;
 """
 """The macros and views that tables and rules use."""
 
@@ -167,9 +174,9 @@ TABLES = (
         -- Every replica that was read. ``complete``: it was read to its end; NULL if that was not recorded.
         -- ``began_ns``: when it was first asked for a topic. A ``replica_mask`` is the sum of some ``bit`` values.
         SELECT replica, reached_end AS complete, reason, began_ns, row_number() OVER (ORDER BY replica) - 1 AS number,
-          1::mask << number AS bit
+          1::mask << number AS bit, coalesce(group_key(broker_group), ''::names) AS broker_group
         FROM (SELECT DISTINCT replica FROM reads UNION SELECT replica FROM readers UNION SELECT replica FROM ranges)
-        LEFT JOIN readers USING (replica)
+        LEFT JOIN readers USING (replica) LEFT JOIN brokers USING (address)
         LEFT JOIN (SELECT replica, min(asked_ns) AS began_ns
           FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY ALL)
           USING (replica)
@@ -180,7 +187,7 @@ TABLES = (
         """
         -- Each message at each position, and the replicas that have it there. A read does not count if the message was
         -- cut off afterwards, or if the topic was read from that replica again.
-        SELECT topic, queue, queue_offset, message,
+        SELECT broker_group, topic, queue, queue_offset, message,
           bit_or(if(queue_offset >= end_offset OR seq <= reads_before, 0, bit)) AS replica_mask
         FROM reads JOIN replicas USING (replica)
         LEFT JOIN (SELECT replica, topic, max(reads_before) AS reads_before FROM ranges GROUP BY ALL)
@@ -196,10 +203,12 @@ TABLES = (
         -- 0 is no evidence of that, because a damaged queue looks the same. Retention deletes the oldest files of the
         -- commit log. So the log must begin after 0, and after the position in the message's receipt. If the receipt
         -- has none, the replica must not have kept a message of the topic that was acknowledged before the send began.
-        WITH shortened AS (FROM queue_ranges WHERE first_offset > 0 AND log_start > 0),
+        WITH shortened AS (FROM queue_ranges JOIN replicas USING (replica) WHERE first_offset > 0 AND log_start > 0),
         placed_sends AS (  -- without an offset in the receipt: where it was read, if it has one send and one position
-          SELECT topic, queue, queue_offset, log_position, start_ns, end_ns FROM receipts
-          UNION ALL SELECT topic, l.queue, l.queue_offset, log_position, start_ns, end_ns
+          SELECT broker_group, topic, queue, queue_offset, log_position, start_ns, end_ns FROM receipts
+          UNION ALL SELECT l.broker_group, topic, queue, queue_offset, log_position, start_ns, end_ns
+          FROM (FROM receipts WHERE broker_group IS NULL) JOIN locations l USING (message, topic, queue, queue_offset)
+          UNION ALL SELECT broker_group, topic, l.queue, l.queue_offset, log_position, start_ns, end_ns
           FROM (FROM sends SEMI JOIN shortened USING (topic)
             SEMI JOIN (FROM sends WHERE queue_offset < 0 AND outcome = 'ACKNOWLEDGED') USING (message)) s
           JOIN locations l USING (message, topic)
@@ -208,12 +217,13 @@ TABLES = (
         oldest_kept AS (
           SELECT replica, topic, min(end_ns) AS kept_ns
           FROM (FROM queue_ranges SEMI JOIN shortened USING (replica, topic))
-          JOIN placed_sends USING (topic, queue)
+          JOIN replicas USING (replica) JOIN placed_sends USING (broker_group, topic, queue)
           WHERE queue_offset >= first_offset GROUP BY ALL)
         FROM (
           SELECT replica, topic, queue, least(first_offset, min(queue_offset) FILTER (
             if(log_position >= 0, log_position >= log_start, start_ns > kept_ns))) AS kept_from
-          FROM shortened LEFT JOIN oldest_kept USING (replica, topic) LEFT JOIN placed_sends USING (topic, queue)
+          FROM shortened LEFT JOIN oldest_kept USING (replica, topic)
+          LEFT JOIN placed_sends USING (broker_group, topic, queue)
           GROUP BY replica, topic, queue, first_offset)
         WHERE kept_from > 0
         """,
@@ -300,12 +310,38 @@ TABLES = (
         """,
     ),
     DerivedTable(
+        "responsible_groups",
+        """
+        -- The broker groups that must have each acknowledged message: those that acknowledged it. If the client does
+        -- not say, it is the group with the most copies. If there is no copy, it is every group, or NULL if one of them
+        -- may have had it unseen. Messages that every replica has are left out if there is only one group.
+        WITH promised AS (FROM messages WHERE acknowledged AND several_groups()),
+        by_address AS (
+          SELECT DISTINCT message, broker_group FROM send_effects JOIN brokers USING (address)
+          WHERE several_groups() AND stored AND outcome = 'ACKNOWLEDGED'),
+        searched AS (
+          SELECT topic, min(at_ns) AS at_ns FROM read_times JOIN replicas r USING (replica)
+          ANTI JOIN deletions USING (topic) WHERE r.complete AND at_ns > 0 GROUP BY topic
+          HAVING count(DISTINCT broker_group) = (SELECT count(DISTINCT broker_group) FROM brokers))
+        FROM by_address
+        UNION ALL SELECT message, arg_max(broker_group, (bit_count(l.replica_mask), broker_group))
+          FROM promised ANTI JOIN by_address USING (message) JOIN locations l USING (message)
+          WHERE on_any_replica(l.replica_mask) GROUP BY message
+        UNION ALL SELECT DISTINCT message, if(acked_ns <= at_ns, broker_group, NULL)
+          FROM promised ANTI JOIN by_address USING (message) JOIN sends USING (message)
+          LEFT JOIN searched USING (topic) CROSS JOIN replicas WHERE NOT on_any_replica(replica_mask)
+        UNION ALL SELECT message, ''::names FROM messages
+          WHERE NOT several_groups() AND acknowledged
+            AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
+        """,
+    ),
+    DerivedTable(
         "not_on_replica",
         """
-        -- Each acknowledged message that a replica does not have.
-        SELECT replica, complete, began_ns, m.*
-        FROM (FROM messages WHERE acknowledged AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)) m
-        CROSS JOIN replicas r WHERE NOT in_mask(m.replica_mask, r.number)
+        -- Each acknowledged message that a replica of its broker group does not have.
+        SELECT replica, broker_group, complete, began_ns, m.*
+        FROM responsible_groups JOIN messages m USING (message) JOIN replicas r USING (broker_group)
+        WHERE NOT in_mask(m.replica_mask, r.number)
         """,
     ),
     DerivedTable(
@@ -336,13 +372,13 @@ TABLES = (
           FROM not_on_replica JOIN send_effects USING (message) JOIN read_times USING (replica, topic)
           WHERE stored GROUP BY ALL),
         positions AS (
-          SELECT message, topic, queue, queue_offset, true AS receipt FROM acked_positions
-          UNION ALL SELECT message, topic, queue, queue_offset, false FROM locations),
+          SELECT message, broker_group, topic, queue, queue_offset, true AS receipt FROM acked_positions
+          UNION ALL SELECT message, broker_group, topic, queue, queue_offset, false FROM locations),
         placed AS (  -- receipts tell whether it was deleted; without any, the positions where other replicas have it
           SELECT replica, message, coalesce(bool_and(is_trimmed(queue_offset, kept_from)) FILTER (receipt),
             bool_and(is_trimmed(queue_offset, kept_from)) FILTER (NOT receipt)) AS deleted
-          FROM not_on_replica JOIN positions USING (message) LEFT JOIN deletions USING (replica, topic, queue)
-          GROUP BY ALL),
+          FROM not_on_replica JOIN positions USING (message, broker_group)
+          LEFT JOIN deletions USING (replica, topic, queue) GROUP BY ALL),
         perhaps_deleted AS (SELECT DISTINCT replica, message FROM not_on_replica JOIN sends USING (message)
           JOIN deletions USING (replica, topic) WHERE outcome = 'ACKNOWLEDGED')
         SELECT 'missing on ' || replica AS label, replica AS owner, message, CASE
@@ -365,6 +401,8 @@ TABLES = (
         -- Adds the messages that consumer groups lack, unless they belong to a topic that the group did not consume.
         SELECT 'never received by ' || consumer_group AS label, consumer_group AS owner, message, CASE
             WHEN message IN (SELECT message FROM missing WHERE trimmed) THEN 'trimmed-before-delivery'
+            WHEN message IN (SELECT message FROM responsible_groups WHERE broker_group IS NULL)
+              AND EXISTS (FROM deletions) THEN 'trimmed-before-delivery'
             WHEN ended_ns > 0 AND acked_ns > ended_ns THEN 'group-ended-early'
             WHEN d.message IS NULL THEN 'consumer-lost'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
@@ -389,9 +427,11 @@ TABLES = (
         -- Messages that some replica does not have at the position that a receipt names (``receipt``), or from which a
         -- consumer group received them.
         FROM (SELECT *, true AS receipt FROM acked_positions UNION ALL
-          SELECT message, topic, queue, queue_offset, at_ns, false FROM receives WHERE queue_offset >= 0)
-        ANTI JOIN (FROM locations WHERE replica_mask = (SELECT bit_or(bit) FROM replicas))
-          USING (message, topic, queue, queue_offset)
+          SELECT message, group_key(NULL), topic, queue, queue_offset, at_ns, false FROM receives
+          WHERE queue_offset >= 0) e
+        ANTI JOIN (FROM locations WHERE replica_mask IN (SELECT bit_or(bit) FROM replicas GROUP BY broker_group)) l
+          ON l.message = e.message AND l.topic = e.topic AND l.queue = e.queue AND l.queue_offset = e.queue_offset
+            AND coalesce(l.broker_group = e.broker_group, true)
         WHERE EXISTS (FROM replicas)
         """,
     ),
@@ -401,11 +441,12 @@ TABLES = (
         -- Positions with several ``messages``, or where one replica that was read to its end has a message and another
         -- has none. ``mask_here``: the replicas that have a message there.
         WITH positions AS (
-          SELECT topic, queue, queue_offset, min(message) AS message, count(*) AS messages,
+          SELECT broker_group, topic, queue, queue_offset, min(message) AS message, count(*) AS messages,
             bit_or(replica_mask) AS replica_mask
           FROM locations GROUP BY ALL)
-        SELECT topic, queue, queue_offset, message, messages, replica_mask & complete AS mask_here
-        FROM positions, (SELECT bit_or(bit) AS complete FROM replicas WHERE complete)
+        SELECT broker_group, topic, queue, queue_offset, message, messages, replica_mask & complete AS mask_here
+        FROM positions JOIN (SELECT broker_group, bit_or(bit) FILTER (complete) AS complete FROM replicas GROUP BY 1)
+          USING (broker_group)
         WHERE messages > 1 OR mask_here NOT IN (0, complete)
         """,
     ),
@@ -478,25 +519,25 @@ TABLES = (
     DerivedTable(
         "groups_of_topics",
         """
-        -- The groups of brokers that acknowledged messages of each topic. Each group has its own queue 0.
+        -- The groups of brokers that acknowledged messages of each topic.
         SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED'
+        UNION SELECT topic, broker_group FROM sends JOIN responsible_groups USING (message) WHERE broker_group <> ''
         """,
     ),
     DerivedTable(
-        "shared_topics",
+        "groups_of_positions",
         """
-        -- The topics that are on several groups of brokers.
-        SELECT topic, list(broker_group ORDER BY broker_group) AS broker_groups FROM groups_of_topics
-        GROUP BY topic HAVING count(*) > 1
+        -- The broker group of a message at a queue and offset, if there are several. Consumers do not report it.
+        SELECT message, queue, queue_offset, min(broker_group) AS broker_group
+        FROM (FROM locations UNION ALL BY NAME FROM acked_positions) WHERE several_groups() AND broker_group <> ''
+        GROUP BY ALL HAVING min(broker_group) = max(broker_group)
         """,
     ),
     DerivedTable(
         "unordered_queues",
         """
-        -- The queues from which a consumer group received a message directly after one with a higher offset. If several
-        -- groups of brokers have the topic, its queues cannot be told apart.
-        SELECT DISTINCT consumer_group, topic, queue FROM receives
-        WHERE queue_offset >= 0 AND topic NOT IN (SELECT topic FROM shared_topics)
+        -- The queue numbers from which a consumer group received a message directly after one with a higher offset.
+        SELECT DISTINCT consumer_group, topic, queue FROM receives WHERE queue_offset >= 0
         QUALIFY queue_offset < lag(queue_offset) OVER (PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq)
         """,
     ),
@@ -584,10 +625,13 @@ RULES = (
         -- A replica has a message, but not at the position that its receipt names; or it has a different message at the
         -- position from which a consumer group received it. So the log was rewritten. Positions that the replica has
         -- deleted do not count, nor messages that were acknowledged or received after the replica had been read.
+        -- If the group of a position is unknown, it may be that of another copy, which was not read.
         SELECT DISTINCT replica AS about, format('{}: {} queue {} offset {} holds {}', message_id(e.message), e.topic,
           e.queue, e.queue_offset, coalesce(readable_id(other.message), 'nothing')) AS example
-        FROM displaced e LEFT JOIN locations here USING (message, topic, queue, queue_offset)
-        JOIN messages m USING (message)
+        FROM displaced e JOIN messages m USING (message)
+        LEFT JOIN (SELECT message, queue, queue_offset, topic, bit_or(replica_mask) AS replica_mask,
+            list(broker_group) AS broker_groups FROM locations SEMI JOIN displaced USING (message) GROUP BY ALL) here
+          USING (message, topic, queue, queue_offset)
         JOIN (FROM replicas WHERE complete) r
           ON in_mask(m.replica_mask, r.number) AND NOT in_mask(here.replica_mask, r.number)
         JOIN read_times USING (replica, topic) LEFT JOIN deletions USING (replica, topic, queue)
@@ -595,6 +639,9 @@ RULES = (
           AND in_mask(other.replica_mask, r.number)
         WHERE (receipt OR other.message IS NOT NULL) AND NOT is_trimmed(e.queue_offset, kept_from)
           AND e.at_ns <= read_times.at_ns
+          AND coalesce(r.broker_group = e.broker_group, r.broker_group IN here.broker_groups, m.attempts <= 1
+            OR NOT EXISTS (FROM deletions) AND (SELECT count(*) FROM brokers)
+              = (SELECT count(*) FROM read_times t WHERE t.topic = e.topic AND t.complete AND t.at_ns >= e.at_ns))
         """,
         text="misplaced: {about} does not have {count:message} at the queue and offset reported to the client",
         advice="the log was rewritten; check whether the broker reported the offset before a majority had the message",
@@ -627,15 +674,20 @@ RULES = (
         -- A replica has a message of this run at more positions than the client may have transmitted it. During the
         -- fault duplicate-send, the interceptor may have doubled each transmission. Some workloads only count their
         -- copies, because the broker itself moves these messages to their topic at least once.
+        -- The copies in other broker groups count, too.
         WITH doubled AS (
           SELECT message FROM sends s JOIN (FROM faults WHERE kind = 'duplicate-send') f
-            ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never()))
-        SELECT replica AS about, message
-        FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM doubled), 2, 1) AS allowed
-          FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
-        JOIN replicas ON in_mask(p.replica_mask, number)
-        WHERE topic NOT IN (SELECT topic FROM workloads WHERE workload IN ('delayed', 'timer', 'transaction'))
-        GROUP BY replica, message, allowed HAVING count(*) > allowed
+            ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never())),
+        counted AS (SELECT replica, p.broker_group, message, allowed, count(*) AS copies
+          FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM doubled), 2, 1) AS allowed
+            FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
+          JOIN replicas ON in_mask(p.replica_mask, number)
+          WHERE topic NOT IN (SELECT topic FROM workloads WHERE workload IN ('delayed', 'timer', 'transaction'))
+          GROUP BY ALL)
+        SELECT replica AS about, message FROM counted
+        JOIN (SELECT message, broker_group, sum(max(copies)) OVER (PARTITION BY message) - max(copies) AS elsewhere
+          FROM counted GROUP BY message, broker_group) USING (message, broker_group)
+        WHERE copies + elsewhere > allowed
         """,
         text="duplicated: {about} has more copies of {count:message} than the client sent",
         advice="check the client's retries; if there are many, the replica may have dispatched its log twice",
@@ -649,9 +701,9 @@ RULES = (
         -- replica has deleted; delayed messages that may not have been due; and messages that may have been stored
         -- after the replica was read: these are beyond the end that it reported, and no other replica had them yet.
         WITH gaps AS (
-          SELECT topic, queue, queue_offset, replica
+          SELECT u.broker_group, topic, queue, queue_offset, replica
           FROM (FROM divergent_offsets WHERE messages = 1) u
-          JOIN (FROM replicas WHERE complete) r ON NOT in_mask(mask_here, number)
+          JOIN (FROM replicas WHERE complete) r ON r.broker_group = u.broker_group AND NOT in_mask(mask_here, number)
           LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN deletions USING (replica, topic, queue)
           LEFT JOIN delayed_messages USING (message)
           WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
@@ -664,18 +716,19 @@ RULES = (
               WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
                 OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))),
         contents AS (
-          SELECT topic, queue, queue_offset, replica, readable_id(message) AS content
-          FROM (SELECT topic, queue, queue_offset FROM gaps
-            UNION SELECT topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
-          JOIN locations USING (topic, queue, queue_offset) LEFT JOIN replicas ON in_mask(replica_mask, number)
+          SELECT l.broker_group, topic, queue, queue_offset, replica, readable_id(message) AS content
+          FROM (SELECT broker_group, topic, queue, queue_offset FROM gaps
+            UNION SELECT broker_group, topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
+          JOIN locations l USING (broker_group, topic, queue, queue_offset)
+          LEFT JOIN replicas ON in_mask(replica_mask, number)
           UNION ALL SELECT *, 'nothing' FROM gaps),
         differing AS (
-          SELECT topic, queue, queue_offset,
+          SELECT broker_group, topic, queue, queue_offset,
             concat_ws(' on ', content, string_agg(replica, ', ' ORDER BY replica)) AS part
-          FROM contents GROUP BY topic, queue, queue_offset, content)
+          FROM contents GROUP BY broker_group, topic, queue, queue_offset, content)
         SELECT '' AS about, format('{} queue {} offset {}: {}', topic, queue, queue_offset,
           string_agg(part, ' / ' ORDER BY part LIKE 'nothing on %', part)) AS example
-        FROM differing GROUP BY topic, queue, queue_offset
+        FROM differing GROUP BY broker_group, topic, queue, queue_offset
         """,
         text="divergent: the replicas differ at {count:offset}",
         advice="compare the replicas' DLedger logs there, and do not let the replica that differs become the leader",
@@ -703,15 +756,19 @@ RULES = (
         -- A consumer group received a message of unknown outcome, and afterwards no replica has it. Brokers only
         -- deliver messages that a majority has, so it was committed and then lost. Nothing is reported if there may be
         -- another reason: a majority of a group was not read, a replica was not read to its end, or retention may
-        -- have deleted the message on every replica that has its topic.
+        -- have deleted the message on every replica of a group that has its topic.
+        WITH readings AS (
+          SELECT topic, broker_group, min(asked_ns) AS read_ns, list(replica) AS holders
+          FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL)
+          JOIN replicas USING (replica) GROUP BY ALL)
         SELECT DISTINCT '' AS about, message
-        FROM received_not_stored JOIN receives r USING (message)
-        JOIN (SELECT topic, min(asked_ns) AS read_ns, count(*) AS holders
-          FROM (SELECT replica, topic, max(asked_ns) AS asked_ns FROM queue_ranges GROUP BY ALL) GROUP BY topic)
-          USING (topic)
-        WHERE r.at_ns < read_ns
-          AND holders > (SELECT count(DISTINCT replica) FROM deletions d
-            WHERE d.topic = r.topic AND (r.queue_offset < 0 OR d.queue = r.queue AND r.queue_offset < kept_from))
+        FROM received_not_stored JOIN receives r USING (message) JOIN readings USING (topic)
+        GROUP BY message, seq
+        HAVING bool_and(r.at_ns < read_ns AND len(holders) > (SELECT count(DISTINCT replica) FROM deletions d
+            WHERE d.topic = r.topic AND replica IN holders
+              AND (r.queue_offset < 0 OR d.queue = r.queue AND r.queue_offset < kept_from)))
+          AND (NOT several_groups() OR message NOT IN (SELECT message
+            FROM sends JOIN groups_of_topics USING (topic) ANTI JOIN readings USING (topic, broker_group)))
           AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE)
           AND (SELECT count(*) FROM brokers) - (SELECT count(*) FROM readers)
             <= coalesce((SELECT min(size) FROM (SELECT count(*) AS size FROM brokers GROUP BY broker_group)), 0) // 2
@@ -764,16 +821,20 @@ RULES = (
         """
         -- A consumer group received a message after one with a higher offset of the same queue. Only the first
         -- delivery from each position counts.
-        WITH so_far AS (
-          SELECT *, max(queue_offset) OVER (
-            PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq ROWS UNBOUNDED PRECEDING) AS highest
-          FROM unordered_queues JOIN receives USING (consumer_group, topic, queue) WHERE queue_offset >= 0)
-        SELECT consumer_group AS about, format('{} queue {} offset {}: {} came after offset {}', topic, queue,
-          queue_offset, readable_id(message), highest) AS example
+        WITH placed AS (
+          SELECT * REPLACE (group_key(broker_group) AS broker_group)
+          FROM unordered_queues JOIN receives USING (consumer_group, topic, queue)
+          LEFT JOIN groups_of_positions USING (message, queue, queue_offset) WHERE queue_offset >= 0),
+        so_far AS (
+          SELECT *, max(queue_offset) OVER (PARTITION BY consumer_group, broker_group, topic, queue
+            ORDER BY at_ns, seq ROWS UNBOUNDED PRECEDING) AS highest
+          FROM placed WHERE broker_group IS NOT NULL)
+        SELECT consumer_group AS about, format('{} queue {}{} offset {}: {} came after offset {}', topic, queue,
+          of_group(late.broker_group), queue_offset, readable_id(message), highest) AS example
         FROM (FROM so_far WHERE queue_offset < highest) late
-        WHERE NOT EXISTS (FROM receives first
-          WHERE (first.consumer_group, first.topic, first.queue, first.queue_offset)
-            = (late.consumer_group, late.topic, late.queue, late.queue_offset)
+        WHERE NOT EXISTS (FROM placed first
+          WHERE (first.consumer_group, first.broker_group, first.topic, first.queue, first.queue_offset)
+            = (late.consumer_group, late.broker_group, late.topic, late.queue, late.queue_offset)
             AND (first.at_ns < late.at_ns OR first.at_ns = late.at_ns AND first.seq < late.seq))
         """,
         text="out-of-order: {about} received {count:message} after a later one from the same queue",
@@ -801,20 +862,25 @@ RULES = (
         """
         -- The committed offset of a consumer group is lower than in an answer that arrived before this request was
         -- sent. A deliberate reset starts a new count; answers that were in flight during a reset are not compared.
-        WITH sure AS (
+        -- A record without a broker group applies to each of them.
+        WITH samples AS (
+          SELECT o.* REPLACE (coalesce(g.broker_group, '') AS broker_group) FROM committed_offsets o
+          LEFT JOIN (SELECT DISTINCT topic, broker_group FROM committed_offsets WHERE broker_group <> '') g
+            ON g.topic = o.topic AND o.broker_group IN ('', g.broker_group)),
+        sure AS (
           SELECT *, count(*) FILTER (deliberate) OVER (
-            PARTITION BY consumer_group, topic, queue ORDER BY end_ns, seq) AS resets
-          FROM committed_offsets o
-          WHERE deliberate OR NOT EXISTS (FROM committed_offsets d
+            PARTITION BY consumer_group, broker_group, topic, queue ORDER BY end_ns, seq) AS resets
+          FROM samples o
+          WHERE deliberate OR NOT EXISTS (FROM samples d
             WHERE d.deliberate AND (d.consumer_group, d.topic, d.queue) = (o.consumer_group, o.topic, o.queue)
-              AND d.start_ns < o.end_ns AND d.end_ns > o.start_ns)),
+              AND d.broker_group = o.broker_group AND d.start_ns < o.end_ns AND d.end_ns > o.start_ns)),
         so_far AS (
           SELECT *, max(committed_offset) OVER (
-            PARTITION BY consumer_group, topic, queue, resets ORDER BY end_ns) AS highest FROM sure)
-        SELECT a.consumer_group AS about,
-          format('{} queue {}: {} after {}', a.topic, a.queue, a.committed_offset, s.highest) AS example
+            PARTITION BY consumer_group, broker_group, topic, queue, resets ORDER BY end_ns) AS highest FROM sure)
+        SELECT a.consumer_group AS about, format('{} queue {}{}: {} after {}', a.topic, a.queue,
+          of_group(a.broker_group), a.committed_offset, s.highest) AS example
         FROM sure a ASOF JOIN so_far s ON a.consumer_group = s.consumer_group AND a.topic = s.topic
-          AND a.queue = s.queue AND a.resets = s.resets AND a.start_ns >= s.end_ns
+          AND a.broker_group = s.broker_group AND a.queue = s.queue AND a.resets = s.resets AND a.start_ns >= s.end_ns
         WHERE a.committed_offset < s.highest
         """,
         text="offset-moved-back: a committed offset of {about} had moved backwards in {count:sample}",
@@ -971,15 +1037,14 @@ RULES = (
         "too-few-replicas",
         DOUBT,
         """
-        -- A topic was read from fewer replicas than there are in the broker groups that acknowledged its messages; if
-        -- those are unknown, from fewer than required.
+        -- A topic was read from fewer replicas than its only broker group has; if that is unknown, than required.
         WITH sizes AS (
           SELECT topic, count(*) AS size FROM groups_of_topics JOIN brokers USING (broker_group) GROUP BY topic)
         SELECT format('{} was read back from {} replicas only; {} needed', topic, count(*) FILTER (at_ns > 0), needed)
           AS about
         FROM (SELECT *, coalesce(size, greatest(1, $min_replicas)) AS needed
           FROM read_times LEFT JOIN sizes USING (topic))
-        WHERE complete AND has_acknowledged
+        WHERE complete AND has_acknowledged AND NOT several_groups()
         GROUP BY topic, needed HAVING count(*) FILTER (at_ns > 0) < least(count(*), needed)
         """,
         text="{about}",
@@ -1054,11 +1119,11 @@ RULES = (
         "all-trimmed",
         DOUBT,
         """
-        -- A replica that was read to its end has deleted every acknowledged message.
+        -- A replica that was read to its end has deleted every acknowledged message of its broker group.
         SELECT replica AS about FROM missing JOIN replicas ON owner = replica
-        WHERE complete AND why = 'trimmed' AND label LIKE 'missing on %'
-          AND owner IN (SELECT owner FROM missing WHERE why = 'trimmed' GROUP BY owner
-            HAVING count(*) = (SELECT acknowledged FROM evidence))
+        WHERE complete AND label LIKE 'missing on %'
+          AND NOT in_mask((SELECT bit_or(replica_mask) FROM messages WHERE acknowledged), number)
+        QUALIFY bool_and(why = 'trimmed') OVER (PARTITION BY replica)
         """,
         text="retention deleted every acknowledged message on {about}, so nothing is left to check",
         advice="read back sooner, raise fileReservedTime, or use a larger disk",
@@ -1136,37 +1201,56 @@ RULES = (
         advice="consume until each group's lag is 0, and record that with History.add_consumer_end",
     ),
     Rule(
-        "several-broker-groups",
+        "too-few-replicas",
         DOUBT,
         """
-        -- Several groups of brokers have the topic. Each has its own queue 0, so their replicas cannot be
-        -- compared.
-        SELECT format('{} is on {} groups of brokers, {}', topic, len(broker_groups),
-          array_to_string(broker_groups, ', ')) AS about
-        FROM shared_topics WHERE EXISTS (FROM readers)
+        -- One of several broker groups acknowledged messages of a topic, which was then read from none of its replicas,
+        -- or only from some of those that were read.
+        SELECT format('{} was read back from {} replicas of {} only', topic, count(*) FILTER (at_ns > 0), broker_group)
+          AS about
+        FROM groups_of_topics LEFT JOIN (FROM replicas WHERE complete) USING (broker_group)
+        LEFT JOIN read_times USING (replica, topic) WHERE several_groups() AND EXISTS (FROM replicas)
+        GROUP BY topic, broker_group HAVING count(*) FILTER (at_ns > 0) < count(*)
         """,
-        text="{about}, whose replicas cannot be compared",
-        advice="use a separate topic, or a separate history, for each group of brokers",
-        needs_rows_in="shared_topics",
+        text="{about}",
+        advice="read back every replica once all have caught up",
     ),
     Rule(
-        "several-broker-groups",
+        "unknown-broker-group",
         DOUBT,
         """
-        -- A topic was read from more replicas than its group of brokers has, so some belong to another group that also
-        -- has the topic. Topics that the previous rule reports are left out.
-        WITH sizes AS (SELECT broker_group, count(*) AS size FROM brokers GROUP BY broker_group),
-        most AS (SELECT topic, sum(size) AS most FROM groups_of_topics JOIN sizes USING (broker_group) GROUP BY topic)
-        SELECT format('{} was read from {} replicas, but its group has {}', topic, count(*), replicas_of_group) AS about
-        FROM (SELECT topic, coalesce(most, (SELECT max(size) FROM sizes)) AS replicas_of_group
-          FROM read_times JOIN replicas USING (replica) LEFT JOIN most USING (topic)
-          WHERE began_ns IS NOT NULL AND at_ns <> 0 AND has_acknowledged)
-        WHERE (SELECT count(*) FROM sizes) > 1
-          AND topic NOT IN (SELECT topic FROM shared_topics WHERE EXISTS (FROM readers))
-        GROUP BY topic, replicas_of_group HAVING count(*) > replicas_of_group
+        -- There are several broker groups, and the history does not say to which of them a replica belongs.
+        SELECT '' AS about, replica AS example FROM replicas WHERE several_groups() AND broker_group = ''
         """,
-        text="{about}; replicas of another group cannot confirm its messages",
-        advice="use a separate topic, or a separate history, for each group of brokers",
+        text="the broker group of {count:replica} is unknown, so the replicas cannot be compared",
+        advice="give each replica its own name, as replica_addresses does, and record its address and its group",
+    ),
+    Rule(
+        "possibly-in-another-group",
+        DOUBT,
+        """
+        -- No replica showed a message, and its client does not say which broker group acknowledged it. One of them was
+        -- not read in time, or has deleted messages.
+        SELECT '' AS about, message FROM responsible_groups WHERE broker_group IS NULL
+        """,
+        text="no replica showed {count:acknowledged message}, but not every broker group could be checked",
+        advice="read the topic back from every group before anything is deleted, or use the built-in or Java driver",
+        needs_rows_in="responsible_groups",
+    ),
+    Rule(
+        "broker-group-untested",
+        DOUBT,
+        """
+        -- The workloads of a run span several broker groups, and one of them acknowledged nothing before the last fault
+        -- that hit it, or nothing at all.
+        SELECT broker_group AS about FROM (SELECT DISTINCT broker_group FROM replicas) g
+        LEFT JOIN responsible_groups USING (broker_group) LEFT JOIN messages USING (message)
+        WHERE several_groups() AND EXISTS (FROM workloads) GROUP BY broker_group
+        HAVING coalesce(min(acked_ns), never()) >= (SELECT coalesce(max(start_ns), never()) FROM faults
+          WHERE contains(',' || target, ',' || g.broker_group || '/'))
+        """,
+        text="{about} had no acknowledged message that it could have lost",
+        advice="raise --acked, and check the topic's route",
     ),
     # ---- Notes
     Rule(
@@ -1189,7 +1273,9 @@ RULES = (
         -- flushes of DLedger, and some hundred ms are ASYNC_FLUSH.
         WITH cuts AS (
           SELECT target, at_ns + took_ns AS cut_ns, (
-            SELECT max(end_ns) FROM sends WHERE outcome = 'ACKNOWLEDGED' AND end_ns <= at_ns + took_ns) AS last_ns
+            SELECT max(end_ns) FROM sends LEFT JOIN brokers USING (address)
+            WHERE outcome = 'ACKNOWLEDGED' AND end_ns <= at_ns + took_ns
+              AND coalesce(contains(target, group_key(broker_group)::VARCHAR), true)) AS last_ns
           FROM fault_events WHERE kind = 'power-cut' AND step = 'injected'),
         lost AS (
           SELECT message, acked_ns FROM messages

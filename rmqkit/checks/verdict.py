@@ -1,7 +1,7 @@
 """The verdict on a run: whether the cluster kept its guarantees, and whether the history has enough evidence.
 
 The rules are in ``rules.py``, except for the limit on outages. A broken rule makes the verdict FAILED, unless an
-incomplete history or a topic on several groups may explain it. Without enough evidence, the verdict is INCONCLUSIVE.
+incomplete history or a replica of an unknown group may explain it. Without enough evidence, it is INCONCLUSIVE.
 """
 
 from __future__ import annotations
@@ -220,7 +220,7 @@ def _evaluate_rules(
     pool.wait()
     counts = _counts(history, db)
     findings = _findings(rules, results, thresholds, counts)
-    if any(finding.kind == "several-broker-groups" for finding in findings[DOUBT]):
+    if any(finding.kind == "unknown-broker-group" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted(
             [finding for finding in findings[VIOLATION] if finding.kind in _COMPARES_REPLICAS]
         )

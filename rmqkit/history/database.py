@@ -69,7 +69,7 @@ CREATE TABLE receives (
   consumer_group names, retries BIGINT, failed BOOLEAN);
 CREATE TABLE committed_offsets (
   consumer_group names, topic names, queue BIGINT, committed_offset BIGINT, start_ns BIGINT, end_ns BIGINT,
-  deliberate BOOLEAN, seq BIGINT);
+  deliberate BOOLEAN, broker_group VARCHAR, seq BIGINT);
 CREATE TABLE client_events (
   seq BIGINT, at_ns BIGINT, kind VARCHAR, connection BIGINT, address VARCHAR, client VARCHAR, client_group VARCHAR,
   broker_group VARCHAR, topic VARCHAR, queue BIGINT, queue_offset BIGINT, reached BIGINT, message_id VARCHAR,
@@ -80,10 +80,11 @@ CREATE TABLE ranges (
   reads_before BIGINT, seq BIGINT);
 CREATE TABLE fault_events (
   kind VARCHAR, step VARCHAR, target VARCHAR, at_ns BIGINT, within_ns BIGINT, took_ns BIGINT);
-CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR);
+CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR, address VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
-CREATE TABLE brokers (address names, broker_group VARCHAR);
-CREATE TABLE workloads (workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR);
+CREATE TABLE brokers (address names, broker_group names);
+CREATE TABLE workloads (
+  workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR, client VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
 -- For outages and counts. Most decisions of a workload get no answer, which says nothing about the brokers.
 CREATE VIEW message_sends AS FROM sends WHERE transaction IN ('', 'half') OR topic NOT IN (SELECT topic FROM workloads);
@@ -388,13 +389,16 @@ class _Metadata(NamedTuple):
         tables: dict[str, Sequence[Sequence[Any]]] = {
             "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
             "fault_events": [astuple(event) for event in history.fault_events],
-            "readers": [(name, done, history.unread.get(name, "")) for name, done in readers.items()],
+            "readers": [
+                (name, done, history.unread.get(name, ""), history.read_from.get(name, ""))
+                for name, done in readers.items()
+            ],
             "consumer_ends": [astuple(end) for end in consumers],
             "brokers": list(peers.items()),
             "workloads": [astuple(record) for record in workloads],
             "id_prefixes": [(prefix,) for prefix in list(history.run_prefixes)],
         }
-        names = {*readers, *peers, *(record.topic for record in workloads)}
+        names = {"", *readers, *peers, *peers.values(), *(record.topic for record in workloads)}
         names |= {name for record in ranges for name in (record.replica, record.topic)}
         names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
         return cls(tables, names)

@@ -192,7 +192,8 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
     for address, group in history.peers.items():
         yield "peer", {"address": address, "group": group}
     for replica, reached_end in history.readers.items():
-        yield "reader", {"replica": replica, "reached_end": reached_end, "reason": history.unread.get(replica, "")}
+        reason, address = history.unread.get(replica, ""), history.read_from.get(replica, "")
+        yield "reader", {"replica": replica, "reached_end": reached_end, "reason": reason, "address": address}
     for offsets in history.ranges:
         yield "range", asdict(offsets)
     for end in history.consumers.values():

@@ -110,6 +110,8 @@ class WorkloadRecord:
     overdue_ns: int = 0
     max_retries: int = 16
     shortened: str = ""
+    client: str = ""
+    """The driver and the version of its official client; empty for the built-in client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +129,8 @@ class OffsetRecord:
     start_ns: int
     end_ns: int
     deliberate: bool = False
+    broker_group: str = ""
+    """The group that has the queue, if the topic may be on several."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,6 +316,8 @@ class History:
         """The replicas that were read back, and whether each was read to its end."""
         self.unread: dict[str, str] = {}
         """Why replicas were not read to their end, if that is known."""
+        self.read_from: dict[str, str] = {}
+        """The address of each replica; empty if it is unknown, or if one name was used for several."""
         self.ranges: list[RangeRecord] = []
         """The offset ranges that replicas reported, in the order of the reports."""
         self.consumers: dict[str, ConsumerEnd] = {}
@@ -382,9 +388,15 @@ class History:
         """Record a message that was read back from a replica."""
         self._reads.append(record)
 
-    def add_read_end(self, replica: str, *, reached_end: bool, reason: str = "") -> None:
-        """Record that reading a replica back has ended. ``reason`` says why it did not reach the end."""
+    def add_read_end(self, replica: str, *, reached_end: bool, reason: str = "", address: str = "") -> None:
+        """Record that reading a replica back has ended. ``reason`` says why it did not reach the end.
+
+        With several broker groups, the verdict needs the replica's ``address`` to know its group (:meth:`add_peer`).
+        """
         with self.storage.lock:
+            if address:
+                is_same = self.read_from.get(replica, address) == address
+                self.read_from = {**self.read_from, replica: address if is_same else ""}
             self.readers = {**self.readers, replica: self.readers.get(replica, True) and reached_end}
             if reason:
                 self.unread = {replica: reason, **self.unread}
@@ -462,13 +474,14 @@ class History:
         """Return all sends in the order in which they were recorded, or only those with the given ids."""
         return self._sends.records(ids)
 
-    def sent_to(self) -> dict[str, set[int]]:
-        """Return the topics that were sent to, each with the queues that are known."""
+    def sent_to(self, group: str | None = None) -> dict[str, set[int]]:
+        """Return the topics that were sent to, each with the known queues, except those of another broker ``group``."""
         with reading_files(), connect() as db:
-            rows = db.execute(f"SELECT DISTINCT topic, queue FROM ({self._sends.select(db)})").fetchall()
-        queues: dict[str, set[int]] = {topic: set() for topic, _ in rows}
-        for topic, queue in rows:
-            queues[topic] |= {queue} if queue >= 0 else set()
+            rows = db.execute(f"SELECT DISTINCT topic, queue, address FROM ({self._sends.select(db)})").fetchall()
+        queues: dict[str, set[int]] = {row[0]: set() for row in rows}
+        for topic, queue, address in rows:
+            if queue >= 0 and group in (None, self.peers.get(address, group)):
+                queues[topic].add(queue)
         return queues
 
     @property

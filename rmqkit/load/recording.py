@@ -175,18 +175,18 @@ _SAMPLE_TIMEOUT_S = 2.0
 
 
 def sample_offsets(
-    pool: Requester, leader: str, consumer_group: str, *, topic: str, history: History
+    pool: Requester, leader: str, consumer_group: str, *, topic: str, history: History, group: str = ""
 ) -> Mapping[int, int]:
     """Record and return the offsets that ``consumer_group`` has committed for ``topic`` at the master ``leader``.
 
     Ask masters only: a follower's copy may be ten seconds old (SlaveSynchronize). Raises the same errors as
-    BrokerClient.
+    BrokerClient. ``group`` is the master's broker group; by default, the history knows it.
     """
     asked_ns = time.monotonic_ns()
     committed = BrokerClient(pool, leader).consumer_offsets().get((topic, consumer_group), {})
-    answered_ns = time.monotonic_ns()
+    answered_ns, group = time.monotonic_ns(), group or history.peers.get(leader, "")
     for queue, offset in committed.items():
-        history.add_offset(OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns))
+        history.add_offset(OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns, False, group))
     return committed
 
 
@@ -261,16 +261,15 @@ class CommittedOffsets(Sampler):
     def sample(self, pool: ChannelPool) -> None:
         try:
             brokers = Routes(pool, self._nameservers, timeout_s=_SAMPLE_TIMEOUT_S).refresh(self._topic).brokers
-            if len(brokers) > 1:
-                # Offset records name queues by number only, and every group of brokers has a queue 0.
-                raise RmqkitError(
-                    f"{self._topic} is on {len(brokers)} groups of brokers, whose queues have the same numbers"
-                )
-            for address in filter(None, (broker.master for broker in brokers)):
-                if BrokerClient(pool, address, timeout_s=_SAMPLE_TIMEOUT_S).leads():
-                    sample_offsets(pool, address, self._consumer_group, topic=self._topic, history=self._history)
         except RmqkitError as error:
-            self._last_error = error.what
+            brokers, self._last_error = (), error.what
+        record = partial(sample_offsets, pool, topic=self._topic, history=self._history)
+        for broker in brokers:
+            try:
+                if broker.master and BrokerClient(pool, broker.master, timeout_s=_SAMPLE_TIMEOUT_S).leads():
+                    record(broker.master, self._consumer_group, group=broker.name)
+            except RmqkitError as error:
+                self._last_error = error.what
 
 
 READ_TIMEOUT_S: Final = 20.0
@@ -312,9 +311,14 @@ def read_back(
     queue counts as not read to its end, rather than as empty. Nothing more is read after ``deadline``. If a
     topic is read from a replica more than once, the verdict requires its messages in the last reading.
     """
-    sent_to = history.sent_to().get(topic, set())
     errors: dict[str, str] = {}
-    end_offsets = None
+    groups = {history.peers.get(address) for address in replicas.values()}
+    if len(groups) > 1:  # each has its own queues
+        for group in sorted(groups, key=str):
+            own = {name: address for name, address in replicas.items() if history.peers.get(address) == group}
+            errors |= read_back(pool, own, topic=topic, history=history, id_of=id_of, deadline=deadline)
+        return errors
+    sent_to, end_offsets = history.sent_to(*groups).get(topic, set()), None
     for name, address in replicas.items():
         try:
             if end_offsets is None:
@@ -345,7 +349,7 @@ def read_back(
         except BaseException:  # such as Ctrl-C or a test's time limit: the unread messages must not count as lost
             history.incomplete = "reading the replicas was interrupted"
             raise
-        history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""))
+        history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""), address=address)
     return errors
 
 

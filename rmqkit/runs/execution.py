@@ -27,7 +27,6 @@ from rmqkit.checks import (
     outages,
     timelines,
 )
-from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pop import pop_retry_topic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
@@ -50,11 +49,12 @@ from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
 from rmqkit.load import read_back
 from rmqkit.load.official_clients import open_clients
 from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import READ_TIMEOUT_S, CommittedOffsets
+from rmqkit.load.recording import CommittedOffsets
 from rmqkit.load.runner import Load, LoadConfig
 from rmqkit.load.workloads import Workloads, supported_workloads
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.signals import signals_deferred
+from rmqkit.waiting import wait_until
 
 
 @dataclass(frozen=True)
@@ -62,6 +62,7 @@ class RunResult:
     """The result of a run: the faults that were injected under traffic, and the verdict."""
 
     group: str
+    """The broker groups that received the traffic, separated by commas."""
     schedule: Schedule
     injections: tuple[Injection, ...]
     verdict: Verdict
@@ -103,7 +104,7 @@ class RunResult:
                 {
                     "fault": injection.fault.kind,
                     "target": injection.target,
-                    "successor": injection.successor.id if injection.elected else None,
+                    "successor": ",".join(injection.successors) or None,
                     "packets": injection.packets,
                     **({} if injection.hits is None else {"hits": injection.hits}),
                 }
@@ -138,8 +139,9 @@ class RunResult:
 
 
 def drill_schedule(cluster: Cluster, group: str | None = None) -> Schedule:
-    """Return the schedule of a drill: kill the leader, and restart it when a new one serves."""
-    group = cluster.peer_set.group_name(group) if len(cluster.peer_set.groups) > 1 else None
+    """Return the schedule of a drill: kill the leader of ``group`` or of the first one, until a new leader serves."""
+    groups = cluster.peer_set.groups
+    group = cluster.peer_set.group_name(group or groups[0]) if len(groups) > 1 else None
     return Schedule((Step(Kill("leader", group=group), gap_s=0, hold_s=0, failover=True),))
 
 
@@ -155,7 +157,7 @@ def run_schedule(
 ) -> RunResult:
     """Inject the faults of a schedule one after the other under traffic, read every replica and judge the history.
 
-    The plan gives the broker group, the traffic and the limits. Its other fields apply only to ``run_plan``.
+    The plan gives the traffic, the limits and the broker group, by default all. The rest is only for ``run_plan``.
     With a message fault, the traffic goes through the cluster's interceptor, or through a new one.
 
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
@@ -169,13 +171,12 @@ def run_schedule(
     last read until the verdict.
     """
     history = history if history is not None else History()
-    peers = cluster.peer_set.of(plan.group)
-    name = peers[0].group
+    peers, name = cluster.peer_set.named(plan.group), plan.group
     plan.check_faults(step.fault for step in schedule.steps)
     schedule.check(cluster)
-    if schedule.steps:
+    if schedule.steps and name:
         schedule.check_affects(cluster, name)
-    record_peers(history, peers)
+    record_peers(history, peers.values())
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, service)
@@ -203,18 +204,19 @@ def run_schedule(
         with signals_deferred():
             shortened = {item.replica for item in history.ranges if item.log_start}
             hours = (time.monotonic_ns() - history.start_ns) / 3600e9
-            for peer in peers:
-                if peer.id in shortened and not _retention_is_possible(
-                    cluster, peer, injections=injections, hours=hours, log_start=log_starts.get(peer.id)
+            for replica, peer in peers.items():
+                if replica in shortened and not _retention_is_possible(
+                    cluster, peer, injections=injections, hours=hours, log_start=log_starts.get(replica)
                 ):
-                    history.add_fault_event("deletion", LOG_CUT, peer.id)
+                    history.add_fault_event("deletion", LOG_CUT, replica)
             consuming.close()
             if not_recovered is not None and not unread:
                 # The cluster recovered late, so the remaining faults were skipped. A verdict would hide that.
                 raise not_recovered
             on_recorded()
             verdict = judge(history, plan.thresholds(len(peers), fault_required=bool(schedule.steps)))
-            result = RunResult(name, schedule, tuple(injections), verdict, history, unread)
+            groups = name or ",".join(cluster.peer_set.groups)
+            result = RunResult(groups, schedule, tuple(injections), verdict, history, unread)
             on_verdict(result)
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
         result = replace(result, locations=find_lost(cluster, verdict, history, group=name, on_progress=on_progress))
@@ -284,9 +286,8 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
     The result is the median of all full seconds but the first, in which connections are opened. Raises
     KeyboardInterrupt after Ctrl-C.
     """
-    name = cluster.peer_set.group_name(group)
     topic = f"rmqkit_speed_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, group=name)
+    create_topic(cluster, topic, group=group)
     try:
         plan = SendPlan(topic=topic, threads=threads, duration_s=seconds)
         config = LoadConfig(
@@ -294,7 +295,7 @@ def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: i
         )
         summary = Load(config).run()
     finally:
-        delete_topic(cluster, topic, group=name)
+        delete_topic(cluster, topic, group=group)
     if summary.ended_by == "interrupt":  # a load ends normally after Ctrl-C
         raise KeyboardInterrupt
     whole = [window.acknowledged for window in summary.per_second if 0 < window.second < int(seconds)]
@@ -330,7 +331,9 @@ def _workloads(
 ) -> Iterator[Workloads]:
     """Create the topics and consumer groups of the workloads on every replica, and delete them after the block."""
     leader = cluster.broker(wait_leaders(cluster, [group or cluster.peer_set.groups[0]])[0])
-    runtime = BrokerClient(cluster.pool, leader.address, timeout_s=READ_TIMEOUT_S).runtime_info()  # slow on a new 5.x
+    # A broker that has just started refuses this request, or takes seconds for it.
+    label = f"{leader.address} reports its version"
+    runtime = wait_until(leader.runtime_info, label=label, timeout_s=cluster.timeout_s, tolerate=(RmqkitError,))
     config, version = leader.config(), tuple(map(int, re.findall(r"\d+", runtime.version)))
     prefix = f"rmqkit_run_{secrets.token_hex(4)}"
     kinds = supported_workloads(plan.workload, version, config, driver=plan.driver, say=on_progress)
@@ -362,7 +365,7 @@ def _workloads(
 
 def _read_all_back(
     cluster: Cluster,
-    peers: tuple[Peer, ...],
+    peers: Mapping[str, Peer],
     *,
     traffic: Workloads,
     history: History,
@@ -374,24 +377,28 @@ def _read_all_back(
     """
     traffic.settle()
     on_progress("traffic ended; waiting until every replica has caught up")
-    unread = _lagging_replicas(cluster, peers[0].group)
+    unread = {
+        cluster.peer_set.name_of(group, peer_id): reason
+        for group in dict.fromkeys(peer.group for peer in peers.values())
+        for peer_id, reason in _lagging_replicas(cluster, group).items()
+    }
     for replica, reason in unread.items():
         on_progress(f"{replica} has not caught up, and is not read: {reason}")
-        history.add_read_end(replica, reached_end=False, reason=reason)
+        history.add_read_end(replica, reached_end=False, reason=reason, address=peers[replica].address or "")
     traffic.drain()
-    replicas = replica_addresses(tuple(peer for peer in peers if peer.id not in unread))
+    replicas = {name: peer.address for name, peer in peers.items() if peer.address and name not in unread}
     on_progress(f"reading {plural(len(replicas), 'replica')} back")
     for topic in traffic.topics:
         unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=traffic.clients.id_of)
     return unread
 
 
-def _log_starts(cluster: Cluster, peers: tuple[Peer, ...]) -> dict[str, int]:
+def _log_starts(cluster: Cluster, peers: Mapping[str, Peer]) -> dict[str, int]:
     """Return the byte position at which the log of each peer begins, without peers that do not answer."""
     starts = {}
-    for peer in peers:
+    for name, peer in peers.items():
         with suppress(RmqkitError):
-            starts[peer.id] = cluster.broker(peer).runtime_info().min_position
+            starts[name] = cluster.broker(peer).runtime_info().min_position
     return starts
 
 

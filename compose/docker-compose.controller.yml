@@ -94,6 +94,7 @@
 #     RMQ_BROKER_JAVA_OPTS
 #     RMQ_BROKER_HEAP        512m            heap size of a broker (production: 8g)
 #     RMQ_BROKER_DIRECT                      direct memory of a broker; defaults to the heap size
+#     RMQ_TIMING             stock           timing profile: stock, or e.g. 500ms for faster failovers
 #     RMQ_SEND_THREADS       auto            threads that handle sends; auto means one per core
 #     RMQ_NAMESRV_MEMORY     0               memory limit including page cache, e.g. 16g; 0 means no limit
 #     RMQ_BROKER_MEMORY      0
@@ -167,6 +168,7 @@ x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
   RMQ_DIRECT: ${RMQ_BROKER_DIRECT:-}
   RMQ_JAVA_OPTS: ${RMQ_BROKER_JAVA_OPTS:-}
+  RMQ_TIMING: ${RMQ_TIMING:-stock}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
   RMQ_CONF_brokerName: ${RMQ_GROUP:-RaftNode00}
   # All NameServers, separated by ';'. A broker registers with each one.

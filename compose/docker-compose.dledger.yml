@@ -95,7 +95,7 @@
 #     RMQ_BROKER_JAVA_OPTS
 #     RMQ_BROKER_HEAP        512m            heap size of a broker (production: 8g)
 #     RMQ_BROKER_DIRECT                      direct memory of a broker; defaults to the heap size
-#     RMQ_TIMING             stock           heartbeat interval: stock (2 s), or e.g. 500ms for faster failovers
+#     RMQ_TIMING             stock           timing profile: stock, or e.g. 500ms for faster failovers
 #     RMQ_SEND_THREADS       auto            threads that handle sends; auto means one per core
 #     RMQ_NAMESRV_MEMORY     0               memory limit including page cache, e.g. 16g; 0 means no limit
 #     RMQ_BROKER_MEMORY      0

@@ -1,7 +1,8 @@
-"""Timing profiles: how soon a DLedger group notices that its leader is dead.
+"""Timing profiles: how soon a group recovers from the failure of its leader.
 
-A profile is a heartbeat interval. Followers elect a new leader after three missed heartbeats
+A profile is a heartbeat interval. With DLedger, followers elect a new leader after three missed heartbeats
 (DLedgerConfig.maxHeartBeatLeak). With ``fast``, they wait for ten unless the leader's process has ended.
+In Controller mode, every profile but ``stock`` connects slaves to a new master at once (docs/timing.md).
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 from rmqkit.errors import SpecError
 
 STOCK: Final = "stock"
-"""RocketMQ's own timers: a heartbeat every 2 s, so that a dead leader is noticed after 4 to 6 s."""
+"""RocketMQ's own timers. DLedger sends a heartbeat every 2 s, and notices a dead leader after 4 to 6 s."""
 FAST: Final = "fast"
 """A heartbeat every 200 ms, for tests: a new leader serves about 1 s after the old one died."""
 

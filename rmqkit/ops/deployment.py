@@ -294,12 +294,6 @@ class Deployment:
                 f"mode={self.mode!r} does not work on hosts", field="mode", hint=f"write {' or '.join(with_failover)}"
             )
         rules.check_mode(self.mode, version=self.version)
-        if not MODES[self.mode].has_raft and self.brokers.timing != STOCK:
-            raise SpecError(
-                f"brokers.timing={self.brokers.timing} with mode={self.mode}",
-                field="brokers.timing",
-                hint="leave it out: controllers notice at once that a master is dead",
-            )
         rules.check_rocketmq_name("cluster", self.broker_cluster_name)
         object.__setattr__(self, "environment", Environment(self.environment))
         check_unique("hosts: name", (host.name for host in self.hosts), field="hosts")

@@ -19,6 +19,7 @@ from rmqkit.protocol.bodies import parse_json
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.replication.mode import LeaderView, Membership, Peer, Replication
+from rmqkit.timing import FAST, STOCK, heartbeat_ms
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending
 
@@ -33,7 +34,7 @@ class Controller(Replication):
 
     name = "controller"
     title = "in Controller mode"
-    failover = "a dead master is replaced at once, a frozen one after 10 to 15 s"
+    failover = "a dead master is replaced at once, but a slave may need 30 s to follow"
     has_controllers = True
     lossy_transfer = True
     authority = "the controller"
@@ -69,14 +70,21 @@ class Controller(Replication):
             "enableSplitMetadata": "false",
         }
 
-    def nameserver_config(self, controller: str, controllers: Sequence[str]) -> dict[str, str]:
+    def nameserver_config(self, controller: str, controllers: Sequence[str], *, timing: str) -> dict[str, str]:
         return {
             "enableControllerInNamesrv": "true",
             "controllerDLegerGroup": "controllers",
             "controllerDLegerPeers": ";".join(f"n{number}-{address}" for number, address in enumerate(controllers)),
             "controllerDLegerSelfId": f"n{controllers.index(controller)}",
             "mappedFileSize": "16777216",
+            # How often the controller looks for brokers without heartbeats. The default is 5000.
+            **({"scanNotActiveBrokerInterval": "200"} if heartbeat_ms(timing) <= heartbeat_ms(FAST) else {}),
         }
+
+    def describe_timing(self, timing: str) -> str:
+        if timing == STOCK:
+            return super().describe_timing(timing)
+        return f"{timing} (slaves follow a new master at once; with RocketMQ's own timers they may need 30 s)"
 
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read ``brokerName`` and ``controllerAddr``.

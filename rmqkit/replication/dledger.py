@@ -18,7 +18,7 @@ from rmqkit.protocol.bodies import RaftAnswer, parse_raft_answer
 from rmqkit.protocol.codes import DLedgerCode, DLedgerResponseCode, dledger_name, request_name
 from rmqkit.protocol.frames import Command
 from rmqkit.replication.mode import LeaderView, Membership, Peer, Replication
-from rmqkit.timing import HEARTBEATS_MS, STOCK, describe_profile, timing_of
+from rmqkit.timing import STOCK, describe_profile
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending
 
@@ -77,14 +77,6 @@ class DLedger(Replication):
             return None
         entries = (entry.partition("-") for entry in config.get("dLegerPeers", "").split(";"))
         return Membership(group, peer_id, {name: address for name, _, address in entries if name and address})
-
-    def timing(self, config: Mapping[str, str]) -> str:
-        """Return the profile of the heartbeats.
-
-        Only brokers started by rmqkit's launcher (images/rocketmq/launcher) report their interval. RocketMQ has no
-        such setting.
-        """
-        return timing_of(int(config.get("heartBeatTimeIntervalMs", HEARTBEATS_MS[STOCK])))
 
     def describe_timing(self, timing: str) -> str:
         return super().describe_timing(timing) if timing == STOCK else describe_profile(timing)

@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.errors import NotSupportedError, TransportError
-from rmqkit.timing import STOCK
+from rmqkit.timing import HEARTBEATS_MS, STOCK, heartbeat_ms, timing_of
 from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Pending, wait_until
 
@@ -70,7 +70,7 @@ class Replication(abc.ABC):
     default_peers: ClassVar[int] = 3
     """The usual number of brokers in a group. If it is 1, a group cannot have more."""
     has_raft: ClassVar[bool] = False
-    """Whether brokers run DLedger, with Raft ports and timing profiles."""
+    """Whether brokers run DLedger, with Raft ports."""
     has_controllers: ClassVar[bool] = False
     """Whether NameServers have controllers inside."""
     authority: ClassVar[str]
@@ -96,7 +96,7 @@ class Replication(abc.ABC):
         ``host`` is the address at which the other peers reach the broker. ``controllers`` are host:port addresses.
         """
 
-    def nameserver_config(self, controller: str, controllers: Sequence[str]) -> dict[str, str]:
+    def nameserver_config(self, controller: str, controllers: Sequence[str], *, timing: str) -> dict[str, str]:
         """Return the keys of ``namesrv.conf`` for a NameServer with the controller at the address ``controller``."""
         return {}
 
@@ -108,9 +108,18 @@ class Replication(abc.ABC):
         """Return the client addresses of all peers of the group; empty in modes that keep no such list."""
         return frozenset()
 
+    def effective_timing(self, timing: str) -> str:
+        """Return the name of the profile that applies if ``timing`` is chosen: ``stock`` without elections."""
+        profile = timing_of(heartbeat_ms(timing))
+        return STOCK if self.no_election_reason else profile
+
     def timing(self, config: Mapping[str, str]) -> str:
-        """Return the timing profile with which a broker was started. Only DLedger has more than one."""
-        return STOCK
+        """Return the timing profile with which a broker was started.
+
+        Only brokers started by rmqkit's launcher (images/rocketmq/launcher) report their interval. RocketMQ has no
+        such setting.
+        """
+        return timing_of(int(config.get("heartBeatTimeIntervalMs", HEARTBEATS_MS[STOCK])))
 
     def describe_timing(self, timing: str) -> str:
         """Explain a timing profile for output, so that nobody expects the same failover time in production."""

@@ -128,7 +128,7 @@ def start_sandbox(
             create_topic(cluster, name, message_type=message_type)
         for name in plan.topics():  # a follower that lacks a topic refuses its messages after an election
             wait_topic_everywhere(cluster, name)
-        is_fast = settings.timing == FAST
+        is_fast = settings.timing == FAST  # not cluster.timing, because a single broker has no timing profiles
         with intercept(
             cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy, say=say
         ):

@@ -49,7 +49,8 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
 def nameserver_config(spec: ClusterSpec, server: NameServerSpec) -> dict[str, str]:
     """Return the namesrv.conf of one NameServer, with the controller inside it if there is one."""
     controller = _controller_address(spec, server)
-    embedded = mode_of(spec.mode).nameserver_config(controller, _controllers(spec)) if controller else {}
+    mode = mode_of(spec.mode)
+    embedded = mode.nameserver_config(controller, _controllers(spec), timing=spec.timing) if controller else {}
     return {"listenPort": str(server.port), **embedded, **spec.nameserver_config}
 
 

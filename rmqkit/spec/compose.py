@@ -74,7 +74,7 @@ NAMESRV_HEAP = VariableDoc(_RESOURCES, "heap size of a NameServer (production: 4
 BROKER_HEAP = VariableDoc(_RESOURCES, "heap size of a broker (production: 8g)")
 BROKER_DIRECT = VariableDoc(_RESOURCES, "direct memory of a broker; defaults to the heap size")
 JAVA_OPTS = VariableDoc(_RESOURCES, "additional JVM options")
-TIMING = VariableDoc(_RESOURCES, "heartbeat interval: stock (2 s), or e.g. 500ms for faster failovers")
+TIMING = VariableDoc(_RESOURCES, "timing profile: stock, or e.g. 500ms for faster failovers")
 MEMORY = VariableDoc(_RESOURCES, "memory limit including page cache, e.g. 16g; 0 means no limit")
 SEND_THREADS = VariableDoc(_RESOURCES, "threads that handle sends; auto means one per core")
 RESTART_POLICY = VariableDoc(_RESOURCES, "restart policy; use `no` for failover drills")
@@ -409,7 +409,7 @@ class _Renderer:
             "RMQ_JAVA_OPTS": self._java_opts("RMQ_BROKER_JAVA_OPTS", broker=True),
             **self._timers(),
         }
-        if MODES[self.spec.mode].has_raft:
+        if not MODES[self.spec.mode].no_election_reason:
             environment["RMQ_TIMING"] = self.value("RMQ_TIMING", self.spec.timing, TIMING)
         for key, value in broker_config(self.spec, group, first).items():
             if key not in _PER_PEER_KEYS:

@@ -16,7 +16,7 @@ from rmqkit.spec.layout import HA_OFFSET, LOOPBACK, VIP_OFFSET
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_access_control, check_enforcing
 from rmqkit.spec.versions import DLEDGER_BRANCH, check_version
-from rmqkit.timing import STOCK, heartbeat_ms, timing_of
+from rmqkit.timing import STOCK, heartbeat_ms
 
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
 
@@ -196,7 +196,7 @@ class ClusterSpec:
     ``config`` overrides the cluster's.
     ``java_opts``: additional JVM options of every process, separated by spaces.
     ``timer_slack_ms``: how much later than requested the kernel may wake sleeping threads; 0 for the kernel's default.
-    ``timing``: how soon a dead leader is replaced in DLedger mode (``rmqkit.timing``).
+    ``timing``: how soon a dead leader is replaced (``rmqkit.timing``).
     ``store``: ``volume``, a directory, or in a local cluster ``limited:256m``: a disk of that size for each broker. Use
     it to test full disks and power failures.
     ``own_clocks``: give each broker a clock that can differ from the machine's.
@@ -250,10 +250,7 @@ class ClusterSpec:
         rules.check_java_opts("java_opts", self.java_opts)
         rules.check_timer_slack("timer_slack_ms", self.timer_slack_ms)
         rules.check_store("store", self.store)
-        # Other modes keep RocketMQ's own timers: controllers see at once that a broker is dead.
-        object.__setattr__(
-            self, "timing", timing_of(heartbeat_ms(self.timing)) if mode_of(self.mode).has_raft else STOCK
-        )
+        object.__setattr__(self, "timing", mode_of(self.mode).effective_timing(self.timing))
         for name, owned in (("config", BROKER_OWNED_KEYS), ("nameserver_config", NAMESERVER_OWNED_KEYS)):
             object.__setattr__(self, name, validate_config(name, getattr(self, name), owned=owned))
         check_enforcing(self.tls, version=self.version)
@@ -454,7 +451,7 @@ class ClusterSpec:
 
     @property
     def heartbeat_ms(self) -> int | None:
-        """The interval of DLedger's heartbeats; None for RocketMQ's default."""
+        """The interval of the timing profile; None for RocketMQ's own timers."""
         return None if self.timing == STOCK else heartbeat_ms(self.timing)
 
     @property

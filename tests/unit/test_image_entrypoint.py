@@ -243,9 +243,10 @@ def test_the_driver_starts_with_a_small_heap_or_reports_that_it_is_missing(rmq: 
 
 
 @pytest.mark.parametrize("timing", ["fast", "500ms", "10000ms"])
-def test_the_image_and_rmqkit_agree_on_timing_profiles(rmq: Rmq, tmp_path: Path, timing: str) -> None:
+@pytest.mark.parametrize("mode", ["enableDLegerCommitLog", "enableControllerMode"])
+def test_the_image_and_rmqkit_agree_on_timing_profiles(rmq: Rmq, tmp_path: Path, timing: str, mode: str) -> None:
     (tmp_path / "lib/launcher.jar").write_bytes(b"")
-    options = rmq("broker", RMQ_TIMING=timing, RMQ_CONF_enableDLegerCommitLog="true").stdout.splitlines()
+    options = rmq("broker", RMQ_TIMING=timing, **{f"RMQ_CONF_{mode}": "true"}).stdout.splitlines()
     assert {f"-Drmqkit.heartbeatMs={heartbeat_ms(timing)}", java.LAUNCHER} <= set(options)
     assert f"{tmp_path}/lib/launcher.jar:{tmp_path}/home/conf:{tmp_path}/home/lib/*" in options
 
@@ -263,8 +264,8 @@ def test_stock_timing_starts_a_broker_like_rocketmq_does(rmq: Rmq, environment: 
         ("quick", "true", True, "not a timing profile"),
         ("50ms", "true", True, "not a timing profile"),
         ("0500ms", "true", True, "not a timing profile"),
-        ("fast", "false", True, "is for DLedger brokers"),
-        ("fast", "true", False, "cannot change DLedger's heartbeats"),
+        ("fast", "false", True, "needs enableDLegerCommitLog=true or"),
+        ("fast", "true", False, "cannot use timing profiles"),
     ],
 )
 def test_an_unavailable_timing_profile_is_rejected(

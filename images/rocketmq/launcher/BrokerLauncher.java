@@ -14,7 +14,7 @@ import org.apache.rocketmq.store.config.BrokerRole;
 import org.apache.rocketmq.store.dledger.DLedgerCommitLog;
 
 /**
- * Starts a DLedger broker that notices a dead leader sooner than the six seconds that RocketMQ allows it.
+ * Starts a broker whose group recovers from a failed leader sooner than RocketMQ allows. For Controller mode, see MasterWatch.
  *
  * <p>The system property rmqkit.heartbeatMs is the interval of DLedger's heartbeats; followers elect a new leader after
  * three missed ones (but see LeaderWatch). No key of broker.conf reaches that setting. The rest of the broker is
@@ -32,15 +32,14 @@ public final class BrokerLauncher {
     private static final int LONGEST_REGISTRATION_MS = 1000;
 
     private final BrokerController broker;
-    private final MemberState raft;
-    private final DLedgerConfig config;
-    private final ElectorRequests requests;
     private final int heartbeatMs;
+    /** These two are null in Controller mode. */
+    private final MemberState raft;
+    private final ElectorRequests requests;
 
-    private BrokerLauncher(BrokerController broker, DLedgerServer dledger, ElectorRequests requests, int heartbeatMs) {
+    private BrokerLauncher(BrokerController broker, MemberState raft, ElectorRequests requests, int heartbeatMs) {
         this.broker = broker;
-        this.raft = dledger.getMemberState();
-        this.config = dledger.getdLedgerConfig();
+        this.raft = raft;
         this.requests = requests;
         this.heartbeatMs = heartbeatMs;
     }
@@ -62,6 +61,29 @@ public final class BrokerLauncher {
         if (!(broker.getMessageStore() instanceof DefaultMessageStore)) {
             throw new IllegalArgumentException("a timing profile does not go with messageStorePlugIn: use stock timing");
         }
+        // A new leader must not wait behind a registration with a NameServer that is frozen.
+        broker.getBrokerConfig().setRegisterBrokerTimeoutMills(LONGEST_REGISTRATION_MS);
+        // Shown by "mqadmin getBrokerConfig" and by rmqkit's status.
+        Properties shown = new Properties();
+        shown.setProperty("heartBeatTimeIntervalMs", String.valueOf(heartbeatMs));
+        broker.getConfiguration().registerConfig(shown);
+        if (broker.getMessageStoreConfig().isEnableDLegerCommitLog()) {
+            startWithDLedger(broker, heartbeatMs);
+        } else {
+            startWithControllers(broker, heartbeatMs);
+        }
+    }
+
+    private static void startWithControllers(BrokerController broker, int heartbeatMs) throws ReflectiveOperationException {
+        MasterWatch watch = new MasterWatch(broker, heartbeatMs);
+        Runnable heartbeats = heartbeatMs <= FAST_HEARTBEAT_MS ? watch.shortenHeartbeats() : () -> { };
+        daemon(watch).start();
+        BrokerStartup.start(broker);
+        daemon(heartbeats).start();
+        daemon(new BrokerLauncher(broker, null, null, heartbeatMs)::run).start();
+    }
+
+    private static void startWithDLedger(BrokerController broker, int heartbeatMs) throws ReflectiveOperationException {
         DLedgerServer dledger =
             ((DLedgerCommitLog) ((DefaultMessageStore) broker.getMessageStore()).getCommitLog()).getdLedgerServer();
         configure(dledger.getdLedgerConfig(), heartbeatMs);
@@ -69,14 +91,8 @@ public final class BrokerLauncher {
         if (heartbeatMs <= FAST_HEARTBEAT_MS) {
             daemon(new LeaderWatch(dledger)).start();
         }
-        // A new leader must not wait behind a registration with a NameServer that is frozen.
-        broker.getBrokerConfig().setRegisterBrokerTimeoutMills(LONGEST_REGISTRATION_MS);
-        // Shown by "mqadmin getBrokerConfig" and by rmqkit's status.
-        Properties shown = new Properties();
-        shown.setProperty("heartBeatTimeIntervalMs", String.valueOf(heartbeatMs));
-        broker.getConfiguration().registerConfig(shown);
         BrokerStartup.start(broker);
-        daemon(new BrokerLauncher(broker, dledger, requests, heartbeatMs)::run).start();
+        daemon(new BrokerLauncher(broker, dledger.getMemberState(), requests, heartbeatMs)::run).start();
     }
 
     /** DLedger's own values are 2000, 300 and 1000. Candidates never wait longer than that for their next vote. */
@@ -94,17 +110,19 @@ public final class BrokerLauncher {
 
     private void run() {
         for (long round = 0; ; round++) {
-            if (!raft.isCandidate()) {
+            if (raft != null && !raft.isCandidate()) {
                 requests.reset();
             }
             try {
-                if (round % REGISTER_EVERY == 0 || leader() == null && follows()) {
+                if (raft != null && (round % REGISTER_EVERY == 0 || leader() == null && follows())) {
                     register();
                 }
                 copy();
             } catch (Exception e) {
-                // The leader has gone: the next round asks who leads now.
-                broker.getSlaveSynchronize().setMasterAddr(null);
+                // The leader has gone: the next round asks who leads now. Controllers announce that by themselves.
+                if (raft != null) {
+                    broker.getSlaveSynchronize().setMasterAddr(null);
+                }
             }
             try {
                 // Ten thousand topics are copied as seldom as RocketMQ itself does it.
@@ -120,7 +138,11 @@ public final class BrokerLauncher {
     }
 
     private boolean follows() {
-        return raft.isFollower() && broker.getMessageStoreConfig().getBrokerRole() == BrokerRole.SLAVE;
+        return (raft == null || raft.isFollower()) && broker.getMessageStoreConfig().getBrokerRole() == BrokerRole.SLAVE;
+    }
+
+    private boolean follows(String leader) {
+        return follows() && leader.equals(leader());
     }
 
     /** Not before the broker has taken the role that Raft gave it: it would register with the id of the last one. */
@@ -133,7 +155,7 @@ public final class BrokerLauncher {
 
     /**
      * As SlaveSynchronize does, but what has not changed is left alone, and no topic is missing for a moment. A broker that
-     * was elected while it asked keeps what it has.
+     * was elected while it asked, or that has a new leader, keeps what it has.
      */
     private void copy() throws Exception {
         String leader = leader();
@@ -141,7 +163,7 @@ public final class BrokerLauncher {
             return;
         }
         with(broker.getBrokerOuterAPI().getAllTopicConfig(leader), theirs -> with(broker.getTopicConfigManager(), own -> {
-            if (follows() && !own.getDataVersion().equals(theirs.getDataVersion())) {
+            if (follows(leader) && !own.getDataVersion().equals(theirs.getDataVersion())) {
                 replace(own.getTopicConfigTable(), theirs.getTopicConfigTable());
                 own.getDataVersion().assignNewOne(theirs.getDataVersion());
                 own.persist();
@@ -149,14 +171,14 @@ public final class BrokerLauncher {
         }));
         with(broker.getBrokerOuterAPI().getAllSubscriptionGroupConfig(leader),
             theirs -> with(broker.getSubscriptionGroupManager(), own -> {
-                if (follows() && !own.getDataVersion().equals(theirs.getDataVersion())) {
+                if (follows(leader) && !own.getDataVersion().equals(theirs.getDataVersion())) {
                     replace(own.getSubscriptionGroupTable(), theirs.getSubscriptionGroupTable());
                     own.getDataVersion().assignNewOne(theirs.getDataVersion());
                     own.persist();
                 }
             }));
         with(broker.getBrokerOuterAPI().getAllConsumerOffset(leader), theirs -> {
-            if (follows()) {
+            if (follows(leader)) {
                 broker.getConsumerOffsetManager().getOffsetTable().putAll(theirs.getOffsetTable());
             }
         });

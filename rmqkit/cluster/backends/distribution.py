@@ -158,7 +158,7 @@ class Distribution:
         jar = self.folder / "launcher.jar"
         if not jar.is_file():
             raise DistributionError(
-                f"this build of {self.version} cannot change DLedger's heartbeats",
+                f"this build of {self.version} cannot use timing profiles",
                 details=[f"launcher: {self.info.facts['launcher']}"],
                 hint=f"build it again: {_build_command(self.version)}; or use RocketMQ's own timers (timing stock)",
             )

@@ -209,7 +209,7 @@ MAIN_CLASSES: Final = {
     "proxy": "org.apache.rocketmq.proxy.ProxyStartup",
 }
 LAUNCHER: Final = "rmqkit.BrokerLauncher"
-"""The main class that starts a broker with a different DLedger heartbeat interval (``images/rocketmq/launcher``)."""
+"""The main class that starts a broker with a timing profile (``images/rocketmq/launcher``)."""
 LISTEN_ON: Final = "ListenOn"
 """The main class that makes another one listen on a single address (``images/rocketmq/ListenOn.java``)."""
 LISTEN_ON_OPENS: Final = ("--add-opens=java.base/java.net=ALL-UNNAMED", "--add-opens=java.base/sun.net=ALL-UNNAMED")

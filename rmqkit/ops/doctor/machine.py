@@ -425,15 +425,15 @@ def _short_stop(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     "timing-refused",
     what="the image refuses this timing profile",
     why="the container keeps exiting with code 64; only `docker compose logs` shows the reason",
-    fix="use stock, fast, or an interval from 100ms to 10000ms; leave it out for a broker without DLedger",
+    fix="use stock, fast, or an interval from 100ms to 10000ms; leave it out for a group without elections",
 )
 def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker in snapshot.brokers:
         timing = _timing_of(broker)
         if _heartbeat_ms(broker) is None:
             yield broker.runtime["@timing"].where, f"{broker.name}: {timing}"
-        elif timing != STOCK and broker.get("enableDLegerCommitLog") != "true":
-            yield broker.runtime["@timing"].where, f"{broker.name}: {timing}, without enableDLegerCommitLog=true"
+        elif timing != STOCK and "true" not in map(broker.get, ("enableDLegerCommitLog", "enableControllerMode")):
+            yield broker.runtime["@timing"].where, f"{broker.name}: {timing}, without DLedger or Controller mode"
 
 
 @checks.warning(
@@ -445,7 +445,8 @@ def _timing_refused(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _timing_differs(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for brokers in snapshot.groups():
-        valid = [broker for broker in brokers if _heartbeat_ms(broker) is not None]
+        with_raft = [broker for broker in brokers if broker.get("enableControllerMode") != "true"]
+        valid = [broker for broker in with_raft if _heartbeat_ms(broker) is not None]
         for broker in valid[1:]:
             if _heartbeat_ms(broker) != _heartbeat_ms(valid[0]):
                 where = broker.runtime["@timing"].where if "@timing" in broker.runtime else f"{broker.filename}:1"

@@ -36,6 +36,7 @@ EXAMPLES = {
     "group": "RaftNode00",
     "workload": "plain,batch",
     "faults": "pause,kill",
+    "scope": "host,group",
     "driver": "native",
 }
 """A value for each option that takes text. Numbers and flags need none."""
@@ -101,7 +102,7 @@ def test_every_option_is_saved_replayed_and_repeated(
     assert (first.plan, first.spec.version, first.spec.mode) == (PLAN, PLAN.version, PLAN.mode)
     saved = load(saved_run(tmp_path / "first")).summary["options"]
     assert command != "chaos" or saved.items() >= asdict(unusual(RandomFaults)[0]).items()
-    replayed = replace(PLAN, timing=first.spec.timing)  # the timing in effect: only DLedger has other timings
+    replayed = replace(PLAN, timing=first.spec.timing)  # the timing in effect: stock in modes without elections
     assert [run.plan for run in others] == [PLAN, replayed, replayed]
     for run in others:
         assert run.schedule == first.schedule

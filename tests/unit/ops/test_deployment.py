@@ -149,13 +149,6 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("groups: 2", "groups: 2\nports: [1]", 12, "ports: is not a mapping", "listen, raft"),
     ("groups: 2", "groups: 2\nmode: single", 12, "mode='single' does not work on hosts", "dledger or controller"),
     ("groups: 2", "groups: 2\nmode: controller", 1, "RocketMQ 4.9.8 has no Controller mode", "later version"),
-    (
-        "4.9.8",
-        "5.5.0\nmode: controller\nbrokers: {timing: fast}",
-        4,
-        "brokers.timing=fast with mode=controller",
-        "leave it out",
-    ),
     ("store: /srv/rocketmq", "store: srv", 5, "hosts[0].store: store='srv'", "absolute"),
     ("name: b,", "name: B/1,", 6, "name='B/1' is not a valid host name", "lower-case"),
     ("cores: 8", "cores: 0", 6, "hosts[1].cores: cores=0 is too low", "1 or more"),
@@ -306,3 +299,9 @@ def test_passwords_in_jvm_options_are_in_a_private_file() -> None:
     )
     assert {path.rpartition("/")[2] for path, text in files.items() if "of-the-key" in text} == {".env"}
     assert "-Dtls.server.keyPassword=***" in files["a/raftnode00-n0/broker.conf"]
+
+
+def test_a_deployment_in_controller_mode_takes_a_timing_profile() -> None:
+    files = deployment_files(plan(SPEC.replace("4.9.8", "5.5.1") + "mode: controller\nbrokers: {timing: 500ms}\n"))
+    assert "RMQ_TIMING=500ms" in files["a/.env"].splitlines()
+    assert any("${RMQ_TIMING:-" in text for text in files.values())

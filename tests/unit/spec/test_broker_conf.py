@@ -75,3 +75,10 @@ def test_the_first_peer_is_the_master_in_master_slave_mode() -> None:
     configs = [broker_config(spec, group, peer) for group, peer in spec.all_peers()]
     assert [(config["brokerRole"], config["brokerId"]) for config in configs] == [("SYNC_MASTER", "0"), ("SLAVE", "1")]
     assert ClusterSpec.from_json(spec.to_json()) == spec
+
+
+def test_only_fast_timing_makes_controllers_look_for_silent_brokers_more_often() -> None:
+    for timing, interval in (("fast", "200"), ("500ms", None), ("stock", None)):
+        spec = ClusterSpec.stock(mode="controller", version="5.5.1", timing=timing)
+        assert spec.timing == timing
+        assert nameserver_config(spec, spec.nameservers[0]).get("scanNotActiveBrokerInterval") == interval

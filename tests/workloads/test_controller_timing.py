@@ -1,0 +1,39 @@
+"""Fast timing in Controller mode. With stock timing, a frozen master is replaced after 10 s at the earliest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from rmqkit import intercept, start_cluster
+from rmqkit.cluster import Cluster
+from rmqkit.faults import Pause, inject, kill_leader
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    # The controller would wait for a minute, so that the limit for a frozen master can be generous.
+    config = {"controllerHeartBeatTimeoutMills": "60000"}
+    with start_cluster(version="5.5.1", backend="process", mode="controller", config=config, timeout_s=180) as started:
+        yield started
+
+
+def test_fast_is_the_default_and_keeps_the_safe_settings(cluster: Cluster) -> None:
+    assert cluster.timing == cluster.status(timeout_s=10).timing == "fast"
+    config = cluster.broker(cluster.leader()).config()
+    assert (config["allAckInSyncStateSet"], config["minInSyncReplicas"]) == ("true", "2")
+    with intercept(cluster) as interceptor:
+        assert interceptor.stable_address
+
+
+def test_no_slave_sleeps_for_five_seconds_after_a_kill(cluster: Cluster) -> None:
+    with kill_leader(cluster) as failover:
+        assert failover.failover_s < 5
+
+
+def test_sends_succeed_while_the_old_master_is_frozen(cluster: Cluster) -> None:
+    with inject(cluster, Pause("leader"), failover=True) as failover:
+        assert failover.failover_s < 45

@@ -37,10 +37,10 @@ WORKLOAD_TABLES = (
           WHERE starts_with(topic::VARCHAR, '%DLQ%') AND on_any_replica(replica_mask))
         SELECT message, consumer_group, bool_or(dead IS TRUE) AS is_dead,
           NOT is_dead AND bool_and(failed) AS is_open,
-          bool_or(failed AND retries >= max_retries) AS exhausted,
+          bool_or(failed AND retries >= max_retries) AS exhausted, bool_or(client <> '') AS is_official,
           bool_and(drained AND r.at_ns + overdue_ns <= e.at_ns) IS TRUE AND NOT EXISTS (FROM deletions)
             AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE) AS overdue
-        FROM receives r JOIN (FROM workloads WHERE workload = 'retry') USING (topic)
+        FROM receives r JOIN (FROM workloads WHERE workload IN ('retry', 'pop')) USING (topic)
         LEFT JOIN consumer_ends e USING (consumer_group) LEFT JOIN dead_letters USING (message)
         GROUP BY message, consumer_group HAVING is_dead OR bool_or(failed)
         """,
@@ -79,7 +79,8 @@ WORKLOAD_RULES = (
         SELECT consumer_group AS about, message FROM failed_messages WHERE is_open AND overdue
         """,
         text="retry-lost: {about} got neither a retry nor a dead letter for {count:failed message}",
-        advice="a retry is a delayed message: compare delayOffset.json with the queues of SCHEDULE_TOPIC_XXXX",
+        advice="a retry is a delayed message: compare delayOffset.json with the queues of SCHEDULE_TOPIC_XXXX; "
+        "with POP, see the brokers' pop.log",
         needs_rows_in="failed_messages",
     ),
     Rule(
@@ -87,7 +88,7 @@ WORKLOAD_RULES = (
         VIOLATION,
         """
         -- A message is in the dead-letter topic, although its handler has not failed on the last retry.
-        SELECT consumer_group AS about, message FROM failed_messages WHERE is_dead AND NOT exhausted
+        SELECT consumer_group AS about, message FROM failed_messages WHERE is_dead AND NOT exhausted AND NOT is_official
         """,
         text="dead-letter-early: the brokers gave up {count:message} of {about} before the last retry",
         advice="check maxReconsumeTimes of the consumer, and retryMaxTimes of its group",
@@ -116,6 +117,8 @@ WORKLOAD_RULES = (
             WHEN workload = 'transaction' AND NOT bool_or(checked_back) THEN 'no broker checked a transaction'
             WHEN workload = 'retry' AND NOT EXISTS (FROM failed_messages WHERE is_dead)
               THEN 'no message reached the dead-letter topic'
+            WHEN workload = 'pop' AND NOT bool_or(message IN (SELECT message FROM failed_messages))
+              THEN 'no message was left unacknowledged'
             WHEN workload = 'ordered' AND NOT EXISTS (FROM keyed_messages SEMI JOIN deliveries USING (message)
               SELECT sharding_key GROUP BY sharding_key HAVING min(end_ns) <= max(start_ns))
               THEN 'no two messages had an order' END AS about
@@ -124,6 +127,26 @@ WORKLOAD_RULES = (
         """,
         text="too little evidence for the workload {about}",
         advice="send faster or for longer, and check the column `reason` of the table `sends`",
+    ),
+    Rule(
+        "retries-used-up",
+        NOTE,
+        """
+        -- As ``dead-letter-early``, but an official client also uses up retries that no handler sees: when it shuts
+        -- down, when an answer to its POP is lost, or when another message of the same pull fails.
+        SELECT consumer_group AS about, message FROM failed_messages WHERE is_dead AND NOT exhausted AND is_official
+        """,
+        text="retries-used-up: {about} has {count:dead letter} whose handler did not fail on the last retry",
+        needs_rows_in="failed_messages",
+    ),
+    Rule(
+        "driver",
+        NOTE,
+        """
+        -- The official client that sent and received the messages.
+        SELECT DISTINCT client AS about FROM workloads WHERE client <> ''
+        """,
+        text="driver: {about}",
     ),
     Rule(
         "intervals-shortened",

@@ -226,9 +226,10 @@ class BrokerClient(ServerClient):
         """Return all consumer groups of this broker by name."""
         return bodies.parse_subscription_groups(self._request(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG).body)
 
-    def create_subscription_group(self, name: str) -> None:
-        """Create a consumer group with the default settings on this broker. They replace those of an existing group."""
-        self._request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=json.dumps({"groupName": name}).encode())
+    def create_subscription_group(self, name: str, **settings: object) -> None:
+        """Create a consumer group on this broker, or replace it. ``settings`` are fields of SubscriptionGroupConfig."""
+        body = json.dumps({"groupName": name, **settings}).encode()
+        self._request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=body)
 
     def consumer_groups_of(self, topic: str) -> tuple[str, ...]:
         """Return the consumer groups that subscribe to ``topic`` or have committed an offset in it."""

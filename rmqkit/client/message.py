@@ -70,6 +70,8 @@ class MessageQueue:
 
 
 DELAY = "DELAY"
+TIMER_DELAY = "TIMER_DELAY_SEC"
+"""The property of a timer message. The broker adds it to its own time, so the client's clock does not matter."""
 SHARDING_KEY = "__SHARDINGKEY"
 TRANSACTION_PREPARED = "TRAN_MSG"
 PRODUCER_GROUP = "PGROUP"

@@ -7,7 +7,7 @@ readable.
 All these clients have the import name ``rocketmq``. The first input line is the configuration, in which ``client`` says
 which one to use. The first output line is ``hello`` (the package in use), ``missing`` (what is not installed) or
 ``failed``. After that, the input is ``{"id", "op": send | oneway | ping | close}`` or ``{"op": "answer", "token",
-"ok"}``, and the output is ``{"id", …}`` for answers, in any order, and ``{"message": …}``.
+"ok"}``, and the output is ``{"id", …}`` for answers, in any order, ``{"message": …}`` and ``{"check": …}``.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Native:
         """Start a consumer whose threads call ``handle`` for each message."""
         names = [*KNOWN_PROPERTIES, *job.get("properties", ())]
         kind = getattr(self.client, "RecvMessage", None) or self.client.ReceivedMessage
-        consumer = self.client.PushConsumer(job["group"])
+        consumer = self.client.PushConsumer(job["group"], orderly=job["orderly"])
         self._set_nameservers(consumer, job["nameservers"])
         consumer.set_instance_name(job["instance"])
         consumer.set_thread_count(job["threads"])
@@ -91,7 +91,7 @@ class Native:
         consumer.start()
         self._clients = [consumer]
 
-    def start_producer(self, job: dict[str, Any]) -> None:
+    def start_producer(self, job: dict[str, Any], _pipe: Pipe) -> None:
         """Start a producer. 2.x needs a second one for ordered messages."""
         self._clients = [self._producer(job)]
         if self.is_v2:
@@ -203,9 +203,17 @@ class Grpc:
         )
         self._client.startup()
 
-    def start_producer(self, job: dict[str, Any]) -> None:
-        self._client = self.package.Producer(self._configuration(job))
+    def start_producer(self, job: dict[str, Any], pipe: Pipe) -> None:
+        self._pipe, self._decisions = pipe, dict[str, str]()
+        self._client = self.package.Producer(self._configuration(job), job["topics"] or None, checker=self)
         self._client.startup()
+
+    def check(self, message: Any) -> Any:
+        """Answer a broker's check of a transaction, and report it as the Java driver does."""
+        key = message.properties.get("rmqkit-id")
+        answer, known = self._decisions.get(key, "rollback"), key in self._decisions
+        self._pipe.write({"check": {"messageId": key, "answer": answer, "known": known, "at_ns": time.monotonic_ns()}})
+        return getattr(self.package.TransactionResolution, answer.upper())
 
     def send(self, command: dict[str, Any]) -> dict[str, Any]:
         message = self.package.Message()
@@ -221,7 +229,15 @@ class Grpc:
             message.message_group = command["sharding_key"]
         if command["delay_s"]:
             message.delivery_timestamp = math.ceil(time.time() + command["delay_s"])
-        return {"status": 0, "msg_id": self._client.send(message).message_id}
+        if "local" not in command:
+            return {"status": 0, "msg_id": self._client.send(message).message_id}
+        self._decisions[command["properties"]["rmqkit-id"]] = command["check"]
+        transaction = self._client.begin_transaction()
+        receipt = self._client.send(message, transaction)
+        if command["local"] != "unknown":
+            with contextlib.suppress(Exception):  # the broker will ask
+                (transaction.commit if command["local"] == "commit" else transaction.rollback)()
+        return {"status": 0, "msg_id": receipt.message_id}
 
     def close(self) -> None:
         self._client.shutdown()
@@ -322,7 +338,7 @@ class ProducerRole:
     def __init__(self, client: Native | Grpc, job: dict[str, Any], pipe: Pipe) -> None:
         self._pipe = pipe
         self._client = client
-        client.start_producer(job)
+        client.start_producer(job, pipe)
         self._threads = ThreadPoolExecutor(max_workers=job["threads"], thread_name_prefix="send")
 
     def run(self, command: dict[str, Any]) -> None:
@@ -430,6 +446,9 @@ def main() -> None:
     except MissingClientError as missing:
         pipe.write({"missing": missing.kind, "what": missing.what, "tried": missing.tried})
         return
+    if "role" not in job:  # the parent only asks whether the client is installed
+        pipe.write({"hello": client.hello})
+        os._exit(0)
     try:
         role = (ProducerRole if job["role"] == "producer" else ConsumerRole)(client, job, pipe)
     except Exception as error:  # noqa: BLE001 - the parent reports it

@@ -460,7 +460,8 @@ class JavaProducer(_Client):
     ``compress_over`` bytes are compressed (the client's default: 4096). Up to ``threads`` sends may be pending.
     ``route_refresh_s`` is how often the client asks for routes (its default: every 30 s, which is the largest part of
     its outage after a failover). ``options`` are ``process``, ``image``, ``network`` and ``heap`` of
-    :class:`_Client`. Raises the same errors as :class:`JavaProcess`.
+    :class:`_Client`. ``on_check`` gets the entries of ``check_backs`` instead. Raises the errors of
+    :class:`JavaProcess`.
     """
 
     def __init__(
@@ -474,6 +475,7 @@ class JavaProducer(_Client):
         threads: int = 32,
         transactional: bool = False,
         route_refresh_s: float | None = None,
+        on_check: Callable[[dict[str, Any]], None] | None = None,
         **options: Any,
     ) -> None:
         self.hidden_retries = retries > 0
@@ -490,7 +492,7 @@ class JavaProducer(_Client):
         }
         if route_refresh_s is not None:
             fields["routeRefreshMs"] = _ms(route_refresh_s)
-        super().__init__(target, "producer", fields, self.check_backs.append, **options)
+        super().__init__(target, "producer", fields, on_check or self.check_backs.append, **options)
 
     def send(
         self, message: OutgoingMessage, *, timeout_s: float | None = None, queue_id: int | None = None
@@ -578,6 +580,7 @@ class JavaConsumer(_Client):
         expression: str = "*",
         from_where: Literal["first", "last"] = "first",
         orderly: bool = False,
+        max_reconsume_times: int | None = None,
         count_only: bool = False,
         threads: int = 64,
         heartbeat_s: float = HEARTBEAT_INTERVAL_S,
@@ -594,6 +597,8 @@ class JavaConsumer(_Client):
             "threads": threads,
             "heartbeatMs": _ms(heartbeat_s),
         }
+        if max_reconsume_times is not None:
+            fields["maxReconsumeTimes"] = max_reconsume_times
         if not count_only:
             fields["queueMegabytes"] = QUEUE_MEGABYTES
         super().__init__(target, "consumer", fields, self._messages.put, **options)

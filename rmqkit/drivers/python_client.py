@@ -16,14 +16,14 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar
 
 from rmqkit.client.group import check_client_group
-from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, OutgoingMessage
+from rmqkit.client.message import DEFAULT_DELAYS_S, SHARDING_KEY, TIMER_DELAY, OutgoingMessage
 from rmqkit.client.outcomes import (
     ACKNOWLEDGED,
     REFUSED,
@@ -50,6 +50,7 @@ PING_TIMEOUT_S = 2.0
 _SHOWN_LINES = 8
 
 Job = Mapping[str, Any]
+OnCheck = Callable[[dict[str, Any]], None]
 
 
 class ProcessEndedError(DriverError):
@@ -63,8 +64,8 @@ class ClientProcess(LineProcess):
     DriverMissingError if one of them is not usable, and DriverError if the client is not up within ``START_TIMEOUT_S``.
     """
 
-    def __init__(self, job: Job, *, hints: Mapping[str, str], python: str) -> None:
-        self.name = job["client"]
+    def __init__(self, job: Job, *, hints: Mapping[str, str], python: str, on_check: OnCheck | None = None) -> None:
+        self.name, self._on_check = job["client"], on_check
         self.messages: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
         # The clients always write their logs below ~/logs, so give them a temporary home directory.
         self._home = tempfile.mkdtemp(prefix=temp_prefix())
@@ -131,6 +132,9 @@ class ClientProcess(LineProcess):
         """Keep a message for the consumer."""
         if "message" in event:
             self.messages.put(event["message"])
+        elif "check" in event:
+            if self._on_check:
+                self._on_check(event["check"])
         elif not self.hello.done():
             self.hello.set_result(event)
         else:
@@ -177,10 +181,12 @@ class _Client(Closing):
     hints: ClassVar[Mapping[str, str]]
     """Installation hints for the ``package`` and its ``library``."""
 
-    def __init__(self, job: Job, *, python: str = sys.executable, path: Sequence[str] = ()) -> None:
+    def __init__(
+        self, job: Job, *, python: str = sys.executable, path: Sequence[str] = (), on_check: OnCheck | None = None
+    ) -> None:
         check_client_group(job["group"])
         self._job = {**job, "client": self.name, "path": list(path or job.get("path", ()))}
-        self._python = python
+        self._python, self._on_check = python, on_check
         self._starting = threading.Lock()
         self._closed = False
         self.processes_started = 0
@@ -217,7 +223,8 @@ class _Client(Closing):
         # A client's id is its address and this name. Two members of a group with the same id would count as one.
         instance = f"rmqkit-{os.getpid()}-{secrets.token_hex(4)}"
         self.processes_started += 1
-        return ClientProcess({**self._job, "instance": instance}, hints=self.hints, python=self._python)
+        job = {**self._job, "instance": instance}
+        return ClientProcess(job, hints=self.hints, python=self._python, on_check=self._on_check)
 
 
 class PythonProducer(_Client):
@@ -253,14 +260,14 @@ class PythonProducer(_Client):
         """
         return self._call("send", message, timeout_s)
 
-    def _call(self, op: str, message: OutgoingMessage, timeout_s: float | None) -> SendOutcome:
+    def _call(self, op: str, message: OutgoingMessage, timeout_s: float | None, **more: str) -> SendOutcome:
         started = time.perf_counter()
         deadline = Deadline.after(self._default_timeout_s if timeout_s is None else timeout_s)
         answer: Mapping[str, Any] = {}
         try:
             process = self._running_process()
             self._replace_stuck(process)
-            future = process.send(self._command(op, message))
+            future = process.send(self._command(op, message) | more)
             answer = future.result(deadline.left_s)
             outcome, reason = _classify(answer, self.rules)
         except ProcessEndedError as error:
@@ -513,8 +520,11 @@ class NativeConsumer(PythonConsumer):
     name = NATIVE
     hints = _NATIVE_HINTS
 
-    def __init__(self, target: Target, *, properties: Sequence[str] = (), **options: Any) -> None:
-        super().__init__({"nameservers": _native_nameservers(target), "properties": list(properties)}, **options)
+    def __init__(
+        self, target: Target, *, properties: Sequence[str] = (), orderly: bool = False, **options: Any
+    ) -> None:
+        job = {"nameservers": _native_nameservers(target), "properties": list(properties), "orderly": orderly}
+        super().__init__(job, **options)
 
 
 # -- The gRPC client (rocketmq-python-client), which talks to RocketMQ's proxy
@@ -563,33 +573,59 @@ def _grpc_job(target: Target, endpoint: str, attempt_timeout_s: int) -> dict[str
         if target.cluster is None:
             raise UsageError("the grpc driver needs the address of a proxy", hint='give endpoint="HOST:PORT"')
         endpoint = target.cluster.grpc_endpoint
-    folder = os.environ.get("RMQKIT_GRPC_PATH")
-    return {"endpoint": endpoint, "attempt_s": attempt_timeout_s, "path": [folder] if folder else []}
+    return {"endpoint": endpoint, "attempt_s": attempt_timeout_s, "path": _grpc_path()}
+
+
+def _grpc_path() -> list[str]:
+    return [folder] if (folder := os.environ.get("RMQKIT_GRPC_PATH")) else []
+
+
+def check_installed(driver: str) -> None:
+    """Raise DriverMissingError unless the native or the gRPC client can be loaded. This needs no cluster."""
+    hints, path = (_GRPC_HINTS, _grpc_path()) if driver == GRPC else (_NATIVE_HINTS, [])
+    ClientProcess({"client": driver, "path": path}, hints=hints, python=sys.executable).kill()
 
 
 class GrpcProducer(PythonProducer):
     """Sends through the cluster's proxy, or the one at ``endpoint``.
 
     The client tries each send up to three times, with ``attempt_timeout_s`` each. A message with a delay or a sharding
-    key needs a topic of the type DELAY or FIFO. ``options`` are those of the base classes.
+    key needs a topic of the type DELAY or FIFO. Brokers can check the transactions of ``topics``; ``on_check`` is
+    called with each check. ``options`` are those of the base classes.
     """
 
     name = GRPC
     hints = _GRPC_HINTS
     rules = GRPC_RULES
 
-    def __init__(self, target: Target, *, endpoint: str = "", attempt_timeout_s: int = 3, **options: Any) -> None:
-        job = _grpc_job(target, endpoint, attempt_timeout_s)
+    def __init__(
+        self,
+        target: Target,
+        *,
+        endpoint: str = "",
+        attempt_timeout_s: int = 3,
+        topics: Sequence[str] = (),
+        **options: Any,
+    ) -> None:
+        job = {**_grpc_job(target, endpoint, attempt_timeout_s), "topics": list(topics)}
         super().__init__(job, default_timeout_s=GRPC_ATTEMPTS * attempt_timeout_s + 5.0, **options)
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         del message, timeout_s
         raise UsageError("the grpc driver cannot send one-way messages", hint="use send, which waits for the answer")
 
+    def send_transaction(
+        self, message: OutgoingMessage, *, local: str, checks: Sequence[str], timeout_s: float | None = None
+    ) -> SendOutcome:
+        """Send as ``JavaProducer.send_transaction`` does, but answer every check with the last of ``checks``."""
+        return self._call("send", message, timeout_s, local=local, check=checks[-1])
+
     def _command(self, op: str, message: OutgoingMessage) -> dict[str, Any]:
         # gRPC clients give the time of delivery instead of a level.
         level = min(message.delay_level, len(DEFAULT_DELAYS_S))
-        return {**super()._command(op, message), "delay_s": DEFAULT_DELAYS_S[level - 1] if level else 0}
+        command = super()._command(op, message)
+        timer_s = int(command["properties"].pop(TIMER_DELAY, 0))
+        return {**command, "delay_s": DEFAULT_DELAYS_S[level - 1] if level else timer_s}
 
 
 class GrpcConsumer(PythonConsumer):

@@ -16,10 +16,12 @@ from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.ports import on_free_ports
 from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.drivers import GRPC
 from rmqkit.errors import MachineError, SpecError, UsageError, marked_breaks
 from rmqkit.faults import Schedule
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.history import History
+from rmqkit.load.official_clients import check_client
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import reject_cluster_options
 from rmqkit.runs.plan import OnProgress, RunPlan
@@ -115,9 +117,16 @@ def read_replay_plan(
         if "backend" not in changes:
             error.add_note(f"The saved run used the backend {plan.backend}. To use another one, add --backend.")
         raise
+    _check_driver(plan, spec)
     if (recorded := saved.about_cluster("build")) and recorded != build:
         say(f"rmqkit: the run was recorded with {marked_breaks(recorded)}; the new cluster runs {build}")
     return ReplayPlan(command=command, plan=plan, schedule=schedule, spec=spec)
+
+
+def _check_driver(plan: RunPlan, spec: ClusterSpec) -> None:
+    if plan.driver == GRPC and spec.proxy_port is None:
+        raise UsageError("the grpc driver needs a proxy, and the cluster of the saved run has none")
+    check_client(plan.driver, lambda: connect_backend(plan.settings(), spec.version))
 
 
 def _backend_of_environment() -> dict[str, Any]:

@@ -7,12 +7,15 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
+from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.drivers import GRPC
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
-from rmqkit.load.workloads import parse_workloads, supported_workloads
+from rmqkit.load.official_clients import check_client
+from rmqkit.load.workloads import Pop, supported_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys, reject_cluster_options
@@ -70,10 +73,14 @@ def new_cluster(
     plan.check_faults(planned)
     # The timer wheel takes a fifth of the CPU time of a 5.x broker.
     defaults = {"timerWheelEnable": "false"} if settings.timing == FAST and not timer_wheel else {}
-    workloads = parse_workloads(plan.workload)
-    if version := (4, 5, 1) if settings.version == DLEDGER_BRANCH else release(settings.version):
-        config = {"enableDLegerCommitLog": str(mode_of(settings.mode).has_raft).lower(), **broker_keys(plan.config)}
-        workloads = supported_workloads(plan.workload, version, config)
+    # Any other branch counts as the newest version, until its brokers report theirs.
+    version = (4, 5, 1) if settings.version == DLEDGER_BRANCH else release(settings.version) or (99,)
+    config = {"enableDLegerCommitLog": str(mode_of(settings.mode).has_raft).lower(), **broker_keys(plan.config)}
+    workloads = supported_workloads(plan.workload, version, config, driver=plan.driver)
+    check_client(plan.driver, lambda: connect_backend(settings, settings.version))
+    if plan.driver == GRPC:  # the proxy receives with POP
+        more["proxy"] = True
+        defaults |= Pop.config
     for workload in workloads:
         defaults |= {**workload.config, **(workload.fast_config if settings.timing == FAST else {})}
     return start_cluster(
@@ -83,5 +90,7 @@ def new_cluster(
         if_supported={name: value for fault in planned for name, value in fault.spec_overrides.items()},
         config={**defaults, **broker_keys(plan.config)},
         timing=settings.timing or STOCK,
+        groups=plan.groups,
+        nameservers=plan.nameservers,
         **more,
     )

@@ -34,7 +34,11 @@ final class Messages {
             message.setKeys(keys);
         }
         for (Map.Entry<String, String> pair : command.pairs("properties").entrySet()) {
-            message.putUserProperty(pair.getKey(), pair.getValue());
+            if (pair.getKey().startsWith("TIMER_")) { // as setDelayTimeSec does, which RocketMQ 4 lacks
+                MessageAccessor.putProperty(message, pair.getKey(), pair.getValue());
+            } else {
+                message.putUserProperty(pair.getKey(), pair.getValue());
+            }
         }
         if (command.has("delayLevel")) {
             message.setDelayTimeLevel((int) command.number("delayLevel"));

@@ -87,6 +87,7 @@ FAILING = good_run("retry").plus(sent("d", 20), *stored("d", 0), received("d", 2
 EXHAUSTED = FAILING.plus(received("d", 30, retries=1, failed=True))
 RETRY = EXHAUSTED.plus(*stored("d", 0, topic=DEAD))
 FAILED_ONCE = RETRY.plus(sent("x", 20), *stored("x", 1), received("x", 20, failed=True))
+UNACKNOWLEDGED = good_run("pop").plus(sent("x", 20), *stored("x", 0), received("x", 20, failed=True))
 X = *stored("x", 0), received("x", 31)
 COPIES = stored("a1", 0, 1)
 THREE = {"duplicated": 1, "max_copies": 3}
@@ -132,6 +133,11 @@ MUTANTS: dict[str, tuple[Run, str, dict[str, int]]] = {
     "never retried": (FAILED_ONCE, "!retry-lost", {"lost": 1}),
     "not retried yet": (FAILED_ONCE.plus(received("x", 50, retries=1, failed=True)), "?retry-pending", {}),
     "no dead letter": (EXHAUSTED, "!retry-lost ?workload-untested", {"lost": 1}),
+    "popped again": (UNACKNOWLEDGED.plus(received("x", 30, retries=1)), "", {}),
+    "never popped again": (UNACKNOWLEDGED, "!retry-lost", {"lost": 1}),
+    "every pop acknowledged": (good_run("pop"), "?workload-untested", {}),
+    "hidden retries": (good_run("plain", attempts=3).plus(*COPIES), "", THREE),
+    "more than the hidden retries": (good_run("plain", attempts=2).plus(*COPIES), "!duplicated", THREE),
     "dead too soon": (FAILING.plus(*stored("d", 0, topic=DEAD)), "!dead-letter-early", {"early": 1}),
     "dead although handled": (RETRY.plus(*stored("a1", 1, topic=DEAD)), "!dead-letter-early", {"early": 1}),
 }
@@ -148,7 +154,7 @@ def test_a_mutant_gets_its_findings_and_counts(run: Run, kinds: str, counts: dic
 
 def test_every_rule_has_a_mutant() -> None:
     found = {kind[1:] for _, kinds, _ in MUTANTS.values() for kind in kinds.split()}
-    assert {rule.kind for rule in WORKLOAD_RULES} - found == {"intervals-shortened"}
+    assert {rule.kind for rule in WORKLOAD_RULES} - found == {"intervals-shortened", "driver", "retries-used-up"}
 
 
 @pytest.mark.parametrize(("run", "doubt"), [(FAILED_ONCE, "?retry-pending"), (ANSWERED, "?transaction-pending")])
@@ -163,3 +169,11 @@ def test_a_saved_history_has_the_counts_and_the_shortened_intervals(tmp_path: Pa
         "delayed: 10 acknowledged, 0 lost, 1 stored more than once (up to 3 copies)",
         "shorter intervals than RocketMQ's defaults: key=1",
     ]
+
+
+def test_an_official_client_is_named_and_may_use_up_retries() -> None:
+    run = FAILING.plus(*stored("d", 0, topic=DEAD))
+    verdict = judge(history_of(replace(run, workloads=(replace(run.workloads[0], client="java, 4.9.8"),))), ENOUGH)
+    assert not kinds_of(verdict)
+    assert "retries-used-up" in {note.kind for note in verdict.notes}
+    assert verdict.workload_lines[-1] == "driver: java, 4.9.8"

@@ -1,0 +1,60 @@
+"""``--driver``: the official clients send and receive the workloads of a run, without a false alarm."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from rmqkit.artifacts.saved_runs import recheck_run
+from rmqkit.checks import VerdictStatus
+from rmqkit.faults import Schedule, Step, create_fault
+from rmqkit.load.workloads import WORKLOADS
+from rmqkit.runs.plan import Faults, RunPlan
+from rmqkit.runs.start import run_plan
+
+pytestmark = pytest.mark.cluster
+
+NATIVE = RunPlan(driver="native", version="4.9.8", backend="process", timing="fast", rate=40, acked=80)
+JAVA, GRPC = replace(NATIVE, driver="java", backend="docker"), replace(NATIVE, driver="grpc", version="5.5.1")
+CLIENTS = {"java": "rocketmq-client {}", "native": "rocketmq 0.4.4", "grpc": "rocketmq-python-client 5."}
+
+
+def passed(plan: RunPlan, faults: Faults, folder: Path) -> dict[str, dict[str, int]]:
+    """Do a run, check that its saved history passes and names the client, and return its counts."""
+    run_plan(plan, faults, folder=folder, on_progress=print)
+    verdict = recheck_run(folder).verdict
+    print(verdict)
+    assert verdict.status is VerdictStatus.PASSED
+    assert CLIENTS[plan.driver].format(plan.version) in verdict.driver
+    return verdict.workloads
+
+
+@pytest.mark.parametrize(
+    "plan",
+    [
+        pytest.param(JAVA, id="java", marks=pytest.mark.long),
+        pytest.param(NATIVE, id="native", marks=pytest.mark.long),
+        pytest.param(GRPC, id="grpc"),
+    ],
+)
+def test_every_workload_of_a_driver_passes_without_faults(plan: RunPlan, tmp_path: Path) -> None:
+    counts = passed(replace(plan, version="5.5.1", mode="single", workload="all"), Schedule((), quiet_s=1), tmp_path)
+    assert set(counts) == {name for name, kind in WORKLOADS.items() if plan.driver in kind.drivers}
+
+
+def test_lost_answers_to_the_java_client_cause_no_false_alarm(tmp_path: Path) -> None:
+    step = Step(create_fault("lost-ack", times=0), gap_s=0, hold_s=2)
+    passed(replace(JAVA, mode="single", workload="batch,ordered,transaction"), Schedule((step,)), tmp_path)
+
+
+def test_copies_from_hidden_retries_are_only_counted(tmp_path: Path) -> None:
+    step = Step(create_fault("flush-timeout", times=0), gap_s=0, hold_s=2)
+    assert passed(replace(NATIVE, mode="single"), Schedule((step,)), tmp_path)["plain"]["duplicated"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("plan", [JAVA, NATIVE, replace(GRPC, mode="controller")], ids=CLIENTS)
+def test_a_client_loses_nothing_when_the_leader_is_killed(plan: RunPlan, tmp_path: Path) -> None:
+    passed(plan, None, tmp_path)

@@ -36,7 +36,8 @@ def read_circumstances(
     patterns = {signature.log for signature in signatures if signature.log}
 
     def search(text: str) -> Counter[str]:
-        return Counter(match[0] for pattern in patterns for match in re.finditer(pattern, text))
+        spans = {match.span() for pattern in patterns for match in re.finditer(pattern, text)}
+        return Counter(text[start:end] for start, end in sorted(spans))
 
     by_group: dict[str, Counter[str]] = defaultdict(Counter)
     logged = search("\n".join(deque(output, MAX_LINES)))
@@ -83,7 +84,8 @@ def group_losses(
     for place in locations.places:
         loss = Loss(str(place.kind), place.peers)
         if ack := acks.get(place.message_id):
-            loss = replace(loss, during=tuple(sorted({fault.kind for fault in faults if _is_during(ack, fault)})))
+            during = sorted({fault.kind for fault in faults if _is_during(ack, fault)})
+            loss = replace(loss, during=tuple(during), delayed=ack.delay_ms != 0)
             if place.kind is MessageState.DATA_LOSS:
                 loss = replace(loss, allowed=_allowed(ack, faults, peers, config))
         losses[loss] += 1
@@ -97,14 +99,16 @@ def _is_during(ack: SendRecord, fault: FaultInterval) -> bool:
 def _allowed(ack: SendRecord, faults: Iterable[FaultInterval], peers: PeerSet, config: Mapping[str, str]) -> str:
     """Return why the configuration allows the loss of a message in one of these faults; "" if it does not."""
     mode = peers.replication
-    group = next((peers.of(peer.group) for peer in peers.peers if peer.address == ack.address), ())
+    # Some clients do not report the broker that answered.
+    leaders = {peer for peer in peers.peers if peer.address == ack.address} or set(peers.peers)
+    group = peers.of(min(peer.group for peer in leaders))
     copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(group))  # slaves give nothing back
     for fault in faults:
         if _is_during(ack, fault) and (setting := mode.single_copy_setting(config)):
             return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
-        hit = [peer.address for peer in group if peers.name_of(peer.group, peer.id) in fault.target.split(",")]
+        hit = {peer for peer in group if peers.name_of(peer.group, peer.id) in fault.target.split(",")}
         age_ns = fault.start_ns - ack.end_ns
-        if fault.kind == "power-cut" and len(hit) >= copies and ack.address in hit and age_ns > -_MARGIN_NS:
+        if fault.kind == "power-cut" and len(hit) >= copies and hit & leaders and age_ns > -_MARGIN_NS:
             text = "had been acknowledged just before a power failure; {} does not wait for the disk"
             if mode.has_raft and age_ns < _MARGIN_NS:
                 return text.format("DLedger")

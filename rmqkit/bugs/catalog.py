@@ -19,7 +19,8 @@ class Signature:
 
     * ``findings``: the verdict has a violation or a doubt of one of these kinds.
     * ``lost``: a lost message was located in one of these states (``MessageState``), and the configuration does not
-      allow its loss. With ``findings``, such messages are explained, but not required.
+      allow its loss. With ``findings``, such messages are explained, but not required; with ``delayed-lost``, only
+      delayed ones.
     * ``lost_during``: that message was acknowledged during or just before one of these faults.
     * ``faults``, ``without_faults``: the run had one of these faults, or none of them.
     * ``hits``: ``faults`` hit each replica that lacks the message at least this often.

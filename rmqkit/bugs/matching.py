@@ -10,7 +10,7 @@ from typing import Any, Self
 
 from rmqkit.bugs.catalog import KnownBug, Signature, known_bugs
 from rmqkit.checks import LOST, Verdict, fault_intervals
-from rmqkit.errors import installed_paths, plural
+from rmqkit.errors import MachineError, installed_paths, plural
 from rmqkit.history import History, query
 from rmqkit.spec.versions import release
 
@@ -31,6 +31,7 @@ class Loss:
     during: Sequence[str] = ()
     allowed: str = ""
     count: int = 1
+    delayed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,13 +53,15 @@ class Circumstances:
                 mode=str(data["mode"]),
                 config={key: str(value) for key, value in data["config"].items()},
                 logged={text: int(times) for text, times in data["logged"].items()},
-                losses=tuple(
-                    Loss(str(x["state"]), _texts(x["peers"]), _texts(x["during"]), str(x["allowed"]), int(x["count"]))
-                    for x in data["losses"]
-                ),
+                losses=tuple(map(_parse_loss, data["losses"])),
             )
         except (KeyError, TypeError, ValueError, AttributeError):
             return cls()
+
+
+def _parse_loss(data: Mapping[str, Any]) -> Loss:
+    where = str(data["state"]), _texts(data["peers"]), _texts(data["during"])
+    return Loss(*where, str(data["allowed"]), int(data["count"]), bool(data["delayed"]))
 
 
 def _texts(values: Iterable[object]) -> tuple[str, ...]:
@@ -130,6 +133,7 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     return (
         not loss.allowed
         and loss.state in signature.lost
+        and (loss.delayed or "delayed-lost" not in signature.findings)
         and (not signature.lost_during or any(kind in signature.lost_during for kind in loss.during))
         and all(hits[peer] >= signature.hits for peer in loss.peers)
     )
@@ -148,7 +152,7 @@ def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circums
         or injected.intersection(signature.without_faults)
         or not all(re.fullmatch(value, run.config.get(key, "")) for key, value in signature.config.items())
         or (signature.log and not logged)
-        or (signature.sql and not query(history, f"FROM ({signature.sql}) LIMIT 1")[1])
+        or (signature.sql and not _has_row(history, signature.sql))
     ):
         return None
     reasons = [
@@ -160,6 +164,13 @@ def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circums
         f'"{logged[0]}" in a log' if signature.log else "",
     ]
     return list(filter(None, reasons))
+
+
+def _has_row(history: History, sql: str) -> bool:
+    try:
+        return bool(query(history, f"FROM ({sql}) LIMIT 1")[1])
+    except MachineError:  # a suggestion must not keep a run from being shown or saved
+        return False
 
 
 def _describe(losses: Iterable[Loss]) -> tuple[str, ...]:

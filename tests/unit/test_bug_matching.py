@@ -6,12 +6,14 @@ import json
 import re
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
 import pytest
+from fake_engine import fake_cluster
 
-from rmqkit.artifacts.circumstances import group_losses
+from rmqkit.artifacts.circumstances import group_losses, read_circumstances
 from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.bugs.catalog import known_bugs
@@ -116,6 +118,13 @@ def test_which_losses_are_allowed(mode: str, setting: str, fault: str, acked_s: 
     states = MessageState.DATA_LOSS, MessageState.NOT_DISPATCHED
     report = LocationReport(tuple(MessageLocation("m", state, (), "", None, ()) for state in states))
     assert [bool(loss.allowed) for loss in group_losses(report, history, peers, {key: value})] == [is_allowed, False]
+
+
+def test_a_line_counts_once_for_each_broker_even_if_several_bugs_look_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, line = fake_cluster(), "[ChangeRoleToLeader] from term: 4"
+    monkeypatch.setattr(cluster, "build_info", lambda: None)
+    monkeypatch.setattr(cluster.backend, "log_files", lambda _: [("broker.log", BytesIO(line.encode()))], raising=False)
+    assert read_circumstances(cluster, History()).logged == {line: 3}
 
 
 def test_signatures_name_only_things_that_exist() -> None:

@@ -1,0 +1,68 @@
+"""Real failures say which known bug they match. tests/known_bugs checks the signatures of the bugs."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from rmqkit.cli import main
+
+pytestmark = pytest.mark.cluster
+
+CPP_SERVICE = f"""
+import os, sys, time
+sys.path.append({str(Path(__file__).parents[1] / "support")!r})
+from official_clients import CPP, Client
+
+def fail_once(namesrv_addr, topic):
+    with Client(CPP, namesrv_addr, topic, version="4.9.8") as client:
+        client.consume()
+        while not client.handled:  # it skips what was sent before it had its queues
+            client.produce("first")
+            time.sleep(0.2)
+        client.produce("fail-1")
+        client.wait_handled("fail-1")
+        client.produce("fail-3")  # the client commits during these retries
+        client.wait_handled(*["fail-3"] * 4)
+
+def test_it(rmq_interceptor, rmq_topic, rmq_inject):
+    from rmqkit.faults import RefuseSendBack
+    with rmq_inject(RefuseSendBack()):
+        fail_once(rmq_interceptor.namesrv_addr, rmq_topic)
+
+if __name__ == "__main__":
+    fail_once(os.environ["NAMESRV_ADDR"], "orders")
+"""
+SEND_BACK_BUG = "matches a known bug: The Go and C++ clients drop a message after a refused send-back"
+
+
+def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = "--versions 4.9.8 --backend docker --mode single --config flushIntervalCommitLog=60000"
+    traffic = "--faults leader-power-cut --hold 1 --rate 50 --acked 20 --no-consume"
+    assert main(["matrix", *cluster.split(), *traffic.split(), "--report", str(tmp_path)]) == 1
+    out = capsys.readouterr().out
+    assert "not a bug: " in out
+    assert "known bug" not in out
+    (summary,) = tmp_path.glob("artifacts/*/summary.json")
+    assert json.loads(summary.read_text())["options"]["mode"] == "single"
+    assert main(["check", str(summary.parent)]) == 1
+    assert "flushDiskType=ASYNC_FLUSH does not wait for the disk" in capsys.readouterr().out
+
+
+@pytest.mark.long
+def test_a_trial_names_the_bug_of_its_client(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    options = "--version 4.9.8 --backend process --topic orders --faults refuse-send-back"
+    assert main(["run", *options.split(), "--report", str(tmp_path), "--", sys.executable, "-c", CPP_SERVICE]) == 1
+    assert SEND_BACK_BUG in capsys.readouterr().out
+    assert SEND_BACK_BUG in (tmp_path / "index.html").read_text()
+
+
+def test_a_failed_test_names_the_bug_of_its_client(tmp_path: Path) -> None:
+    (tmp_path / "test_service.py").write_text(CPP_SERVICE)
+    command = [sys.executable, "-m", "pytest", "--rmq-version=4.9.8", "--rmq-backend=process", "--rmq-mode=single"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert SEND_BACK_BUG in done.stdout, done.stdout

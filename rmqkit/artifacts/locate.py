@@ -605,7 +605,7 @@ def locate(
     id_of: IdOf = unique_key,
     copy: bool = True,
 ) -> LocationReport:
-    """Search every replica of ``group`` for messages.
+    """Search every replica of ``group`` for messages; by default, of the group that acknowledged each of them.
 
     Searches the store files for up to :data:`MAX_IDS_IN_FILES` ids, then asks the brokers about the first ``limit`` of
     them. If no files can be read, the other ids are skipped.
@@ -613,8 +613,8 @@ def locate(
     ``history``: the producers' and consumers' results. An id sent to several topics means several messages, and has
     several results.
     ``topic``: search for the message in this topic only. Also needed for ids that are not in the history.
-    ``stores``: folders with the store files of peers, by id. By default they are copied from the containers of a
-    cluster that rmqkit started.
+    ``stores``: folders with the store files of peers, by name, such as ``n0`` or ``RaftNode00/n0``. By default they are
+    copied from the containers of a cluster that rmqkit started.
     ``copy``: set it to False if the stores are too large to be copied.
     ``id_of``: returns the id of a message.
 
@@ -622,34 +622,51 @@ def locate(
     group.
     """
     # Read the files first: a request to a broker may create the folder of an empty queue.
-    peers = cluster.peer_set.of(group)
+    peers = cluster.peer_set.named(group)
     distinct = tuple(dict.fromkeys(ids))
     searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
     files = {
-        peer.id: read_files(cluster, peer, searched, store_folder=(stores or {}).get(peer.id), id_of=id_of, copy=copy)
-        for peer in peers
+        name: read_files(cluster, peer, searched, store_folder=(stores or {}).get(name), id_of=id_of, copy=copy)
+        for name, peer in peers.items()
     }
     if all(store.read_error for store in files.values()):
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}
     received = find_deliveries(history, searched) if history is not None else None
-    status = cluster.status(timeout_s=_QUERY_TIMEOUT_S, metrics=True).group(peers[0].group)
-    replicas = [
-        ReplicaQuery(cluster.pool, view, files[view.peer.id], id_of=id_of, leads=view.peer == status.reported_leader)
-        for view in status.peers
-    ]
+    status = cluster.status(timeout_s=_QUERY_TIMEOUT_S, metrics=True)
+    replicas: dict[str, ReplicaQuery] = {}
+    for name, peer in peers.items():
+        of_group = status.group(peer.group)
+        view = next(view for view in of_group.peers if view.peer.id == peer.id)
+        leads = view.peer == of_group.reported_leader
+        replicas[name] = ReplicaQuery(cluster.pool, view, files[name], id_of=id_of, leads=leads)
     places, mode = [], cluster.peer_set.replication
     for number, message_id in enumerate(searched):
         if number == limit:
-            for replica in replicas:
+            for replica in replicas.values():
                 replica.stop_querying(f"skipped: the limit is {plural(limit, 'message')}")
         deliveries = (received or {}).get(message_id, {})
         for send, delivery in pair_by_topic(sends.get(message_id, {}), deliveries, topic=topic):
-            where = _place_to_query(message_id, send, delivery, files.values(), topic)
-            views = [replica.view(message_id, where) for replica in replicas]
             was_received = None if received is None else delivery is not None
-            places.append(classify(message_id, views, send=send, was_received=was_received, mode=mode))
+            address = send.address if send is not None and send.outcome == "acknowledged" else ""
+            owners = [peer for peer in peers.values() if peer.address == address] or peers.values()
+            found = []
+            for names in map(cluster.peer_set.named, dict.fromkeys(peer.group for peer in owners)):
+                where = _place_to_query(message_id, send, delivery, (files[name] for name in names), topic)
+                views = [replace(replicas[name].view(message_id, where), peer=name) for name in names]
+                found.append(classify(message_id, views, send=send, was_received=was_received, mode=mode))
+            places.append(_likeliest(found))
     return LocationReport(tuple(places), len(distinct) - len(searched))
+
+
+def _likeliest(found: Sequence[MessageLocation]) -> MessageLocation:
+    """Return the result of the group that has a message, or else may have it. If none does, show every replica."""
+    best = max(found, key=lambda place: (_copies(place), place.kind is not MessageState.DATA_LOSS))
+    return best if _copies(best) else replace(best, views=tuple(view for place in found for view in place.views))
+
+
+def _copies(place: MessageLocation) -> int:
+    return sum(bool(view.holds) for view in place.views)
 
 
 def _place_to_query(

@@ -25,6 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from rmqkit.errors import plural
 from rmqkit.history import Event, History, driver_of, execute, insert, open_database
 from rmqkit.history.history import (
     CAUGHT_UP,
@@ -395,6 +396,92 @@ def longest_gap_s(history: History) -> float:
     return (longest or 0) / _SECOND_NS
 
 
+# -- Moves to other broker groups
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """What the clients of a driver or workload did while a fault kept ``groups`` from serving for ``outage_s``.
+
+    A client has ``moved`` if other groups served it in the second half of that time, and it had either only one failure,
+    or none then. ``moved_s`` is the time from the fault until the last of these clients was served for good.
+    """
+
+    name: str
+    groups: str
+    outage_s: float
+    healthy_groups: int
+    clients: int
+    moved: int
+    moved_s: float | None
+    sent: int
+    failed: int
+
+    def __str__(self) -> str:
+        speed = "" if self.moved_s is None else f" within {self.moved_s:.2f} s"
+        moved = f"{self.moved} of {plural(self.clients, 'client')} moved to a healthy group{speed}"
+        failed = f"{self.failed} of {plural(self.sent, 'send')} failed"
+        return f"{self.name}: {moved if self.healthy_groups else 'no healthy group was left'}; {failed}"
+
+
+_GROUP_SENDS = """
+-- If a client does not say which broker answered, the replicas tell.
+CREATE TABLE group_sends AS
+SELECT sender, start_ns, end_ns, outcome = 'ACKNOWLEDGED' AS served, coalesce(broker_group, found_in) AS broker_group,
+  coalesce(workload, nullif(split_part(sender, '/', 1), ''), 'clients') AS name
+FROM message_sends LEFT JOIN brokers USING (address) LEFT JOIN workloads USING (topic)
+LEFT JOIN (SELECT message, min(broker_group) AS found_in
+  FROM reads JOIN readers USING (replica) JOIN brokers USING (address)
+  GROUP BY message HAVING found_in = max(broker_group)) USING (message)
+"""
+
+_MOVES = """
+WITH gaps AS (  -- An outage ends when a new leader is registered, because clients may return much later.
+  SELECT broker_group, greatest(end_ns, $start_ns) AS since_ns,
+    coalesce(lead(end_ns) OVER (PARTITION BY broker_group ORDER BY end_ns), (SELECT max(end_ns) FROM sends)) AS next_ns
+  FROM group_sends WHERE served AND contains(',' || $target, ',' || broker_group || '/')
+  QUALIFY since_ns <= $end_ns AND next_ns - since_ns >= 5e8),
+down AS (
+  SELECT broker_group, since_ns, least(next_ns, min(at_ns)) AS until_ns
+  FROM gaps g LEFT JOIN fault_events
+    ON step = 'registered' AND starts_with(target, broker_group || '/') AND at_ns BETWEEN since_ns AND next_ns
+  GROUP BY broker_group, since_ns, next_ns
+  HAVING count(at_ns) > 0 OR EXISTS (FROM group_sends s  -- otherwise, the group may just have been idle
+    WHERE s.start_ns <= next_ns AND s.end_ns > since_ns AND coalesce(s.broker_group = g.broker_group, true)
+      AND (NOT served OR s.end_ns - s.start_ns >= 5e8))
+  QUALIFY row_number() OVER (PARTITION BY broker_group ORDER BY next_ns - since_ns DESC) = 1),
+outage AS (  -- until the first of these groups is back
+  SELECT string_agg(broker_group, ', ' ORDER BY broker_group) AS groups, min(since_ns) AS since_ns,
+    min(until_ns) AS until_ns, (min(since_ns) + min(until_ns)) // 2 AS half_ns,
+    (SELECT count(DISTINCT broker_group) FROM brokers) - count(*) AS healthy FROM down),
+during AS (
+  SELECT *, served AND coalesce(broker_group NOT IN (SELECT broker_group FROM down), end_ns < until_ns) AS elsewhere,
+    greatest(since_ns, max(end_ns) FILTER (NOT served) OVER (PARTITION BY name, sender)) AS failed_ns
+  FROM group_sends JOIN outage ON end_ns > since_ns AND start_ns < until_ns),
+clients AS (
+  SELECT name, count(*) AS sent, count(*) FILTER (NOT served) AS failed,
+    (failed = 1 OR bool_and(failed_ns < half_ns)) AND bool_or(elsewhere AND end_ns > greatest(half_ns, failed_ns))
+      AS moved,
+    min(end_ns) FILTER (elsewhere AND end_ns > failed_ns) AS moved_ns
+  FROM during GROUP BY name, sender)
+SELECT name, groups, round((until_ns - since_ns) / 1e9, 4), healthy, count(*), count(*) FILTER (moved),
+  round((max(moved_ns) FILTER (moved) - $start_ns) / 1e9, 4), sum(sent), sum(failed)
+FROM clients, outage GROUP BY ALL ORDER BY name
+"""
+"""The columns are the fields of :class:`Move`."""
+
+
+def _query_moves(db: DuckDBPyConnection, history: History) -> dict[FaultInterval, tuple[Move, ...]]:
+    if len(set(history.peers.values())) < 2:
+        return {}
+    db.execute(_GROUP_SENDS)
+    moves = {}
+    for fault in fault_intervals(history.fault_events):
+        values = {"target": fault.target, "start_ns": fault.start_ns, "end_ns": fault.end_ns or 2**63 - 1}
+        moves[fault] = tuple(Move(*row) for row in execute(db, _MOVES, values))
+    return moves
+
+
 # -- Timelines
 
 
@@ -412,6 +499,14 @@ class Timeline:
     injected_ns: int | None
     events: tuple[Event, ...]
     clients: tuple[Event, ...] = ()
+    moves: tuple[Move, ...] = ()
+
+    def move_lines(self) -> list[str]:
+        """Say whether clients moved to another broker group. Empty unless the fault interrupted one of several."""
+        if not self.moves:
+            return []
+        outage = f"{self.moves[0].groups} did not serve for {self.moves[0].outage_s:.1f} s"
+        return [f"{self.fault} of {self.target}: {outage}", *(f"  {move}" for move in self.moves)]
 
     def since_s(self, event: Event) -> float | None:
         """Return the seconds from the injection to an event, negative before it; None if no injection was recorded."""
@@ -442,6 +537,7 @@ class Timeline:
             "target": self.target,
             "events": [event.as_dict(since_ns=self.injected_ns) for event in self.events],
             "clients": [event.as_dict(since_ns=self.injected_ns) for event in self.clients],
+            **({"moves": [asdict(move) for move in self.moves]} if self.moves else {}),
         }
 
 
@@ -462,6 +558,7 @@ def timelines(history: History) -> tuple[Timeline, ...]:
             for injection, group in drivers.items()
         }
         consumed = _first_consumed(db, served_ns.values())
+        moves = _query_moves(db, history)
     result = []
     for recorded in _group_by_fault(history.fault_events):
         fault = _interval(recorded)
@@ -476,13 +573,15 @@ def timelines(history: History) -> tuple[Timeline, ...]:
         events += [Event(fault.kind, FIRST_CONSUMED, *item) for item in consumed.get(served_ns.get(injection), [])]
         client_events = [event for outage in clients.get(injection, []) for event in _outage_events(outage)]
         first_acks = _sort_events(event for event in client_events if event.step == FIRST_ACK)
-        result.append(Timeline(fault.kind, fault.target, fault.start_ns, _sort_events(events), first_acks))
+        own_moves = moves.get(fault, ())
+        result.append(Timeline(fault.kind, fault.target, fault.start_ns, _sort_events(events), first_acks, own_moves))
     return tuple(result)
 
 
 def timeline_lines(faults: Sequence[Timeline]) -> list[str]:
     """Return the full timeline of a single fault, or one line for each of several."""
-    return faults[0].lines() if len(faults) == 1 else list(map(str, faults))
+    lines = faults[0].lines() if len(faults) == 1 else list(map(str, faults))
+    return lines + [line for fault in faults for line in fault.move_lines()]
 
 
 def _sort_events(events: Iterable[Event]) -> tuple[Event, ...]:

@@ -146,6 +146,9 @@ CREATE VIEW send_effects AS
     to_ns(greatest(delay_ms, 0)) AS delay_ns, if(delay_ms < 0, never(), end_ns + delay_ns) AS due_ns
   FROM sends;
 
+-- After a change of its clock, a broker may hold a message back for longer than a run waits.
+CREATE MACRO clock_was_skewed() AS EXISTS (FROM fault_events WHERE kind = 'clock-skew');
+
 -- The positions that receipts name. Receipts of delayed and half messages name an internal queue of the broker.
 -- ``broker_group`` is NULL if the client does not say which of several groups answered.
 CREATE VIEW receipts AS
@@ -387,6 +390,7 @@ TABLES = (
             WHEN complete IS NOT TRUE THEN 'not-read'
             WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
             WHEN d.message IS NULL THEN 'acknowledged-lost'
+            WHEN clock_was_skewed() THEN 'delayed-pending'
             WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why,
           why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
@@ -405,6 +409,7 @@ TABLES = (
               AND EXISTS (FROM deletions) THEN 'trimmed-before-delivery'
             WHEN ended_ns > 0 AND acked_ns > ended_ns THEN 'group-ended-early'
             WHEN d.message IS NULL THEN 'consumer-lost'
+            WHEN clock_was_skewed() THEN 'delayed-pending'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why, false AS trimmed
         FROM groups_missing_messages CROSS JOIN (FROM messages WHERE acknowledged) m
@@ -508,7 +513,7 @@ TABLES = (
             bool_or(transaction = 'rollback' OR transaction = 'commit' AND outcome = 'ACKNOWLEDGED') AS settled,
             bool_or(transaction = 'commit') AS decided, any_value(topic) AS topic
           FROM sends WHERE transaction <> '' GROUP BY message)
-        SELECT message, decided AND NOT EXISTS (FROM deletions)
+        SELECT message, decided AND NOT EXISTS (FROM deletions) AND NOT clock_was_skewed()
             AND if(workload IS NULL, half_ns + $settle_ns <= (SELECT coalesce(min(began_ns), 0) FROM replicas),
               greatest(half_ns, (SELECT max(end_ns) FROM faults)) + overdue_ns
                 <= (SELECT coalesce(min(at_ns), 0) FROM consumer_ends WHERE drained AND topic IN topics)) AS overdue

@@ -25,6 +25,7 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
         *(f"  {line}" for line in verdict.workload_lines),
         *rehearsal_lines(verdict, timelines),
         *faults,
+        *(line for timeline in timelines if timeline.moves for line in ("", *timeline.move_lines())),
         *([""] if others else []),
         *(f"also: {text}" for text in others),
     ]

@@ -55,7 +55,9 @@ def chaos(
     """
     sources = filter(None, map(output.context.get_parameter_source, asdict(random)))
     if schedule is not None and any(source.name == "COMMANDLINE" for source in sources):
-        raise UsageError("--seed, --duration and --faults cannot be used with --schedule", hint="leave them out")
+        raise UsageError(
+            "--scope, --seed, --duration and --faults cannot be used with --schedule", hint="leave them out"
+        )
     faults = random if schedule is None else read_schedule(schedule)
     return _run_plan(plan, faults, cluster, output, schedule=schedule, verbose=verbose)
 

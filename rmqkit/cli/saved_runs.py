@@ -199,7 +199,7 @@ def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
 
 
 def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:
-    peer_ids = sorted(peer.id for peer in cluster.peer_set.of(group))
+    peer_ids = sorted(cluster.peer_set.named(group))
     if unknown := stores.keys() - set(peer_ids):  # it would be ignored
         raise UsageError(
             f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(peer_ids)}"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
@@ -60,6 +62,10 @@ FALLBACK_TIMEOUT_S: Final = 0.3
 """Timeout for the remaining NameServers after one has returned a route in which a group has no master."""
 
 
+_PARTIAL_ROUTE_S = 1.0
+"""How long a route is kept that lacks the master of a group."""
+
+
 class Routes:
     """The last known route of each topic, from several NameServers. Thread-safe."""
 
@@ -71,11 +77,25 @@ class Routes:
         self._timeout_s = timeout_s
         self._routes: dict[str, TopicRoute] = {}
         self._failed_address: dict[str, str] = {}
+        self._most_groups: dict[str, int] = {}
+        self._expires_s: dict[str, float] = {}
 
     def get(self, topic: str) -> TopicRoute:
-        """Return the last known route, or a new one. Raises the errors of :meth:`refresh`."""
-        route = self._routes.get(topic)
-        return route if route is not None else self.refresh(topic)
+        """Return the last known route, or a new one. Raises the errors of :meth:`refresh`.
+
+        A route that lacks a group expires. Sends to the other groups succeed, so no failure would ever replace it.
+        """
+        if (route := self._routes.get(topic)) is None:
+            return self.refresh(topic)
+        if (now_s := time.monotonic()) < self._expires_s.get(topic, math.inf):
+            return route
+        try:
+            route = self.refresh(topic)
+        except RmqkitError:
+            self._routes[topic] = route
+        # A frozen NameServer must not take more than a tenth of the sender's time.
+        self._expires_s[topic] = max(self._expires_s[topic], now_s + _PARTIAL_ROUTE_S + 10 * (time.monotonic() - now_s))
+        return route
 
     def forget(self, topic: str, *, failed: str = "") -> None:
         """Drop a route after a failure. The next :meth:`refresh` does not count ``failed`` as a master."""
@@ -113,6 +133,9 @@ class Routes:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
+        groups = self._most_groups[topic] = max(len(best_route.brokers), self._most_groups.get(topic, 0))
+        is_partial = 0 < _count_masters(best_route, ()) < groups
+        self._expires_s[topic] = time.monotonic() + _PARTIAL_ROUTE_S if is_partial else math.inf
         self._routes[topic] = best_route
         return best_route
 

@@ -82,6 +82,7 @@ class Cluster:
         timeout_s: float = 90.0,
         read_only_reason: str = "",
         unnamed_nameservers: Sequence[str] = (),
+        nameserver_hosts: Mapping[str, str] | None = None,
     ) -> None:
         self.peer_set = peer_set
         self.nameservers = tuple(nameservers)
@@ -92,6 +93,7 @@ class Cluster:
         self.timeout_s = timeout_s
         self.read_only_reason = read_only_reason
         self.unnamed_nameservers = tuple(unnamed_nameservers)
+        self.nameserver_hosts = {item.name: item.host for item in spec.nameservers} if spec else nameserver_hosts or {}
         self._process_ids = dict(process_ids or {})
         self.start_times: StartTimes | None = None
         self.interceptor: Interceptor | None = None
@@ -211,6 +213,7 @@ class Cluster:
                 timeout_s=timeout_s,
                 read_only_reason=read_only_reason,
                 unnamed_nameservers=layout.unnamed_nameservers,
+                nameserver_hosts=layout.nameserver_hosts,
             )
 
     @classmethod

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
@@ -68,6 +68,10 @@ class PeerSet:
                 f"there is no group {group!r}", hint=f"groups of this cluster: {', '.join(self.groups) or 'none'}"
             )
         return peers
+
+    def named(self, group: str | None = None) -> dict[str, Peer]:
+        """Return the peers of one group, or with None of all groups, by their names in a history."""
+        return {self.name_of(peer.group, peer.id): peer for peer in (self.peers if group is None else self.of(group))}
 
     def one(self, peer_id: str, *, group: str | None = None) -> Peer:
         """Return a peer by id. Raises NotFoundError with the ids that exist."""
@@ -220,6 +224,7 @@ class Project:
     peer_set: PeerSet
     containers: Mapping[str, str]
     unnamed_nameservers: tuple[str, ...]
+    nameserver_hosts: Mapping[str, str] = field(default_factory=dict)
 
 
 def find_project(
@@ -255,7 +260,9 @@ def find_project(
     servers = [server for server in with_service if server.labels.get(LABEL_ROLE) == ROLE_NAMESERVER]
     named = {server.labels[LABEL_SERVICE]: server.id for server in servers if _is_one_of(server, nameservers)}
     unnamed = {server.labels[LABEL_SERVICE] for server in servers} - named.keys()
-    return Project(replace(peer_set, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)))
+    own_host = str(next(iter(local)).address).rpartition(":")[0]  # for a project on one engine
+    hosts = {server.labels[LABEL_SERVICE]: server.host or own_host for server in servers}
+    return Project(replace(peer_set, peers=peers), {**named, **dict(local.values())}, tuple(sorted(unnamed)), hosts)
 
 
 def _is_one_of(container: ProjectContainer, nameservers: Sequence[str]) -> bool:

@@ -60,14 +60,15 @@ class PowerCut(ProcessFault):
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
         starts = ExitStack()  # if one fails, the others are still started
-        for peer in targets:
+        processes = self.processes(cluster, targets)
+        for peer in processes:
             starts.callback(cluster.start_process, peer)
         with reverted_on_error(starts.close):
             try:
                 cluster.stop_disks(targets, flush_config=self.flush_config)
             finally:
-                with ThreadPoolExecutor(len(targets), thread_name_prefix="rmqkit-power") as workers:
-                    list(workers.map(cluster.kill, targets))
+                with ThreadPoolExecutor(len(processes), thread_name_prefix="rmqkit-power") as workers:
+                    list(workers.map(cluster.kill, processes))
         return starts.close
 
 
@@ -343,6 +344,7 @@ class Damage(StoreFault):
     """
 
     kind: ClassVar[str] = "damage"
+    scopes: ClassVar[tuple[str, ...]] = ("group",)
     random_targets: ClassVar[tuple[str, ...]] = ()
     # Brokers of every replication mode check these parts when they start.
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"part": ("size", "log", "queue")}

@@ -52,6 +52,9 @@ ROLE_TEXT: Final = {
     "majority": "a majority",
     "all": "all peers",
 }
+HOST: Final = "host:"
+"""The prefix of a target that is a whole host."""
+ALL_GROUPS: Final = "all"
 
 READ_ONLY: Final = (
     "this cluster is attached by NameServer address only, so it is read-only; "
@@ -128,9 +131,9 @@ class Fault(abc.ABC):
         """Return the sets of peers that are out of service at the same time. None of them may be a majority."""
         return (targets,) if targets and not self.targets_stay_available else ()
 
-    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002 - for NameServers
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
         """Return the targets as they appear in the history."""
-        return ",".join(map(str, targets))
+        return ",".join(cluster.peer_set.name_of(peer.group, peer.id) for peer in targets)
 
     @abc.abstractmethod
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
@@ -175,8 +178,9 @@ class Fault(abc.ABC):
 class PeerFault(Fault):
     """A fault that targets peers. ``target`` selects them, as described in :func:`select`.
 
-    ``group`` is required if a cluster has several groups and ``target`` names none. ``seed`` determines the choice if
-    several peers match.
+    ``group`` is required if a cluster has several groups and ``target`` names none. With ``all`` or a list such as
+    ``a,b``, the fault hits its target in each of these groups at once. ``seed`` determines the choice if several peers
+    match. The target ``host:0`` is a whole host (:func:`hosts_of`); with ``group``, only its brokers of these groups.
     """
 
     random_targets: ClassVar[tuple[str, ...]] = ("leader", "follower")
@@ -185,19 +189,49 @@ class PeerFault(Fault):
     """The values that :meth:`random` chooses from, for other fields."""
     verb: ClassVar[str] = ""
     """The first words of its description, if ``kind`` is not a verb."""
+    scopes: ClassVar[tuple[str, ...]] = ("group", "groups")
+    """What the fault can hit: one ``group``, several ``groups`` at once, or a ``host``."""
     target: str = "leader"
     group: str | None = field(default=None, kw_only=True)
     seed: int = field(default=0, kw_only=True)
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
-        return (group_of(cluster, self.target, group=self.group),)
+        if self.group == ALL_GROUPS or (self.group is None and self.target.startswith(HOST)):
+            return cluster.peer_set.groups
+        names = dict.fromkeys(self.group.split(",")) if self.group else [None]
+        return tuple(group_of(cluster, self.target, group=name) for name in names)
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
-        return select(cluster, self.target, group=self.group, rng=Random(self.seed))
+        groups, rng = self.groups(cluster), Random(self.seed)
+        scope = "host" if self.target.startswith(HOST) else "groups" if len(groups) > 1 else "group"
+        if scope not in self.scopes:
+            what = "a whole host" if scope == "host" else "several groups at once"
+            raise UsageError(f"{self.kind} cannot hit {what}", hint="name one group and its peers; see docs/faults.md")
+        if scope != "host":
+            return tuple(peer for name in groups for peer in select(cluster, self.target, group=name, rng=rng))
+        if peers := tuple(item for item in self._host(cluster) if isinstance(item, Peer) and item.group in groups):
+            return peers
+        raise NotFoundError(f"{self.target} has no broker of {self.group}", hint="leave the group out")
+
+    def nameservers(self, cluster: Cluster) -> list[str]:
+        """Return the NameServers that are hit together with the peers."""
+        is_host = self.target.startswith(HOST) and self.group is None
+        return [item for item in self._host(cluster) if isinstance(item, str)] if is_host else []
+
+    def _host(self, cluster: Cluster) -> list[Peer | str]:
+        hosts = hosts_of(cluster)
+        for number, (name, processes) in enumerate(hosts.items()):
+            if self.target.removeprefix(HOST) in (name, str(number)):
+                return processes
+        raise NotFoundError(f"there is no {self.target}", hint=f"hosts: {', '.join(HOST + name for name in hosts)}")
+
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
+        return ",".join([Fault.target_text(self, cluster, targets), *self.nameservers(cluster)])
 
     def describe(self) -> str:
-        suffix = f" of {self.group}" if self.group else ""
-        return f"{self.verb or self.kind} {ROLE_TEXT.get(self.target, self.target)}{suffix}"
+        suffix = f" of {'every group' if self.group == ALL_GROUPS else self.group}" if self.group else ""
+        target = self.target.replace(HOST, "the broker on host " if self.group else "host ")
+        return f"{self.verb or self.kind} {ROLE_TEXT.get(target, target)}{suffix}"
 
     @classmethod
     def random(cls, rng: Random) -> Self:
@@ -208,6 +242,21 @@ class PeerFault(Fault):
 
 
 # -- Targets
+
+
+def hosts_of(cluster: Cluster) -> dict[str, list[Peer | str]]:
+    """Return the brokers and NameServers of each host that has a broker, by the host's address.
+
+    If all brokers share one machine, host "0" has the first broker of every group and the first NameServer, and so on.
+    """
+    hosts: dict[str, list[Peer | str]] = {}
+    places = {peer: peer.address.rpartition(":")[0] for peer in cluster.peers if peer.address}
+    is_local = len(set(places.values())) == 1
+    for peer, host in places.items():
+        hosts.setdefault(str(cluster.peer_set.of(peer.group).index(peer)) if is_local else host, []).append(peer)
+    for number, name in enumerate(cluster.nameserver_services):
+        hosts.get(str(number) if is_local else cluster.nameserver_hosts.get(name, ""), []).append(name)
+    return hosts
 
 
 def group_of(cluster: Cluster, target: str, *, group: str | None = None) -> str:

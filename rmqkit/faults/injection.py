@@ -20,7 +20,7 @@ from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError
-from rmqkit.faults.fault import CountedRevert, Fault, Reaction, Revert, ensure_reverted
+from rmqkit.faults.fault import HOST, CountedRevert, Fault, Reaction, Revert, ensure_reverted
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
 from rmqkit.history.history import (
@@ -214,6 +214,11 @@ class Injection:
         return self.elected[-1]
 
     @property
+    def successors(self) -> list[str]:
+        """The name of the last new leader of each group."""
+        return [*{peer.group: self.peer_set.name_of(peer.group, peer.id) for peer in self.elected}.values()]
+
+    @property
     def elections(self) -> int:
         """Number of elections until the leadership was stable."""
         return len(self.elected)
@@ -277,7 +282,7 @@ class Injection:
 
     def _was_noticeable(self, cluster: Cluster, ended_ns: int) -> bool:
         since_ns = self._applied_ns or self.started_ns
-        names = {name for peer in self.targets for name in (peer.id, str(peer), peer.address)}
+        names = {name for peer in self.targets for name in (peer.id, f"{peer.group}/{peer.id}", peer.address)}
         read = {item.topic for item in self.history.ranges if item.replica in names and item.at_ns >= since_ns}
         return self.fault.is_noticeable(cluster, lasted_s=(ended_ns - since_ns) / 1e9, topics_read=read)
 
@@ -328,7 +333,7 @@ def inject(
     target = fault.target_text(cluster, targets)
     injection = Injection(fault, targets, target, cluster.peer_set, history)
     with sigterm_as_exception(), ExitStack() as stack:
-        stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, str(peer))))
+        stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, _name(cluster, peer))))
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
         watchers = [
@@ -338,7 +343,10 @@ def inject(
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
             injection.apply(cluster)
             if failover:
-                _wait_failover(cluster, injection, watchers, timeout_s=timeout_s, on_event=on_event)
+                # A host may have no leader at all. Other faults of followers can cause an election.
+                hit = [leader.group for leader in leaders if leader in targets]
+                if hit or not getattr(fault, "target", "").startswith(HOST):
+                    _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s, on_event=on_event)
             yield injection
             injection.wait_before_revert(cluster)
         for group in groups if wait else []:
@@ -352,7 +360,11 @@ def recording_restarts(cluster: Cluster, history: History) -> AbstractContextMan
 
     :func:`inject` does this by itself, but misses restarts after it has returned.
     """
-    return cluster.reporting_restarts(lambda peer: history.add_fault_event("recovery", RESTARTED, str(peer)))
+    return cluster.reporting_restarts(lambda peer: history.add_fault_event("recovery", RESTARTED, _name(cluster, peer)))
+
+
+def _name(cluster: Cluster, peer: Peer) -> str:
+    return cluster.peer_set.name_of(peer.group, peer.id)
 
 
 def _check_injectable(
@@ -409,10 +421,14 @@ def _wait_failover(
     injection: Injection,
     watchers: Sequence[ElectionWatcher],
     *,
+    groups: Sequence[str],
     timeout_s: float | None,
     on_event: Callable[[str], None],
 ) -> None:
-    """Wait until a new leader serves, is registered and has acknowledged a message. Then stop watching."""
+    """Wait until a new leader serves, is registered and has acknowledged a message. Then stop watching.
+
+    Each of ``groups`` needs a new leader; if there are none, any group does.
+    """
     reported = 0
     check_alive = throttled(cluster.check_alive, interval_s=1.0)  # more often would disturb the measured times
 
@@ -428,24 +444,25 @@ def _wait_failover(
         report()
         check_alive()
         views = "; ".join(map(str, watchers))
-        reached = _completed_steps(injection)
-        if not injection.elected:
+        elected = injection.elected
+        successors = {peer.group: peer for peer in elected}
+        if not elected or not successors.keys() >= set(groups):
             return Pending(f"no majority of the peers names a new leader: {views}")
-        successor = injection.successor
-        if missing := [step for step in (SERVING, REGISTERED) if step not in reached]:
-            return Pending(f"{successor} is elected; waiting for step {missing[0]} ({views})")
+        reached = {peer: _completed_steps(injection, peer.group) for peer in successors.values()}
+        if missing := [(peer, step) for peer in reached for step in (SERVING, REGISTERED) if step not in reached[peer]]:
+            return Pending("{} is elected; waiting for step {} ({})".format(*missing[0], views))
         began_ns = time.monotonic_ns()
-        answer = probe_write(cluster.pool, successor, timeout_s=3.0)
-        if not isinstance(answer, Acknowledged):
-            return answer
-        if injection.successor != successor:
-            return Pending(f"{injection.successor} was elected after {successor}")
+        answers = [probe_write(cluster.pool, peer, timeout_s=3.0) for peer in successors.values()]
+        if failed := [answer for answer in answers if not isinstance(answer, Acknowledged)]:
+            return failed[0]
+        if injection.elected != elected:
+            return Pending(f"{injection.successor} was elected after {elected[-1]}")
         for watcher in watchers:
             watcher.stop()
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             PROBE_ACKED,
-            cluster.peer_set.name_of(successor.group, successor.id),
+            ",".join(injection.successors),
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )
@@ -468,10 +485,10 @@ def _wait_failover(
         ) from error
 
 
-def _completed_steps(injection: Injection) -> list[str]:
+def _completed_steps(injection: Injection, group: str = "") -> list[str]:
     """Return the steps of the latest failover. A new leader may step down, and another one be elected (dledger #60)."""
-    steps = [INJECTED]
-    for event in tuple(injection.events):
+    steps, prefix = [INJECTED], group and injection.peer_set.name_of(group, "")
+    for event in [event for event in injection.events if event.target.startswith(prefix)]:
         if event.step == ELECTED:
             steps = [INJECTED, ELECTED]
         elif event.step in (SERVING, REGISTERED):
@@ -488,6 +505,9 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
     if allow_quorum_loss:
         return
     group = cluster.peer_set.of(targets[0].group)
+    if others := [peer for peer in targets if peer not in group]:
+        check_quorum(cluster, others, allow_quorum_loss=False)
+        targets = [peer for peer in targets if peer in group]
     running = {peer for peer in group if peer not in targets and _is_up(cluster, peer)}
     # If a link is cut, either end may be out of service. Assume the choice that leaves more peers.
     remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.excluded_by_faults))

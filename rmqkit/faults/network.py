@@ -426,8 +426,11 @@ class GroupLinksFault(NetworkFault):
         parse_traffic(self.traffic)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        spec, peers = spec_of(cluster), specs_of(cluster, targets)
-        return isolation_flows(spec, spec.group(targets[0].group), peers, parse_traffic(self.traffic))
+        spec, flows = spec_of(cluster), list[Flow]()
+        for group in dict.fromkeys(peer.group for peer in targets):
+            peers = specs_of(cluster, [peer for peer in targets if peer.group == group])
+            flows += isolation_flows(spec, spec.group(group), peers, parse_traffic(self.traffic))
+        return tuple(flows)
 
 
 DIRECTIONS = ("both", "out", "in")
@@ -491,6 +494,7 @@ class CutLink(NetworkFault):
     """
 
     kind: ClassVar[str] = "cut-link"
+    scopes: ClassVar[tuple[str, ...]] = ("group",)
     to: str = "follower"
     one_way: bool = False
     traffic: str = "peers"
@@ -545,6 +549,7 @@ class Ring(GroupLinksFault):
     """
 
     kind: ClassVar[str] = "ring"
+    scopes: ClassVar[tuple[str, ...]] = ("group",)
     verb: ClassVar[str] = "form a ring of"
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()

@@ -26,6 +26,12 @@ _REGISTER_MS = 30_000
 class ProcessFault(PeerFault):
     """A fault that targets the processes of peers."""
 
+    scopes: ClassVar[tuple[str, ...]] = ("group", "groups", "host")
+
+    def processes(self, cluster: Cluster, targets: Sequence[Peer]) -> list[Peer | str]:
+        """Return the targets, and the NameServers of their host if that is hit."""
+        return [*targets, *self.nameservers(cluster)]
+
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         """Return the peers. Raises NotFoundError if rmqkit cannot control a peer's process."""
         targets = PeerFault.targets(self, cluster)
@@ -40,7 +46,7 @@ class Kill(ProcessFault):
     kind: ClassVar[str] = "kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        return apply_to_all(targets, cluster.kill, cluster.start_process)
+        return apply_to_all(self.processes(cluster, targets), cluster.kill, cluster.start_process)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +59,13 @@ class Stop(ProcessFault):
     kind: ClassVar[str] = "stop"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        return apply_to_all(targets, cluster.terminate, lambda peer: start_after_terminate(cluster, peer))
+        return apply_to_all(
+            self.processes(cluster, targets), cluster.terminate, partial(start_after_terminate, cluster)
+        )
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:
         """Let each target finish its shutdown before it is started again."""
-        for peer in targets:
+        for peer in self.processes(cluster, targets):
             wait_exited(cluster, peer)
 
 
@@ -75,11 +83,11 @@ class Restart(ProcessFault):
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Kill and start each target. The revert starts them once more, which does nothing to a running peer."""
 
-        def restart(peer: Peer) -> None:
+        def restart(peer: Peer | str) -> None:
             cluster.kill(peer)
             cluster.start_process(peer)
 
-        return apply_to_all(targets, restart, cluster.start_process)
+        return apply_to_all(self.processes(cluster, targets), restart, cluster.start_process)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +105,7 @@ class Pause(ProcessFault):
         return 0.1
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        return apply_to_all(targets, partial(freeze, cluster), partial(thaw, cluster))
+        return apply_to_all(self.processes(cluster, targets), partial(freeze, cluster), partial(thaw, cluster))
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +153,7 @@ class TransferLeadership(PeerFault):
     """
 
     kind: ClassVar[str] = "transfer"
+    scopes: ClassVar[tuple[str, ...]] = ("group",)
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
     target: str = "follower"

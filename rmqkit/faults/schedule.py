@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
 from rmqkit.faults import disk_clock, message, network, process, upgrade
-from rmqkit.faults.fault import ROLES, Fault, PeerFault
+from rmqkit.faults.fault import ALL_GROUPS, HOST, ROLES, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
 
 _SEED_ORDER: Final = (
@@ -179,6 +179,20 @@ class Step:
             **flags,
         }
 
+    def in_group(self, group: str) -> Step:
+        """Return this step for ``group``, unless it says what it hits."""
+        is_placed = getattr(self.fault, "group", None) or getattr(self.fault, "target", "").startswith(HOST)
+        return self if is_placed else replace(self, fault=_with_group(self.fault, group))
+
+    def narrower(self, groups: Sequence[str]) -> list[Step]:
+        """Return variants that hit fewer of a cluster's ``groups``, or the brokers of a host without its NameServer."""
+        if not isinstance(fault := self.fault, PeerFault) or not (fault.group or fault.target.startswith(HOST)):
+            return []
+        hit = groups if fault.group is None or fault.group == ALL_GROUPS else fault.group.split(",")
+        fewer = [*hit, *(",".join(name for name in hit if name != spared) for spared in hit)] if len(hit) > 1 else []
+        fewer += [] if fault.group else [ALL_GROUPS]
+        return [replace(self, fault=replace(fault, group=group)) for group in dict.fromkeys(fewer)]
+
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this step is not possible on the cluster in its present state; "" if it is.
 
@@ -335,24 +349,43 @@ def read_schedule(path: Path) -> Schedule:
 
 
 def random_schedule(
-    cluster: Cluster, seed: int, *, duration_s: float, kinds: Sequence[type[Fault]], group: str | None = None
+    cluster: Cluster,
+    seed: int,
+    *,
+    duration_s: float,
+    kinds: Sequence[type[Fault]],
+    group: str | None = None,
+    scopes: Sequence[str] = ("group",),
 ) -> Schedule:
-    """Return :meth:`Schedule.random` for one group of this cluster, adapted if its master is never replaced.
+    """Return :meth:`Schedule.random` for this cluster, adapted if its master is never replaced.
 
+    The faults take turns with the ``scopes`` that they support (:attr:`PeerFault.scopes`). Otherwise, they hit
+    ``group``, by default a random one.
     A fault that was drawn too short to count is held for its :meth:`Fault.min_duration_s`, beyond ``duration_s``.
     """
-    peer_set = cluster.peer_set
-    schedule = Schedule.random(
-        seed, duration_s=duration_s, kinds=kinds, group=group if len(peer_set.groups) > 1 else None
-    )
-    held = (replace(step, hold_s=max(step.hold_s, step.fault.min_duration_s(cluster))) for step in schedule.steps)
+    peer_set, rng = cluster.peer_set, Random(f"{seed}/scope")
+
+    def place(number: int, step: Step) -> Step:
+        fault, scope = step.fault, scopes[number % len(scopes)]
+        if isinstance(fault, PeerFault) and scope in fault.scopes:
+            if scope == "host":
+                return replace(step, fault=replace(fault, target=f"{HOST}{rng.randrange(len(hosts_of(cluster)))}"))
+            if scope == "groups":
+                return step.in_group(ALL_GROUPS)
+        return step.in_group(group or rng.choice(peer_set.groups)) if len(peer_set.groups) > 1 else step
+
+    schedule = Schedule.random(seed, duration_s=duration_s, kinds=kinds)
+    placed = (place(number, step) for number, step in enumerate(schedule.steps))
+    held = (replace(step, hold_s=max(step.hold_s, step.fault.min_duration_s(cluster))) for step in placed)
     schedule = replace(schedule, steps=tuple(held))
     if not peer_set.replication.no_election_reason:
         return schedule
-    alone = len(peer_set.of(group)) == 1
+    alone = len(peer_set.of(group or peer_set.groups[0])) == 1
 
     def adapt(step: Step) -> Step:
-        fault = replace(step.fault, target="leader") if alone and isinstance(step.fault, PeerFault) else step.fault
+        fault = step.fault
+        if alone and isinstance(fault, PeerFault) and not fault.target.startswith(HOST):
+            fault = replace(fault, target="leader")
         return replace(step, fault=fault, allow_quorum_loss=not isinstance(fault, message.MessageFault))
 
     return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
@@ -424,12 +457,15 @@ def parse_step_names(text: str) -> tuple[str, ...]:
 def named_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
     """Return the step for a name: a kind of fault, optionally prefixed with the role of its target.
 
-    ``majority-`` and ``all-`` allow the loss of the quorum. Raises UsageError for an unknown name.
+    ``majority-`` and ``all-`` allow the loss of the quorum. ``leaders-`` hits the leader of every group, and
+    ``host-`` the first host. Raises UsageError for an unknown name.
     """
     role, _, rest = name.partition("-")
-    kind, target = (rest, {"target": role}) if role in ROLES and rest in NAMES else (name, {})
+    roles = {item: {"target": item} for item in ROLES}
+    roles |= {"leaders": {"target": "leader", "group": ALL_GROUPS}, "host": {"target": f"{HOST}0"}}
+    kind, target = (rest, roles[role]) if role in roles and rest in NAMES else (name, {})
     if kind not in NAMES:
-        choices = f"{', '.join(NAMES)}; optionally prefixed with {', '.join(ROLES)}, as in leader-kill"
+        choices = f"{', '.join(NAMES)}; optionally prefixed with {', '.join(roles)}, as in leader-kill"
         raise UsageError(f"there is no fault {name!r}", hint=f"faults: {choices}")
     if target and not issubclass(parse_kind(kind), PeerFault):
         raise UsageError(f"fault {name!r}: {kind} does not target peers", hint=f"remove the prefix {role}-")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple, Self
 
@@ -186,7 +186,9 @@ def sample_offsets(
     committed = BrokerClient(pool, leader).consumer_offsets().get((topic, consumer_group), {})
     answered_ns, group = time.monotonic_ns(), group or history.peers.get(leader, "")
     for queue, offset in committed.items():
-        history.add_offset(OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns, False, group))
+        history.add_offset(
+            OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns, broker_group=group)
+        )
     return committed
 
 
@@ -312,17 +314,16 @@ def read_back(
     topic is read from a replica more than once, the verdict requires its messages in the last reading.
     """
     errors: dict[str, str] = {}
-    groups = {history.peers.get(address) for address in replicas.values()}
-    if len(groups) > 1:  # each has its own queues
-        for group in sorted(groups, key=str):
-            own = {name: address for name, address in replicas.items() if history.peers.get(address) == group}
-            errors |= read_back(pool, own, topic=topic, history=history, id_of=id_of, deadline=deadline)
-        return errors
-    sent_to, end_offsets = history.sent_to(*groups).get(topic, set()), None
+    ends_by_group: dict[str | None, dict[int, int]] = {}
+    queues_sent_to = cache(history.sent_to)
     for name, address in replicas.items():
+        group = history.peers.get(address)
+        sent_to = queues_sent_to(group).get(topic, set())
         try:
-            if end_offsets is None:
-                end_offsets = _end_offsets(pool, replicas.values(), topic, deadline)
+            if group not in ends_by_group:
+                peers = [other for other in replicas.values() if history.peers.get(other) == group]
+                ends_by_group[group] = _end_offsets(pool, peers, topic, deadline)
+            end_offsets = ends_by_group[group]
             broker = BrokerClient(pool, address, timeout_s=READ_TIMEOUT_S)
             ranges = _record_ranges(name, broker, topic, history, end_offsets, deadline=deadline)
             gaps: list[OffsetGap] = []

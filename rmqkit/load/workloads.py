@@ -180,7 +180,7 @@ class Workload:
         return SteadyConsumer(
             self.clients.nameservers,
             topic=self.topic,
-            queues=QUEUES,
+            queues=QUEUES * max(1, len(set(self.history.peers.values()))),
             history=self.history,
             open_consumer=self.open_member,
             id_of=self.clients.id_of,

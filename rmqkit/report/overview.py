@@ -48,7 +48,7 @@ def rehearsal_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str
     for kind, title in ((UPGRADE, "upgrade"), (ROLLBACK, "way back")):
         steps = [timeline for timeline in timelines if timeline.fault == kind]
         events = Counter(event.step for timeline in steps for event in timeline.events)
-        outages = [f"{fault_row(step)[2]} for {step.target}" for step in steps if not is_without_outage(step)]
+        outages = [_step_outage(step) for step in steps if not is_without_outage(step)]
         if events[CAUGHT_UP] < len(steps):
             outcome = f"{'FAILED' if events[REPLACEMENT_FAILED] else 'stopped'} at {steps[-1].target}"
         else:
@@ -58,11 +58,17 @@ def rehearsal_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str
     return lines
 
 
+def _step_outage(step: Timeline) -> str:
+    slowest_s = max((event.took_ns / 1e9 for event in step.events if event.step == SLOWEST), default=0)
+    slowest = f" (slowest client: {slowest_s:.1f} s)" if slowest_s else ""
+    return f"{fault_row(step)[2]}{slowest} for {step.target}"
+
+
 def is_without_outage(timeline: Timeline) -> bool:
     """Return whether the leader stayed, and every client was served during the fault with only ordinary gaps."""
     steps = [event.step for event in timeline.events]
     gaps_s = [event.took_ns / 1e9 for event in timeline.events if event.step == FIRST_ACK]
-    all_served = len(gaps_s) >= steps.count(LAST_ACK) and SLOWEST not in steps
+    all_served = len(gaps_s) >= steps.count(LAST_ACK) and SLOWEST not in steps and not timeline.moves
     return all_served and ELECTED not in steps and max(gaps_s, default=MIN_OUTAGE_S) < MIN_OUTAGE_S
 
 

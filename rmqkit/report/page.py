@@ -199,6 +199,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         reason=reasons(verdict)[0] if verdict else "",
         rehearsal=rehearsal_lines(verdict, run.timelines) if verdict else (),
         faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
+        moves=[line for timeline in run.timelines for line in timeline.move_lines()],
         min_outage_s=MIN_OUTAGE_S,
         remark=remark,
         known_bugs=saved.known_bugs(verdict).lines() if verdict else [],

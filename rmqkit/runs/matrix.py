@@ -103,6 +103,7 @@ class Run:
     ``status``: one of :data:`STATUSES`. ``exit_code``: the exit code of the command line for it.
     ``reason``: what went wrong, in one sentence. ``error``: the whole message of an error.
     ``known_bugs``: the known bugs that the run matches, as ``rmqkit check`` prints them.
+    ``driver``: the official client and its version, if one was used.
     ``build``: what the version was built from. ``label``: the same in short (``store_with_dledger=4.5.1``).
     ``fingerprint``: the commits and checksums of that build.
     ``artifacts``: the folder with the run's data, relative to that of the matrix, if there is one.
@@ -117,6 +118,7 @@ class Run:
     reason: str = ""
     error: str = ""
     known_bugs: str = ""
+    driver: str = ""
     build: str = ""
     label: str = ""
     fingerprint: str = ""
@@ -255,8 +257,9 @@ def open_matrix(directory: Path, wanted: Matrix) -> Matrix:
     matrix = Matrix.parse(read_json(path, hint="name another folder"), where=str(path))
     if not matrix.runs:
         return wanted
-    # The timeout does not change what is measured, and each cluster has only one group.
-    old, new = (asdict(m.plan) | {"hold_s": m.hold_s, "timeout_s": None, "group": None} for m in (matrix, wanted))
+    # The timeout does not change what is measured, nor does the name of the only group.
+    ignored = {"timeout_s": None} | ({"group": None} if wanted.plan.groups == 1 else {})
+    old, new = (asdict(m.plan) | {"hold_s": m.hold_s} | ignored for m in (matrix, wanted))
     if other := [f"{_option(key, old[key])}, not {_option(key, new[key])}" for key in new if old[key] != new[key]]:
         raise UsageError(
             f"the runs in {directory} were made with {'; '.join(other)}",
@@ -332,8 +335,9 @@ def run_matrix(
     names, modes = parse_step_names(",".join(faults)), modes or re.split(" *, *", plans[0].settings().mode)
     plan = replace(plans[0], mode=modes[0]).complete()
     for version, mode in product(versions, modes):
-        spec = ClusterSpec.local(base_port=FIRST_PORT, version=version, image=image_name(version), mode=mode)
-        from_spec(spec).of(plan.group)  # an unknown group would end every run with the same error
+        size: dict[str, Any] = {"groups": plan.groups, "nameservers": plan.nameservers}
+        spec = ClusterSpec.local(base_port=FIRST_PORT, version=version, image=image_name(version), mode=mode, **size)
+        from_spec(spec).named(plan.group)  # an unknown group would end every run with the same error
     with sigterm_as_exception(), _lock(folder):
         combinations = product(names, versions, [_backend_name(item.settings()) for item in plans], modes)
         config = tuple(map(hide_secrets, plan.config))
@@ -498,6 +502,7 @@ class _Runner(Closing):
             cluster = self._stack.enter_context(starting)
         if info := cluster.build_info():
             run = replace(run, build=str(info), label=info.short, fingerprint=info.fingerprint)
+        step = step.in_group(plan.group or cluster.peer_set.groups[0]) if plan.groups > 1 else step
         if reason := unsupported_in_run(step.fault, cluster):
             finish(replace(run, status=IMPOSSIBLE, reason=reason))
             return
@@ -510,7 +515,7 @@ class _Runner(Closing):
             if is_new and not result.unread:
                 on_progress("measuring throughput")
                 with suppress(RmqkitError):
-                    speed = measure_throughput(cluster, group=result.group, threads=SPEED_THREADS)
+                    speed = measure_throughput(cluster, group=plan.group, threads=SPEED_THREADS)
                     run = replace(run, sends_per_s=speed)
 
         recorder = RunRecorder(
@@ -545,6 +550,7 @@ def _judged(run: Run, result: RunResult) -> Run:
         run,
         status=str(result.verdict.status),
         exit_code=result.verdict.exit_code,
+        driver=result.verdict.driver,
         known_bugs="\n".join(result.known_bugs.lines()),
         reason="; ".join(finding.text for finding in (*result.verdict.violations, *result.verdict.doubts)),
     )

@@ -11,8 +11,9 @@ from typing import Annotated, Any, Final, Self, get_args, get_origin
 
 from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
 from rmqkit.errors import FaultError, UsageError
-from rmqkit.faults import DuplicateSendNewId, Fault, MessageFault, NoOffset, NoRoute, Schedule
+from rmqkit.faults import DuplicateSendNewId, Fault, Kill, MessageFault, NoOffset, NoRoute, Schedule
 from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
@@ -51,8 +52,11 @@ class RunPlan:
             new_cluster=True,
         ),
     ] = None
-    group: Annotated[str | None, GROUP] = None
+    groups: Annotated[int, Option("number of broker groups; each topic is on all of them", new_cluster=True)] = 1
+    nameservers: Annotated[int, Option("number of NameServers", new_cluster=True)] = 1
+    group: Annotated[str | None, replace(GROUP, help="use only this broker group, such as RaftNode00")] = None
     workload: Annotated[str, Option(f"comma-separated kinds of messages, or all: {', '.join(WORKLOADS)}")] = "plain"
+    driver: Annotated[str, Option(f"client that sends and receives: {', '.join(DRIVERS)}")] = BUILT_IN
     consumers: Annotated[int, Option("consumers for each workload; all but one keep leaving and joining")] = 1
     rate: Annotated[float, Option("messages per second")] = 200.0
     threads: Annotated[int, Option("number of sending threads")] = 4
@@ -72,12 +76,16 @@ class RunPlan:
         needs_consumer = any(kind.needs_consumer for kind in parse_workloads(self.workload))
         if needs_consumer and not self.consume:
             raise UsageError(f"--workload {self.workload} needs a consumer", hint="leave --no-consume out")
+        if not (1 <= self.groups <= 32 and 1 <= self.nameservers <= 10):
+            hint = "for example --groups 2 --nameservers 3"
+            raise UsageError("--groups must be from 1 to 32, and --nameservers from 1 to 10", hint=hint)
         if self.acked < 1:
             raise UsageError("--acked must be positive", hint="for example --acked 200")
         if self.max_outage_s is not None:
             check_duration("--max-outage", self.max_outage_s)
         if self.timing is not None:
             heartbeat_ms(self.timing)
+        check_driver(self.driver)
         broker_keys(self.config)
         mode_of(Settings.read(environ={}, options=self._settings()).mode)
 
@@ -147,6 +155,8 @@ class RunPlan:
         for fault in (fault for fault in faults if isinstance(fault, MessageFault)):
             if fault.topic is not None or fault.client_group is not None:
                 reason = "a run chooses its own topic and groups, so a step cannot name them"
+            elif self.driver == GRPC:
+                reason = "the grpc driver uses the cluster's own proxy, which is not intercepted"
             elif isinstance(fault, DuplicateSendNewId):
                 reason = "the verdict follows messages by their ids"
             elif isinstance(fault, NoOffset | NoRoute):
@@ -180,10 +190,23 @@ class RandomFaults:
     faults: Annotated[str, Option("comma-separated faults, all or none; see docs/faults.md")] = (
         "kill,stop,restart,pause"
     )
+    scope: Annotated[
+        str | None, Option("what a fault hits: group (default), groups (all at once) or host; a list takes turns")
+    ] = None
 
     def __post_init__(self) -> None:
         check_duration("--duration", self.duration_s)
-        self.kinds()
+        kinds = self.kinds()
+        for scope in self.scopes:
+            if scope not in Kill.scopes:
+                raise UsageError(f"there is no scope {scope!r}", hint=f"choose from {', '.join(Kill.scopes)}")
+            if scope != "group" and not any(scope in getattr(kind, "scopes", ()) for kind in kinds):
+                raise UsageError(f"--faults {self.faults} does not support --scope {scope}", hint="try kill or pause")
+
+    @property
+    def scopes(self) -> list[str]:
+        """The names in ``scope``."""
+        return [name.strip() for name in (self.scope or "group").split(",")]
 
     def kinds(self) -> Sequence[type[Fault]]:
         """Return the chosen kinds of faults. A control run has none."""
@@ -198,14 +221,16 @@ class RandomFaults:
         assert self.seed is not None
         if not self.kinds():
             return self, Schedule((), self.seed, quiet_s=self.duration_s)
-        group, messages = cluster.peer_set.group_name(plan.group), plan.rate * self.duration_s
+        group, messages = plan.group, plan.rate * self.duration_s
         kinds, left_out = split_supported(cluster, parse_kinds(self.faults), self.seed, group=group, messages=messages)
         for line in left_out:
             on_progress(line)
         if not kinds:
             what = "this cluster supports none of the chosen faults"
             raise FaultError(what, details=left_out, hint="choose other faults with --faults")
-        schedule = random_schedule(cluster, self.seed, duration_s=self.duration_s, kinds=kinds, group=group)
+        schedule = random_schedule(
+            cluster, self.seed, duration_s=self.duration_s, kinds=kinds, group=group, scopes=self.scopes
+        )
         return replace(self, faults=",".join(kind.kind for kind in kinds)), schedule
 
 

@@ -93,16 +93,18 @@ class RunRecorder:
         return replace(result, folder=self.saved.directory if self.saved else None)
 
     def _run_on(self, cluster: Cluster, collector: ArtifactCollector) -> RunResult:
-        group, info = cluster.peer_set.group_name(self.plan.group), cluster.build_info()
-        self.on_progress(f"{cluster.status().group(group).summary} ({info})")
+        peers, info = cluster.peer_set.named(self.plan.group), cluster.build_info()
+        groups = dict.fromkeys(peer.group for peer in peers.values())
+        for group in groups:
+            self.on_progress(f"{cluster.status().group(group).summary} ({info})")
         self.title += f" on {info.short}" if info else ""
         self._cluster = {
             "version": info.version if info else "unknown",
             "build": str(info) if info else "",
             "timing": cluster.timing,
             "name": cluster.name,
-            "group": group,
-            "peers": [f"{peer.id} {peer.address}" for peer in cluster.peer_set.of(group)],
+            "group": ",".join(groups),
+            "peers": [f"{name} {peer.address}" for name, peer in peers.items()],
             "nameservers": list(cluster.nameservers),
         }
         self._options = asdict(self.plan) | {  # a replay must not depend on the defaults of its own environment
@@ -117,7 +119,7 @@ class RunRecorder:
             self.faults, schedule = self.faults.draw(cluster, self.plan, on_progress=self.on_progress)
             self._options |= asdict(self.faults)
         else:
-            schedule = self.faults or drill_schedule(cluster, group)
+            schedule = self.faults or drill_schedule(cluster, self.plan.group)
         self._has_faults = bool(schedule.steps)
         for line in schedule.lines() if self.command == "chaos" else ():
             self.on_progress(f"  {line}")

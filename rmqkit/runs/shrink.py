@@ -109,7 +109,8 @@ def shrink_run(
             folders[candidate], bugs[candidate] = result.folder, result.known_bugs
         return failed
 
-    shrinker, finished = Shrinker(all_steps, fails, repeat=repeat), False
+    groups = [group.name for group in replay.spec.groups]
+    shrinker, finished = Shrinker(all_steps, fails, repeat=repeat, groups=groups), False
     on_progress(f"looking for the faults that cause this: {marked_breaks(failure.text)}")
     try:
         with sigterm_as_exception():  # also between two runs
@@ -177,16 +178,19 @@ class Shrinker:
     smallest: Steps
     fails: Callable[[Steps], bool | None]
     repeat: int
+    groups: Sequence[str] = ()
     runs: Counter[Steps] = field(default_factory=Counter, init=False)
     failures: Counter[Steps] = field(default_factory=Counter, init=False)
     without_result: Counter[Steps] = field(default_factory=Counter, init=False)
 
     def shrink(self) -> None:
-        """Remove steps, then shorten the rest, then count how often the result fails. Errors of ``fails`` propagate.
+        """Remove steps, narrow and shorten the rest, and count how often that fails. Errors of ``fails`` propagate.
 
         If the failure does not occur again, ``failures`` remains empty.
         """
         if self._remove_steps():
+            while self._reduce_to(self._narrower()):
+                pass
             for name in ("gap_s", "hold_s"):
                 while self._reduce_to(self._shorter(name)):
                     pass
@@ -210,6 +214,12 @@ class Shrinker:
             else:
                 return False
         return True
+
+    def _narrower(self) -> list[Steps]:
+        """Return the variants in which one step hits fewer of the cluster's ``groups``."""
+        steps = self.smallest
+        variants = ((index, variant) for index, step in enumerate(steps) for variant in step.narrower(self.groups))
+        return [(*steps[:index], variant, *steps[index + 1 :]) for index, variant in variants]
 
     def _shorter(self, name: str) -> list[Steps]:
         """Return two variants of the steps: without their gaps or holds, and with half of each."""

@@ -13,6 +13,7 @@ from loads import under_load
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
+from rmqkit.faults import Kill, Schedule, Step
 from rmqkit.runs.execution import drill_schedule, run_schedule
 from rmqkit.runs.plan import RunPlan
 from rmqkit.waiting import Pending, wait_until
@@ -80,6 +81,19 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
         assert attached.leader(GROUPS[1]) == attached.peer(other.id, group=GROUPS[1])
+
+
+def test_a_killed_host_loses_nothing_in_any_group(running: Path, three_hosts: tuple[Host, ...]) -> None:
+    with seen(three_hosts) as cluster:
+        victim = host_of(cluster, three_hosts, GROUPS[0])
+    schedule = Schedule((Step(Kill(f"host:{victim.address}"), gap_s=0, hold_s=0, failover=True),))
+    with (
+        victim.connect() as engine,
+        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
+    ):
+        result = run_schedule(attached, schedule, plan=RunPlan(rate=50), on_progress=print)
+    assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
+    assert len(result.injections[0].target.split(",")) == 3, "two brokers and a NameServer"
 
 
 def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(

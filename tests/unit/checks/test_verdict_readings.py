@@ -100,58 +100,6 @@ def test_an_empty_topic_on_a_replica_is_a_loss() -> None:
     assert judge(history, ENOUGH).status is FAILED
 
 
-def of_two_groups(topic: str, *, shown: bool = True) -> History:
-    """The plain run on n0 to n2 of one group, and one message on m0 to m2 of another."""
-    run = with_other(topic=topic)
-    others = ("m0", "m1", "m2")
-    sends = [replace(send, address="b:0") if send.message_id == "x" else send for send in run.sends]
-    history = asked(replace(run, sends=sends).history(), TOPIC, end=10)
-    for number in range(3):
-        history.add_peer(f"127.0.0.1:{number + 1}", "one")
-        history.add_peer(f"b:{number}", "two")
-    for name in others:
-        history.add_read_end(name, reached_end=True)
-    return asked(history, topic, *(["x"] if shown else []), by=others)
-
-
-def test_each_broker_group_is_judged_by_its_own_replicas() -> None:
-    assert judge(of_two_groups(OTHER), replace(ENOUGH, min_replicas=0)).status is PASSED
-    assert lost_ids(of_two_groups(OTHER, shown=False)) == ("x",)
-
-
-def test_a_topic_on_two_broker_groups_is_inconclusive() -> None:
-    """Each group has a queue 0 of its own."""
-    history = of_two_groups(TOPIC)
-    result = judge(history, replace(ENOUGH, min_replicas=0))
-    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-broker-groups"}, ()), result
-    assert "T is on 2 groups of brokers, one, two" in str(result)
-    assert "not counted: divergent" in str(result)
-
-
-def test_a_topic_on_two_broker_groups_is_reported_once() -> None:
-    """It was also read from more replicas than the two groups have."""
-    history = of_two_groups(TOPIC)
-    history.add_read_end("third", reached_end=True)
-    (doubt,) = judge(asked(history, TOPIC, by=("third",)), replace(ENOUGH, min_replicas=0)).doubts
-    assert doubt.text.startswith("T is on 2 groups of brokers")
-
-
-@pytest.mark.parametrize("address", ["127.0.0.1:1", ""], ids=["", "whom the client asked is not known"])
-def test_a_broker_group_without_the_messages_lost_nothing(address: str) -> None:
-    """Both groups have the topic, but all messages were sent to one of them."""
-    run, others = plain_run(), ("m0", "m1", "m2")
-    history = replace(run, sends=[replace(send, address=address) for send in run.sends]).history()
-    asked(history, TOPIC, end=10)
-    for number in range(3):
-        history.add_peer(f"127.0.0.1:{number + 1}", "one")
-        history.add_peer(f"b:{number}", "two")
-    for name in others:
-        history.add_read_end(name, reached_end=True)
-    result = judge(asked(history, TOPIC, by=others), replace(ENOUGH, min_replicas=0))
-    assert (result.status, doubts(result), lost_ids(history)) == (INCONCLUSIVE, {"several-broker-groups"}, ()), result
-    assert "T was read from 6 replicas, but its group has 3" in str(result)
-
-
 def test_the_last_reading_of_a_replica_counts() -> None:
     run = plain_run()
     whole = asked(asked(run.history(), TOPIC, *log_of(run)), TOPIC, *log_of(run), at_s=90)

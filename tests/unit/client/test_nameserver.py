@@ -11,7 +11,7 @@ from scripted_pool import Handler, ScriptedPool
 from rmqkit.client.nameserver import NameServerClient, Routes
 from rmqkit.errors import ConnectFailedError, UsageError
 from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import encode
+from rmqkit.protocol.frames import Command, encode
 
 ONE, TWO = "127.0.0.1:9876", "127.0.0.1:9877"
 ROUTE = RequestCode.GET_ROUTEINTO_BY_TOPIC
@@ -112,3 +112,17 @@ def test_an_unreachable_nameserver_costs_little_time(pool: ScriptedPool) -> None
 def test_routes_need_a_sequence_of_nameservers(pool: ScriptedPool, nameservers: Any) -> None:
     with pytest.raises(UsageError, match="give a sequence of addresses"):
         Routes(pool, nameservers)
+
+
+def test_a_route_that_lacks_one_master_expires(pool: ScriptedPool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, a producer never returns to a group after its election."""
+    monkeypatch.setattr("rmqkit.client.nameserver._PARTIAL_ROUTE_S", -60)
+    partial = LEADERLESS.replace(b"[", b'[{"brokerAddrs":{0:"10.0.0.3:1"},"brokerName":"b","cluster":"c"},', 1)
+    routes = Routes(pool, [ONE])
+    pool.on(ONE, ROUTE, lambda command: Command.answer(command, body=partial))
+    first = routes.get("T")
+    pool.on(ONE, ROUTE, lambda command: Command.answer(command, code=1))
+    assert routes.get("T") is first, "it is better than none"
+    pool.on(ONE, ROUTE, lambda command: Command.answer(command, body=partial.replace(b"{2:", b"{0:")))
+    assert all(broker.master for broker in routes.get("T").brokers)
+    assert routes.get("T") is routes.get("T")

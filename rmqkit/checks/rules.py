@@ -390,12 +390,13 @@ TABLES = (
             WHEN complete IS NOT TRUE THEN 'not-read'
             WHEN deleted IS NULL AND p.message IS NOT NULL THEN 'possibly-trimmed'
             WHEN d.message IS NULL THEN 'acknowledged-lost'
-            WHEN clock_was_skewed() THEN 'delayed-pending'
+            WHEN skewed THEN 'delayed-pending'
             WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why,
           why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
         FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN placed USING (replica, message)
         LEFT JOIN perhaps_deleted p USING (replica, message) LEFT JOIN delayed_messages d USING (message)
+        CROSS JOIN (SELECT clock_was_skewed() AS skewed)
         """,
         needs_rows_in="not_on_replica",
     ),

@@ -39,7 +39,7 @@ WORKLOAD_TABLES = (
           NOT is_dead AND bool_and(failed) AS is_open,
           bool_or(failed AND retries >= max_retries) AS exhausted, bool_or(client <> '') AS is_official,
           bool_and(drained AND r.at_ns + overdue_ns <= e.at_ns) IS TRUE AND NOT EXISTS (FROM deletions)
-            AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE) AS overdue
+            AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE) AND NOT clock_was_skewed() AS overdue
         FROM receives r JOIN (FROM workloads WHERE workload IN ('retry', 'pop')) USING (topic)
         LEFT JOIN consumer_ends e USING (consumer_group) LEFT JOIN dead_letters USING (message)
         GROUP BY message, consumer_group HAVING is_dead OR bool_or(failed)

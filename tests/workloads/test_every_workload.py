@@ -27,7 +27,7 @@ PLAN = RunPlan(workload="all", backend="process", timing="fast", rate=80, acked=
 @pytest.mark.parametrize(
     ("version", "mode", "left_out"),
     [
-        pytest.param("4.5.1", "dledger", {"batch", "timer", "pop"}, marks=pytest.mark.long),
+        pytest.param("store_with_dledger", "dledger", {"batch", "timer", "pop"}, marks=pytest.mark.long),
         pytest.param("4.9.8", "dledger", {"timer", "pop"}, marks=pytest.mark.long),
         pytest.param("5.3.2", "dledger", set(), marks=pytest.mark.long),
         ("5.5.1", "controller", set()),
@@ -35,7 +35,8 @@ PLAN = RunPlan(workload="all", backend="process", timing="fast", rate=80, acked=
 )
 def test_every_workload_passes_without_faults(version: str, mode: str, left_out: set[str], tmp_path: Path) -> None:
     faults = RandomFaults(seed=1, duration_s=4, faults="none")
-    result = run_plan(replace(PLAN, version=version, mode=mode), faults, folder=tmp_path / "run")
+    backend = "process" if version[0].isdigit() else "docker"  # the branch is 4.5.1, and its image exists already
+    result = run_plan(replace(PLAN, version=version, mode=mode, backend=backend), faults, folder=tmp_path / "run")
     print(result.verdict)
     assert result.verdict.status is VerdictStatus.PASSED
     assert result.verdict.workloads.keys() == WORKLOADS.keys() - left_out

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from model_runs import REPLICAS, SECOND, TOPIC, Run, plain_run, send
+from model_runs import REPLICAS, SECOND, TOPIC, Run, faults, plain_run, send
 from verdict_helpers import ENOUGH
 
 from rmqkit.checks import Verdict, judge
@@ -90,6 +90,7 @@ FAILED_ONCE = RETRY.plus(sent("x", 20), *stored("x", 1), received("x", 20, faile
 UNACKNOWLEDGED = good_run("pop").plus(sent("x", 20), *stored("x", 0), received("x", 20, failed=True))
 X = *stored("x", 0), received("x", 31)
 COPIES = stored("a1", 0, 1)
+SKEW = [replace(event, kind="clock-skew") for event in faults()]
 THREE = {"duplicated": 1, "max_copies": 3}
 
 MUTANTS: dict[str, tuple[Run, str, dict[str, int]]] = {
@@ -110,6 +111,9 @@ MUTANTS: dict[str, tuple[Run, str, dict[str, int]]] = {
     "early": (TIMER.with_send("a1", delay_ms=2000), "!delayed-early", {"early": 1}),
     "late": (DELAYED.plus(sent("x", 20, delay_ms=5000), *X), "", {"late": 1, "max_late_ms": 6000}),
     "delayed lost": (DELAYED.plus(sent("x", 20, delay_ms=1), *stored("x", 0)), "!delayed-lost", {"lost": 1}),
+    "a clock delays": (replace(TIMER, faults=SKEW).plus(sent("x", 20, delay_ms=1)), "?delayed-pending", {}),
+    "a clock delays a check": (replace(withheld(20), faults=SKEW), "?transaction-pending", {}),
+    "a clock delays a retry": (replace(FAILED_ONCE, faults=SKEW), "?retry-pending", {}),
     "committed copies": (TRANSACTION.plus(*COPIES), "", THREE),
     "no check at all": (UNCHECKED, "?workload-untested", {}),
     "committed when asked": (ANSWERED.plus(*X), "", {"acknowledged": 11, "checked_back": 2}),

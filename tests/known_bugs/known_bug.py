@@ -48,19 +48,25 @@ class BugFinding:
         return "\n".join([f"{known_bugs()[self.bug]}: {self.seen}", *(f"  {line}" for line in self.evidence)])
 
 
-SAME_CAUSE = {"lost-by-partition": "late-acknowledgement", "dead-letter-lost": "send-back-lost"}
-"""A run with the first bug also has the second."""
+COMPANIONS = {
+    "lost-by-partition": "late-acknowledgement",
+    "dead-letter-lost": "send-back-lost",
+    "damaged-queues": "queue-ends-cut",
+    "offsets-given-twice": "queue-ends-cut",
+    "queue-ends-cut": "offsets-given-twice",
+}
+"""The scenario of the first bug can also trigger the second."""
 
 
 def assert_recognized(cluster: Cluster, finding: BugFinding) -> None:
-    """Check that a run which reproduced its bug matches this bug, and no other."""
+    """Check that a run which reproduced its bug matches this bug, and no other except its companion."""
     if finding.judged is None or finding.seen is BugStatus.NOT_SEEN:
         return
     verdict, history = finding.judged
     run = read_circumstances(cluster, history, find_lost(cluster, verdict, history), output=finding.output)
     found = match_bugs(verdict, history, run, tests_failed=True)
     expected = {finding.bug} if known_bugs()[finding.bug].match else set()
-    assert {match.id for match in found.matches} - {SAME_CAUSE.get(finding.bug)} == expected, f"{found} from {run}"
+    assert {match.id for match in found.matches} - {COMPANIONS.get(finding.bug)} == expected, f"{found} from {run}"
 
 
 Check = Callable[..., None]

@@ -7,16 +7,20 @@ import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from rmqkit.cluster.cluster import Cluster, kill_if_running, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.rolling import rolling_stage, transfer_targets, try_leadership_transfer
+from rmqkit.cluster.status import GroupStatus
 from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Revert
 from rmqkit.faults.injection import wait_healthy
 from rmqkit.history.history import ROLLBACK, UPGRADE
 from rmqkit.waiting import Pending, wait_until
+
+_USUAL: Final = re.compile(r"DISK_ERROR.* pos 0 != |RemotingConnectException")
+"""Healthy brokers log these, too: at the end of their log (DLedgerMmapFileStore.recover), and while a peer is down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +55,13 @@ class Upgrade(Fault):
         if not service:
             raise FaultError(f"every process already runs {self.version}", hint="remove this step from the schedule")
         before = cluster.version_of(service)
-        reported = [cluster.broker(peer).runtime_info().version for peer in targets]
-        if problem := _replace(cluster, service, self.version, kill=any(self._must_kill(cluster, p) for p in targets)):
+        group = cluster.wait_caught_up(targets[0].group) if targets else None
+        kill = group is not None and self._hand_over(cluster, targets[0], group)
+        if problem := _replace(cluster, service, self.version, kill=kill):
             outcome = "it does not recover" if _replace(cluster, service, before) else "it works again"
             raise ReplacementError(f"{service} does not work with {self.version} (with {before}, {outcome}): {problem}")
-        for peer, text in zip(targets, reported, strict=True):
-            self._verify_version(cluster, peer, reported_before=text)
+        if group is not None:
+            self._verify_version(cluster, targets[0], before=group)
         return lambda: None
 
     def describe(self) -> str:
@@ -72,9 +77,9 @@ class Upgrade(Fault):
         left = [name for name in (*cluster.nameserver_services, *brokers) if cluster.version_of(name) != self.version]
         return min(left, key=lambda name: rolling_stage(is_broker=name in brokers, leads=name in leaders), default="")
 
-    def _must_kill(self, cluster: Cluster, peer: Peer) -> bool:
-        """Move the leadership away from a peer. Return True if it leads, but a transfer can lose messages."""
-        group, replication = cluster.wait_caught_up(peer.group), cluster.peer_set.replication
+    def _hand_over(self, cluster: Cluster, peer: Peer, group: GroupStatus) -> bool:
+        """Move the leadership away from a peer. Return True if it must be killed instead: a transfer is unsafe."""
+        replication = cluster.peer_set.replication
         changed = [view.peer.id for view in group.peers if cluster.version_of(view.peer.service) == self.version]
         successors = transfer_targets(group, stopping={peer.id}, changed=changed)
         if successors and not replication.lossy_transfer:
@@ -83,11 +88,12 @@ class Upgrade(Fault):
             cluster.wait_caught_up(peer.group)
         return bool(successors and replication.lossy_transfer)
 
-    def _verify_version(self, cluster: Cluster, peer: Peer, *, reported_before: str) -> None:
+    def _verify_version(self, cluster: Cluster, peer: Peer, *, before: GroupStatus) -> None:
         """Raise FaultError if a broker reports the same release as before, and that is not the expected one."""
         assert cluster.backend is not None
         expected = cluster.backend.build_info(self.version).rocketmq_version
-        reported = cluster.broker(peer).runtime_info().version
+        views = (*before.peers, *cluster.wait_caught_up(peer.group).peers)  # a busy broker misses a single request
+        reported_before, reported = (view.runtime.version for view in views if view.peer == peer and view.runtime)
         if reported == reported_before and re.findall(r"\d+", reported) != re.findall(r"\d+", expected)[:3]:
             what = f"{peer} should run RocketMQ {expected} now, but it still reports {reported}"
             raise FaultError(what, hint=f"build {self.version} again with `rmqkit build`")
@@ -133,5 +139,5 @@ def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False
 def error_line(lines: Sequence[str]) -> str:
     """Return the line of a log that best explains a failure: the first exception or error, or else the last line."""
     patterns = (r"^(Exception in .* )?[\w.$]+(Exception|Error)\b", r"\bERROR\b")
-    found = (line for pattern in patterns for line in lines if re.search(pattern, line))
+    found = (line for pattern in patterns for line in lines if re.search(pattern, line) and not _USUAL.search(line))
     return next(found, lines[-1] if lines else "nothing").strip()[:300]

@@ -183,6 +183,8 @@ x-broker-environment: &broker-environment
   RMQ_CONF_minInSyncReplicas: "2"
   RMQ_CONF_haSendHeartbeatInterval: "500"
   RMQ_CONF_haHousekeepingInterval: "3000"
+  # How soon a slave finds a new master (ms). Sends fail until then.
+  RMQ_CONF_registerNameServerPeriod: "10000"
   # Slaves copy all topics at once. With pages, they may miss one (rocketmq #11041).
   RMQ_CONF_enableSplitMetadata: "false"
   RMQ_CONF_sendMessageThreadPoolNums: ${RMQ_SEND_THREADS:-auto}

@@ -34,7 +34,7 @@ class Controller(Replication):
 
     name = "controller"
     title = "in Controller mode"
-    failover = "a dead master is replaced at once, but a slave may need 30 s to follow"
+    failover = "a dead master is replaced at once, but sends wait until a slave finds the new one"
     has_controllers = True
     lossy_transfer = True
     authority = "the controller"
@@ -66,6 +66,9 @@ class Controller(Replication):
             "haSendHeartbeatInterval": "500",
             # How long a frozen peer holds up all messages. The default is 20000.
             "haHousekeepingInterval": "3000",
+            # Sends fail until a slave finds the new master, usually when it next registers. This is the lowest value
+            # that brokers accept. The default is 30000.
+            "registerNameServerPeriod": "10000",
             # Since 5.4.0, slaves copy topics in pages by default, and may miss the newest one (rocketmq #11041).
             "enableSplitMetadata": "false",
         }
@@ -84,7 +87,7 @@ class Controller(Replication):
     def describe_timing(self, timing: str) -> str:
         if timing == STOCK:
             return super().describe_timing(timing)
-        return f"{timing} (slaves follow a new master at once; with RocketMQ's own timers they may need 30 s)"
+        return f"{timing} (slaves follow a new master at once; RocketMQ's own timers take several seconds)"
 
     def membership(self, config: Mapping[str, str]) -> Membership | None:
         """Read ``brokerName`` and ``controllerAddr``.

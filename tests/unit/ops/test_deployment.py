@@ -63,7 +63,7 @@ def test_three_hosts_in_controller_mode_have_three_controllers() -> None:
     env = deployment_files(made)["b/.env"]
     assert f"RMQ_CONTROLLER_ADDR={addresses}\n" in env
     assert "RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877\n" in env
-    assert "RMQ_TIMING" not in env
+    assert "RMQ_TIMING=stock\n" in env
 
 
 SECURED = (

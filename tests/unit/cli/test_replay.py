@@ -34,12 +34,14 @@ EXAMPLES = {
     "config": ("flushDiskType=SYNC_FLUSH", "maxMessageSize=65536"),
     "timing": "500ms",
     "group": "RaftNode00",
-    "workload": "plain,batch",
+    "workload": "plain,plain",  # no other workload fits both this driver and --no-consume
     "faults": "pause,kill",
     "scope": "host,group",
     "driver": "native",
+    "groups": 2,
+    "nameservers": 3,
 }
-"""A value for each option that takes text. Numbers and flags need none."""
+"""A value for each option that takes text. Flags and most numbers need none."""
 
 
 def unusual(kind: type) -> tuple[Any, list[str]]:
@@ -51,7 +53,7 @@ def unusual(kind: type) -> tuple[Any, list[str]]:
             values[field.name] = not field.default
             argv.append(name.replace("--", "--no-") if field.default else name)
             continue
-        if "str" in str(hint):
+        if "str" in str(hint) or field.name in EXAMPLES:
             value = EXAMPLES[field.name]
         else:
             value = (field.default or 20) + number + (1.25 if "float" in str(hint) else 1)

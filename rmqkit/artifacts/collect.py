@@ -29,7 +29,7 @@ from rmqkit.spec.spec import NET_SERVICE
 from rmqkit.transport.pool import ChannelPool
 
 CONSOLE = "console.log"
-LOG_PATTERNS = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "gc*")
+LOG_PATTERNS = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "pop.log", "gc*")
 """The log files to copy. The others contain watermarks, statistics and traffic."""
 MAX_BYTES = 8 << 20
 """The number of bytes kept from the end of each log file."""

@@ -114,6 +114,8 @@ class Workload:
         self.clients, self.history, self.broker_config = clients, history, broker_config
         self._promised: set[str] = set()
         self._finished: set[str] = set()
+        self.finished_s = -math.inf
+        """When a handler last finished a new message, on the monotonic clock."""
 
     @classmethod
     def unsupported_reason(cls, version: tuple[int, ...], config: Mapping[str, str]) -> str:  # noqa: ARG003 - for subclasses
@@ -139,6 +141,10 @@ class Workload:
     def outstanding(self) -> set[str]:
         """The ids of the messages whose handling has not finished yet."""
         return self._promised - self._finished
+
+    def type_of(self, topic: str) -> str:
+        """Return a topic's message type. Only the proxy needs one, and it keeps 5.3.2 from copying topics (#9804)."""
+        return self.message_type if topic == self.topic and self.clients.name == GRPC else ""
 
     def running(self) -> AbstractContextManager[object]:
         """Open what the workload needs from its first send until the replicas are read."""
@@ -191,8 +197,9 @@ class Workload:
 
     def handle(self, _message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
         """Handle a delivery, and return its record. If that says ``failed``, the message is sent back."""
-        if self.wait_s:
+        if self.wait_s and row.message_id not in self._finished:
             self._finished.add(row.message_id)
+            self.finished_s = time.monotonic()
         return row
 
     def _delay_s(self, level: int) -> int:
@@ -529,13 +536,18 @@ class Workloads:
             has_failed = any(consumer.failure for consumer in self._consumers)  # drain raises it
             return not counts or has_failed or Pending(", ".join(counts))
 
-        if waiting := [workload for workload in self.workloads if self._consumers and workload.outstanding]:
+        for _ in range(2):
+            if not (waiting := [workload for workload in self.workloads if self._consumers and workload.outstanding]):
+                return
             limit_s = min(max(workload.wait_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
             self._on_progress(f"waiting up to {limit_s:g} s for the messages that the brokers hold back")
             try:
                 wait_until(probe, label="every message has arrived", timeout_s=limit_s, interval_s=1)
             except WaitTimeoutError as error:
                 self._on_progress(f"messages that did not arrive: {error.last_seen}")
+            # An official client may be stuck for minutes. If it has only just come back, its retries are not due yet.
+            if all(time.monotonic() - item.finished_s >= item.clients.recovery_s for item in waiting):
+                return
 
     def drain(self) -> None:
         """Wait until the consumer groups have received every message that is now in their queues."""

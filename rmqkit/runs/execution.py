@@ -342,8 +342,7 @@ def _workloads(
         for workload in workloads:
             for topic, queues in workload.topics.items():
                 stack.callback(delete_topic, cluster, topic, group=group)
-                message_type = workload.message_type if topic == workload.topic else ""
-                create_topic(cluster, topic, queues=queues, group=group, message_type=message_type)
+                create_topic(cluster, topic, queues=queues, group=group, message_type=workload.type_of(topic))
             if plan.consume:
                 name = workload.consumer_group
                 stack.callback(delete_consumer_group, cluster, name, group=group)

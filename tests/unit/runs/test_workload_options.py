@@ -8,8 +8,11 @@ import pytest
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
+from rmqkit.history import History
+from rmqkit.load.workloads import Clients, Ordered
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.start import new_cluster
+from rmqkit.transport.connect import NO_SECURITY
 
 
 @pytest.fixture(autouse=True)
@@ -50,3 +53,9 @@ def test_the_schedule_of_a_control_run_can_be_saved() -> None:
     assert Schedule.parse(control.to_json()) == control
     with pytest.raises(UsageError, match="not a number of seconds"):
         Schedule.parse('{"steps": [], "quiet_s": "long"}')
+
+
+@pytest.mark.parametrize(("driver", "expected"), [("built-in", ""), ("java", ""), ("grpc", "FIFO")])
+def test_only_grpc_clients_get_typed_topics_because_5_3_2_does_not_copy_them(driver: str, expected: str) -> None:
+    workload = Ordered("run", clients=Clients([], NO_SECURITY, driver), history=History(), broker_config={})
+    assert workload.type_of(workload.topic) == expected

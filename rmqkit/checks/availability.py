@@ -403,8 +403,8 @@ def longest_gap_s(history: History) -> float:
 class Move:
     """What the clients of a driver or workload did while a fault kept ``groups`` from serving for ``outage_s``.
 
-    A client has ``moved`` if other groups served it in the second half of that time, and it had either only one failure,
-    or none then. ``moved_s`` is the time from the fault until the last of these clients was served for good.
+    A client has ``moved`` if other groups served it in the second half of that time, and it had only one failure,
+    or none then. ``moved_s`` is the time from the fault until the last such client was served for good.
     """
 
     name: str

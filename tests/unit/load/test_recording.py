@@ -151,13 +151,12 @@ def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> Non
     assert (history.offset_count, offsets.problem) == (0, "")
 
 
-def test_queues_of_several_groups_of_brokers_are_not_mixed_up(topic: Topic) -> None:
-    topic.masters["c"] = "127.0.0.1:2"
+def test_a_group_that_is_down_does_not_hide_the_offsets_of_another(topic: Topic) -> None:
+    topic.masters = {"a": "127.0.0.1:2", **topic.masters}
     history = History()
-    with sampled(history) as offsets:
+    with sampled(history):
         pass
-    assert history.offset_count == 0
-    assert offsets.problem == "T is on 2 groups of brokers, whose queues have the same numbers"
+    assert {record.broker_group for record in history.offsets()} == {"b"}
 
 
 def test_an_unreachable_cluster_does_not_end_the_load(topic: Topic) -> None:

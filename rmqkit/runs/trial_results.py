@@ -160,7 +160,8 @@ class Trial:
         if self.attempts and (self.new_failures or self.fault == NO_FAULT):
             lines += [f"note: {_explain(note)}" for note in self.attempts[0].clients.notes]
         if self.new_failures:
-            lines += max((attempt.known_bugs.lines() for attempt in self.attempts), key=len)
+            bugs = max((attempt.known_bugs for attempt in self.attempts), key=lambda found: len(found.lines()))
+            lines += bugs.lines()
         return lines
 
     @property

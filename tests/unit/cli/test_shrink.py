@@ -11,6 +11,7 @@ from fake_runs import FAILED, INCONCLUSIVE, PASSED, FakeRun, FakeRuns
 from interrupts import EACH_SIGNAL, interrupt_before
 
 from rmqkit import cli
+from rmqkit.bugs.matching import BugMatches
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import ImpossibleScheduleError, NotReadyError
 from rmqkit.faults import Kill, Pause, Restart, Schedule, Step
@@ -92,6 +93,7 @@ def test_the_smallest_schedule_and_how_often_it_fails_are_printed(
     assert out.splitlines() == [
         "acknowledged-lost in 2 of 2 runs with 1 of 15 faults:",
         f"  1. {Step(EVERY[7].fault, gap_s=0, hold_s=0)}",
+        *BugMatches(unexplained=["acknowledged-lost"], release_known=False).lines(),
         f"to repeat it: rmqkit replay {kept(last)}",
     ]
     assert "run 1, 7 of 15 faults: PASSED" in err or "run 1, 7 of 15 faults: acknowledged-lost again" in err

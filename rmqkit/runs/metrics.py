@@ -65,9 +65,11 @@ def compute_metrics(history: History, verdict: Verdict) -> RunMetrics:
         acknowledged=counts["acknowledged"],
         refused=counts["refused"],
         unknown=counts["unknown"],
-        lost=len(lost_ids(history)) if any(finding.kind in LOST for finding in verdict.violations) else 0,
+        lost=sum(workload["lost"] for workload in verdict.workloads.values())
+        or (len(lost_ids(history)) if any(finding.kind in LOST for finding in verdict.violations) else 0),
         # Each replica has its own finding, and the same message may be duplicated on all of them.
-        duplicated=max((finding.count for finding in verdict.violations if finding.kind == "duplicated"), default=0),
+        duplicated=sum(workload["duplicated"] for workload in verdict.workloads.values())
+        or max((finding.count for finding in verdict.violations if finding.kind == "duplicated"), default=0),
     )
 
 

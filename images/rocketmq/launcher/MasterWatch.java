@@ -1,10 +1,11 @@
 package rmqkit;
 
+import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
 import java.nio.channels.Selector;
 import java.util.concurrent.TimeUnit;
 import org.apache.rocketmq.broker.BrokerController;
-import org.apache.rocketmq.common.ServiceThread;
 import org.apache.rocketmq.store.config.BrokerRole;
 
 /**
@@ -16,8 +17,10 @@ import org.apache.rocketmq.store.config.BrokerRole;
  * master without a time limit.
  *
  * <p><b>The slave does not sleep.</b> AutoSwitchHAClient waits for a second between its handshake and its first report, and
- * for up to five seconds before it stops or connects again. It often has to: if the master's answer arrives in two parts, it
- * repeats the handshake, and closes the connection at the second answer.
+ * for up to five seconds before it stops.
+ *
+ * <p><b>The slave sends one handshake.</b> If the master's answer arrives in two parts, AutoSwitchHAClient repeats the
+ * handshake, closes the connection at the second answer, and sleeps for five seconds.
  *
  * <p>This class uses reflection, because it must also compile against RocketMQ 4.
  */
@@ -31,7 +34,10 @@ final class MasterWatch implements Runnable {
     private final Object replicas;
     private final int heartbeatMs;
     private long connectedAt = nowMs();
-    private long retriedAt = nowMs();
+    private Object hookedReader;
+    /** The last connections with a handshake, with a repeated one, and with a first report. */
+    private volatile Object greetedOn;
+    private volatile Object repeatedOn;
     private Object reportedOn;
 
     MasterWatch(BrokerController broker, int heartbeatMs) throws ReflectiveOperationException {
@@ -86,32 +92,31 @@ final class MasterWatch implements Runnable {
     }
 
     private void check() throws ReflectiveOperationException {
-        ServiceThread client = (ServiceThread) call(call(broker.getMessageStore(), "getHaService"), "getHAClient");
-        String state = client == null || !isSlave() ? "" : call(client, "getCurrentState").toString();
+        Object client = call(call(broker.getMessageStore(), "getHaService"), "getHAClient");
+        String state = client == null || !isSlave() ? "" : stateOf(client);
         if (!state.equals("READY")) {
             connectedAt = nowMs();
         }
         askNameServers(nowMs() - connectedAt > ASK_NAMESERVERS_AFTER_MS);
         if (state.equals("READY") && call(client, "getHaMasterAddress") == null) {
-            askMaster();
-        } else if (state.equals("READY") && nowMs() - retriedAt > heartbeatMs) {
-            retriedAt = nowMs();
-            client.wakeup();
-        } else if (state.equals("TRANSFER") && reportedOn != get(client, "socketChannel")) {
-            reportedOn = get(client, "socketChannel");
+            askMaster(client);
+        } else if (state.equals("TRANSFER") && greetedOn != reportedOn && greetedOn != repeatedOn) {
+            // After a repeated handshake, the slave would join the SyncStateSet and leave it again. From 5.4.0 on, the master
+            // would then acknowledge the waiting messages alone.
+            reportedOn = greetedOn;
             set(client, "lastWriteTimestamp", 0L);
             ((Selector) get(client, "selector")).wakeup();
         } else if (state.equals("SHUTDOWN")) {
             // Only the old selector: woken during a handshake, the client would send a second one.
             Selector selector = (Selector) get(client, "selector");
-            if (selector.isOpen() && call(client, "getCurrentState").toString().equals(state)) {
+            if (selector.isOpen() && stateOf(client).equals(state)) {
                 selector.wakeup();
             }
         }
     }
 
     /** A broker answers with its address only after it has become the master (AdminBrokerProcessor.updateBrokerHaInfo). */
-    private void askMaster() throws ReflectiveOperationException {
+    private void askMaster(Object client) throws ReflectiveOperationException {
         Object master = call(replicas, "getMasterAddress");
         Object api = broker.getBrokerOuterAPI();
         Object answer;
@@ -122,9 +127,42 @@ final class MasterWatch implements Runnable {
         }
         synchronized (replicas) { // held during a change of role
             if (master.equals(call(replicas, "getMasterAddress")) && isSlave()) {
+                watchHandshakes(client);
                 broker.getMessageStore().updateHaMasterAddress((String) call(answer, "getMasterHaAddress"));
             }
         }
+    }
+
+    /** The client gets a new reader and writer for each master. Their hooks run on its thread, with the number of bytes. */
+    private void watchHandshakes(Object client) throws ReflectiveOperationException {
+        if (hookedReader == get(client, "haReader")) {
+            return;
+        }
+        hookedReader = get(client, "haReader");
+        addHook(hookedReader, "HAReadHook", (hook, method, bytes) -> {
+            if (bytes[0].equals(0) && stateOf(client).equals("HANDSHAKE")) {
+                ((Selector) get(client, "selector")).select(1000); // for the rest of the answer
+            }
+            return null;
+        });
+        addHook(get(client, "haWriter"), "HAWriteHook", (hook, method, bytes) -> {
+            if (stateOf(client).equals("HANDSHAKE")) {
+                Object connection = get(client, "socketChannel");
+                repeatedOn = connection == greetedOn ? connection : repeatedOn;
+                greetedOn = connection;
+            }
+            return null;
+        });
+    }
+
+    private static void addHook(Object target, String name, InvocationHandler hook) throws ReflectiveOperationException {
+        Class<?> type = Class.forName("org.apache.rocketmq.store.ha.io." + name);
+        Object proxy = Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, hook);
+        target.getClass().getMethod("registerHook", type).invoke(target, proxy);
+    }
+
+    private static String stateOf(Object client) throws ReflectiveOperationException {
+        return call(client, "getCurrentState").toString();
     }
 
     private boolean isSlave() {

@@ -1247,16 +1247,21 @@ RULES = (
         "broker-group-untested",
         DOUBT,
         """
-        -- The workloads of a run span several broker groups, and one of them acknowledged nothing before the last fault
-        -- that hit it, or nothing at all.
-        SELECT broker_group AS about FROM (SELECT DISTINCT broker_group FROM replicas) g
-        LEFT JOIN responsible_groups USING (broker_group) LEFT JOIN messages USING (message)
-        WHERE several_groups() AND EXISTS (FROM workloads) GROUP BY broker_group
-        HAVING coalesce(min(acked_ns), never()) >= (SELECT coalesce(max(start_ns), never()) FROM faults
-          WHERE contains(',' || target, ',' || g.broker_group || '/'))
+        -- The workloads of a run span several broker groups. One group acknowledged no message of one workload, or none
+        -- before or none after the last fault that hit the group.
+        WITH served AS (
+          SELECT broker_group, topic, min(acked_ns) AS first_ns, max(acked_ns) AS last_ns
+          FROM responsible_groups JOIN messages USING (message) JOIN sends USING (message) GROUP BY ALL),
+        hit AS (
+          SELECT broker_group, max(start_ns) AS start_ns, max(end_ns) AS end_ns
+          FROM replicas LEFT JOIN faults ON contains(',' || target, ',' || broker_group || '/') GROUP BY ALL)
+        SELECT broker_group || ' acknowledged no ' || workload || ' message' || CASE WHEN first_ns IS NULL THEN ''
+          WHEN first_ns >= start_ns THEN ' before its last fault' ELSE ' after its last fault' END AS about
+        FROM hit CROSS JOIN workloads LEFT JOIN served USING (broker_group, topic)
+        WHERE several_groups() AND (first_ns IS NULL OR first_ns >= start_ns OR last_ns < end_ns)
         """,
-        text="{about} had no acknowledged message that it could have lost",
-        advice="raise --acked, and check the topic's route",
+        text="{about}",
+        advice="check the topic's route, and allow more time with --timeout",
     ),
     # ---- Notes
     Rule(

@@ -522,9 +522,9 @@ class CutLink(NetworkFault):
         """Return each end by itself, because both still reach the others."""
         return tuple((peer,) for peer in targets)
 
-    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:  # noqa: ARG002 - part of the interface
+    def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
         """Return ``n0->n1`` for one way, ``n0--n1`` for both."""
-        return ("->" if self.one_way else "--").join(map(str, targets))
+        return ("->" if self.one_way else "--").join(cluster.peer_set.name_of(peer.group, peer.id) for peer in targets)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         first, second = specs_of(cluster, targets)

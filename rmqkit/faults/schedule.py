@@ -369,7 +369,8 @@ def random_schedule(
         fault, scope = step.fault, scopes[number % len(scopes)]
         if isinstance(fault, PeerFault) and scope in fault.scopes:
             if scope == "host":
-                return replace(step, fault=replace(fault, target=f"{HOST}{rng.randrange(len(hosts_of(cluster)))}"))
+                host = f"{HOST}{rng.randrange(len(hosts_of(cluster)))}"
+                return replace(step, fault=replace(fault, target=host, group=group))
             if scope == "groups":
                 return step.in_group(ALL_GROUPS)
         return step.in_group(group or rng.choice(peer_set.groups)) if len(peer_set.groups) > 1 else step

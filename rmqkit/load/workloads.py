@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import ClassVar, Final
 
+from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import DLQ_PREFIX, TIMER_DELAY, OutgoingMessage, retry_topic
 from rmqkit.client.nameserver import Routes
@@ -424,7 +425,8 @@ def parse_workloads(names: str) -> list[type[Workload]]:
     chosen = dict.fromkeys(WORKLOADS if names == ALL else map(str.strip, names.split(",")))
     for name in chosen:
         if name not in WORKLOADS:
-            raise UsageError(f"there is no workload {name!r}", hint=f"choose from {', '.join(WORKLOADS)}; or use {ALL}")
+            hint = f"choose from {', '.join(WORKLOADS)}; or use {ALL} alone"
+            raise UsageError(f"there is no workload {name!r}", hint=hint)
     return [WORKLOADS[name] for name in chosen]
 
 
@@ -522,6 +524,33 @@ class Workloads:
         goals = [sender.acknowledged + math.ceil(count / len(self._senders)) for sender in self._senders]
         for sender, goal in zip(self._senders, goals, strict=True):
             sender.wait_acknowledged(goal - sender.acknowledged, timeout_s=timeout_s)
+
+    def wait_stored_in(self, groups: Collection[str], nameservers: Sequence[str]) -> None:
+        """Wait until each of several broker groups has a new message of each workload. The verdict reports a timeout.
+
+        This asks the masters, because some clients do not say where a message went.
+        """
+        if len(groups) < 2:
+            return
+        since_ms, missing = time.time() * 1000, {(item.topic, group) for item in self.workloads for group in groups}
+
+        def has_new_message(topic: str, group: str) -> bool:
+            with suppress(RmqkitError):
+                brokers = Routes(pool, nameservers).refresh(topic).brokers
+                return any(
+                    message.born_ms >= since_ms
+                    for master in (broker.master for broker in brokers if broker.name == group and broker.master)
+                    for queue, offsets in BrokerClient(pool, master).topic_stats(topic).items()
+                    for message in read_queue(pool, master, topic=topic, queue_id=queue, start=offsets.max_offset - 1)
+                )
+            return False
+
+        def probe() -> bool:
+            missing.difference_update([pair for pair in missing if has_new_message(*pair)])
+            return not missing
+
+        with suppress(WaitTimeoutError), ChannelPool(security=self.clients.security) as pool:
+            wait_until(probe, label="every group has new messages", timeout_s=self._timeout_s, interval_s=0.5)
 
     def run_for(self, seconds: float) -> None:
         """Let the traffic run for ``seconds``. Raises the first error of a thread."""

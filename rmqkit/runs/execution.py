@@ -172,6 +172,7 @@ def run_schedule(
     """
     history = history if history is not None else History()
     peers, name = cluster.peer_set.named(plan.group), plan.group
+    groups = (name,) if name else cluster.peer_set.groups
     plan.check_faults(step.fault for step in schedule.steps)
     schedule.check(cluster)
     if schedule.steps and name:
@@ -197,9 +198,11 @@ def run_schedule(
         with traffic.sending(rate=plan.rate, threads=plan.threads):
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             traffic.clients.wait_receiving(timeout_s=cluster.timeout_s)
+            traffic.wait_stored_in(groups, cluster.nameservers)
             injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
+                traffic.wait_stored_in(groups, cluster.nameservers)
         unread = _read_all_back(cluster, peers, traffic=traffic, history=history, on_progress=on_progress)
         with signals_deferred():
             shortened = {item.replica for item in history.ranges if item.log_start}
@@ -215,8 +218,7 @@ def run_schedule(
                 raise not_recovered
             on_recorded()
             verdict = judge(history, plan.thresholds(len(peers), fault_required=bool(schedule.steps)))
-            groups = name or ",".join(cluster.peer_set.groups)
-            result = RunResult(groups, schedule, tuple(injections), verdict, history, unread)
+            result = RunResult(",".join(groups), schedule, tuple(injections), verdict, history, unread)
             on_verdict(result)
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
         result = replace(result, locations=find_lost(cluster, verdict, history, group=name, on_progress=on_progress))

@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, fields, replace
+from itertools import cycle
 from typing import Annotated, Any, Final, Self, get_args, get_origin
 
 from rmqkit.checks import Thresholds, Traffic
@@ -231,6 +232,12 @@ class RandomFaults:
         schedule = random_schedule(
             cluster, self.seed, duration_s=self.duration_s, kinds=kinds, group=group, scopes=self.scopes
         )
+        unused = set(self.scopes) - {"group"}
+        for scope, step in zip(cycle(self.scopes), schedule.steps):
+            if scope in getattr(step.fault, "scopes", ("group",)):
+                unused.discard(scope)
+        for scope in sorted(unused):
+            on_progress(f"the scope {scope} is left out: no fault was drawn for it; use a longer --duration")
         return replace(self, faults=",".join(kind.kind for kind in kinds)), schedule
 
 

@@ -19,7 +19,7 @@ from rmqkit.load.workloads import Pop, supported_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys, reject_cluster_options
-from rmqkit.runs.plan import Faults, OnProgress, RunPlan
+from rmqkit.runs.plan import Faults, OnProgress, RandomFaults, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.spec.versions import DLEDGER_BRANCH, release
 from rmqkit.timing import FAST, STOCK
@@ -47,6 +47,9 @@ def run_plan(
     """
     if cluster is not None:
         reject_cluster_options(RunPlan, plan.changed(), "--cluster names a running cluster")
+    if plan.group and isinstance(faults, RandomFaults) and "groups" in faults.scopes:
+        what = f"--scope {faults.scope} would hit other groups than --group {plan.group}"
+        raise UsageError(what, hint="leave one of these options out")
     plan = plan.complete(new_cluster=cluster is None)
     recorder = RunRecorder(plan, faults, say, on_progress, folder, history_folder, argv, watch)
     return recorder.run(cluster or new_cluster(plan, faults, say=say, on_progress=on_progress))

@@ -27,7 +27,7 @@ _HARMLESS_FIELDS: Final = frozenset(
 """``ClusterSpec`` validates them, and none names code, a path, a user or an address."""
 _CHECKED_FIELDS: Final = frozenset(("version", "image", "java_opts", "store", "tls", "config", "nameserver_config"))
 _VERSION: Final = re.compile(rf"[A-Za-z0-9][\w./-]*|{IMAGE_PREFIX}[\w./:@-]+", re.ASCII)
-_NAME: Final = re.compile(r"[\w%/,-]*", re.ASCII)
+_NAME: Final = re.compile(r"[\w%/,-]*|host:[0-9]+", re.ASCII)
 _NUMBER_OR_FLAG: Final = r"[+-]?[0-9]*\.?[0-9]+|(?i:true|false)"
 _TEXT_KEYS: Final = {
     "brokerRole": r"[A-Z_]+",

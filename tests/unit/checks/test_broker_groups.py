@@ -124,7 +124,24 @@ def test_a_group_without_messages_lost_nothing_but_a_run_did_not_test_it() -> No
     history = combine(RUN, EMPTY)
     assert judge(history, ENOUGH).status is PASSED
     history.workloads.append(WorkloadRecord("plain", TOPIC))
-    assert [doubt.text[:5] for doubt in judge(history, ENOUGH).doubts] == ["B had"]
+    assert [doubt.text for doubt in judge(history, ENOUGH).doubts] == ["B acknowledged no plain message"]
+
+
+@pytest.mark.parametrize(("kept", "missing"), [("a", "after"), ("b", "before"), ("ab", "")])
+def test_a_healthy_group_is_no_evidence_for_the_one_that_was_hit(kept: str, missing: str) -> None:
+    hit = replace(RUN, sends=[item for item in RUN.sends if item.message_id[0] in kept])
+    hit = hit.with_reads([read for read in RUN.reads if read.message_id[0] in kept])
+    history = combine(replace(RUN, faults=[replace(event, target="B/n0") for event in RUN.faults]), hit)
+    history.workloads.append(WorkloadRecord("plain", TOPIC))
+    expected = [f"B acknowledged no plain message {missing} its last fault"] if missing else []
+    assert [doubt.text for doubt in judge(history, ENOUGH).doubts] == expected
+
+
+def test_each_workload_must_reach_each_group() -> None:
+    batches = replace(RUN, sends=[replace(item, topic="other") for item in RUN.sends])
+    history = combine(RUN, batches.with_reads([replace(read, topic="other") for read in RUN.reads]))
+    history.workloads += [WorkloadRecord("plain", TOPIC), WorkloadRecord("batch", "other")]
+    assert "A acknowledged no batch message" in [doubt.text for doubt in judge(history, ENOUGH).doubts]
 
 
 def test_replicas_of_unknown_groups_are_not_compared() -> None:

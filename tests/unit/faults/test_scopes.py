@@ -13,8 +13,9 @@ from rmqkit.errors import FaultError, NotFoundError, UsageError
 from rmqkit.faults import Fault, Isolate, Kill, Ring, Schedule, Step
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.schedule import named_step, random_schedule
-from rmqkit.runs.plan import RandomFaults
+from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.shrink import Shrinker
+from rmqkit.runs.start import run_plan
 from rmqkit.spec.spec import ClusterSpec
 
 A, B, C = GROUPS = ("RaftNode00", "RaftNode01", "RaftNode02")
@@ -99,3 +100,18 @@ def test_shrink_narrows_a_host_to_what_the_failure_needs(needed: str | None) -> 
     shrinker = Shrinker((Step(Kill("host:1")),), fails, repeat=1, groups=GROUPS)
     shrinker.shrink()
     assert shrinker.smallest[0].fault == Kill("host:1", group=needed)
+
+
+def test_a_scope_never_reaches_beyond_the_chosen_group(cluster: Any) -> None:
+    (step,) = random_schedule(cluster, 1, duration_s=1, kinds=[Kill], group=B, scopes=["host"]).steps
+    assert step.fault.groups(cluster) == (B,)
+    with pytest.raises(UsageError, match="would hit other groups"):
+        run_plan(RunPlan(groups=2, group="RaftNode01"), RandomFaults(scope="group,groups"))
+
+
+def test_a_scope_without_a_fault_is_named(cluster: Any) -> None:
+    lines: list[str] = []
+    cluster.services, cluster.unsupported_reason = ["namesrv"], lambda _feature: ""
+    faults = RandomFaults(faults="kill", scope="groups,host", seed=1, duration_s=1)
+    faults.draw(cluster, RunPlan(), on_progress=lines.append)
+    assert [line.partition(":")[0] for line in lines] == ["the scope host is left out"]

@@ -5,20 +5,20 @@ from __future__ import annotations
 import re
 import tarfile
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 from rmqkit.artifacts.collect import MAX_LINES, read_log_tails
 from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.bugs.catalog import known_bugs
-from rmqkit.bugs.matching import Circumstances, Loss
+from rmqkit.bugs.matching import Circumstances, Loss, brokers_hit, may_affect
 from rmqkit.checks.availability import FaultInterval, fault_intervals
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.errors import RmqkitError
-from rmqkit.history import History, Outcome, SendRecord
-from rmqkit.history.history import INJECTED, PROBE_ACKED
+from rmqkit.history import Event, History, Outcome, SendRecord
+from rmqkit.history.history import ELECTED, INJECTED, PROBE_ACKED
 from rmqkit.spec.broker_conf import broker_config
 
 _MARGIN_NS = 3e9
@@ -53,6 +53,7 @@ def read_circumstances(
         mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
         config={key: config[key] for signature in signatures for key in signature.config if key in config},
         logged=dict(logged),
+        logged_by_group={group: dict(texts) for group, texts in by_group.items()},
         losses=group_losses(locations, history, cluster.peer_set, config) if locations else (),
     )
 
@@ -80,33 +81,45 @@ def group_losses(
     sends = history.sends({place.message_id for place in locations.places})
     acks = {send.message_id: send for send in sends if send.outcome is Outcome.ACKNOWLEDGED}
     faults = fault_intervals(event for event in history.fault_events if event.step != PROBE_ACKED)  # until undone
+    elections = [event for event in history.fault_events if event.step == ELECTED]
     losses = Counter({Loss("not searched for"): locations.left_out})
     for place in locations.places:
-        loss = Loss(str(place.kind), place.peers)
+        searched = {view.peer.rpartition("/")[0] for view in place.views}
+        loss = Loss(str(place.kind), place.peers, group=searched.pop() if len(searched) == 1 else "")
         if ack := acks.get(place.message_id):
-            during = sorted({fault.kind for fault in faults if _is_during(ack, fault)})
-            loss = replace(loss, during=tuple(during), delayed=ack.delay_ms != 0)
+            during = {fault.kind for fault in faults if _is_during(ack.end_ns, fault) and may_affect(fault, loss.group)}
+            loss = replace(loss, during=tuple(sorted(during)), delayed=ack.delay_ms != 0)
             if place.kind is MessageState.DATA_LOSS:
-                loss = replace(loss, allowed=_allowed(ack, faults, peers, config))
+                groups = [loss.group] if loss.group else peers.groups  # if it is unknown, all must allow the loss
+                reasons = [_allowed(ack, faults, elections, peers, config, group=group) for group in groups]
+                loss = replace(loss, allowed=reasons[0] if all(reasons) else "")
         losses[loss] += 1
     return tuple(replace(loss, count=count) for loss, count in losses.items() if count)
 
 
-def _is_during(ack: SendRecord, fault: FaultInterval) -> bool:
-    return fault.start_ns - _MARGIN_NS <= ack.end_ns <= (fault.end_ns or ack.end_ns) + _MARGIN_NS
+def _is_during(at_ns: int, fault: FaultInterval) -> bool:
+    return fault.start_ns - _MARGIN_NS <= at_ns <= (fault.end_ns or at_ns) + _MARGIN_NS
 
 
-def _allowed(ack: SendRecord, faults: Iterable[FaultInterval], peers: PeerSet, config: Mapping[str, str]) -> str:
-    """Return why the configuration allows the loss of a message in one of these faults; "" if it does not."""
-    mode = peers.replication
+def _allowed(
+    ack: SendRecord,
+    faults: Iterable[FaultInterval],
+    elections: Sequence[Event],
+    peers: PeerSet,
+    config: Mapping[str, str],
+    *,
+    group: str,
+) -> str:
+    """Return why the configuration allows ``group`` to lose a message in one of these faults; "" if it does not."""
+    mode, members = peers.replication, peers.named(group)
     # Some clients do not report the broker that answered.
-    leaders = {peer for peer in peers.peers if peer.address == ack.address} or set(peers.peers)
-    group = peers.of(min(peer.group for peer in leaders))
-    copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(group))  # slaves give nothing back
+    leaders = {name for name, peer in members.items() if peer.address == ack.address} or set(members)
+    copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(members))  # slaves give nothing back
     for fault in faults:
-        if _is_during(ack, fault) and (setting := mode.single_copy_setting(config)):
+        hit = members.keys() & brokers_hit(fault)
+        elected = any(event.target in members and _is_during(event.at_ns, fault) for event in elections)
+        if (hit or elected) and _is_during(ack.end_ns, fault) and (setting := mode.single_copy_setting(config)):
             return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
-        hit = {peer for peer in group if peers.name_of(peer.group, peer.id) in fault.target.split(",")}
         age_ns = fault.start_ns - ack.end_ns
         if fault.kind == "power-cut" and len(hit) >= copies and hit & leaders and age_ns > -_MARGIN_NS:
             text = "had been acknowledged just before a power failure; {} does not wait for the disk"

@@ -18,26 +18,32 @@ class Signature:
     """One way in which a bug shows in a run. Every condition that is given must hold.
 
     * ``findings``: the verdict has a violation or a doubt of one of these kinds.
+    * ``workload``: that finding is about messages of this workload.
     * ``lost``: a lost message was located in one of these states (``MessageState``), and the configuration does not
       allow its loss. With ``findings``, such messages are explained, but not required; with ``delayed-lost``, only
       delayed ones.
     * ``lost_during``: that message was acknowledged during or just before one of these faults.
     * ``faults``, ``without_faults``: the run had one of these faults, or none of them.
     * ``hits``: ``faults`` hit each replica that lacks the message at least this often.
+    * ``together``: one of these faults hit at least this many brokers of one group.
     * ``config``: these keys of ``broker.conf`` match these regular expressions.
     * ``log``: a broker or the user's command logged a match of this regular expression. The brokers of one group logged
       the same text at least ``log_times`` times.
     * ``sql``: this query of the history returns a row, as in ``rmqkit sql``.
 
+    For a lost message, the faults and logs of other broker groups do not count.
+
     ``shows`` says what ``sql`` or ``log`` proves. ``explains`` has further kinds of findings that the bug causes.
     """
 
     findings: Sequence[str] = ()
+    workload: str = ""
     lost: Sequence[str] = ()
     lost_during: Sequence[str] = ()
     faults: Sequence[str] = ()
     without_faults: Sequence[str] = ()
     hits: int = 0
+    together: int = 0
     config: Mapping[str, str] = field(default_factory=dict)
     log: str = ""
     log_times: int = 1

@@ -9,7 +9,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Self
 
 from rmqkit.bugs.catalog import KnownBug, Signature, known_bugs
-from rmqkit.checks import LOST, Verdict, fault_intervals
+from rmqkit.checks import LOST, Finding, Verdict, fault_intervals
+from rmqkit.checks.availability import FaultInterval
 from rmqkit.errors import MachineError, installed_paths, plural
 from rmqkit.history import History, query
 from rmqkit.spec.versions import release
@@ -23,7 +24,7 @@ class Loss:
     """``count`` lost messages that were located in the same ``state`` on the same ``peers``.
 
     They were acknowledged during or just before the faults ``during``. ``allowed`` says why the configuration does not
-    protect them; it is empty if it should.
+    protect them; it is empty if it should. ``group`` is their broker group, if there are several and it is known.
     """
 
     state: str
@@ -32,6 +33,7 @@ class Loss:
     allowed: str = ""
     count: int = 1
     delayed: bool = False
+    group: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +44,7 @@ class Circumstances:
     mode: str = ""
     config: Mapping[str, str] = field(default_factory=dict)
     logged: Mapping[str, int] = field(default_factory=dict)
+    logged_by_group: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     losses: Sequence[Loss] = ()
 
     @classmethod
@@ -52,7 +55,8 @@ class Circumstances:
                 releases=_texts(data["releases"]),
                 mode=str(data["mode"]),
                 config={key: str(value) for key, value in data["config"].items()},
-                logged={text: int(times) for text, times in data["logged"].items()},
+                logged=_counts(data["logged"]),
+                logged_by_group={group: _counts(texts) for group, texts in data.get("logged_by_group", {}).items()},
                 losses=tuple(map(_parse_loss, data["losses"])),
             )
         except (KeyError, TypeError, ValueError, AttributeError):
@@ -61,7 +65,11 @@ class Circumstances:
 
 def _parse_loss(data: Mapping[str, Any]) -> Loss:
     where = str(data["state"]), _texts(data["peers"]), _texts(data["during"])
-    return Loss(*where, str(data["allowed"]), int(data["count"]), bool(data["delayed"]))
+    return Loss(*where, str(data["allowed"]), int(data["count"]), bool(data["delayed"]), str(data.get("group", "")))
+
+
+def _counts(data: Mapping[str, Any]) -> dict[str, int]:
+    return {text: int(times) for text, times in data.items()}
 
 
 def _texts(values: Iterable[object]) -> tuple[str, ...]:
@@ -107,24 +115,50 @@ class BugMatches:
 
 def match_bugs(verdict: Verdict, history: History, run: Circumstances, *, tests_failed: bool = False) -> BugMatches:
     """Return what explains a verdict. If the user's ``tests_failed``, also try the bugs that break no rule."""
-    kinds = {finding.kind for finding in (*verdict.violations, *verdict.doubts)}
-    losses = run.losses if kinds & LOST else ()
+    findings = (*verdict.violations, *verdict.doubts)
+    losses = run.losses if any(finding.kind in LOST for finding in findings) else ()
     allowed = [loss for loss in losses if loss.allowed]
     explained: set[object] = {*allowed, *(_EFFECTS_OF_A_LOSS if allowed else ())}
     matches: dict[str, BugMatch] = {}
     for bug in known_bugs().values():
         for signature in bug.match:
-            found = sorted(kinds.intersection(signature.findings))
+            found = [finding for finding in findings if _is_about(signature, finding, history)]
             lost = [loss for loss in losses if _explains(signature, loss, history)]
+            groups = {loss.group for loss in lost}
+            groups = {group for group in groups if _reasons(bug, signature, history, run, group) is not None}
+            lost = [loss for loss in lost if loss.group in groups]
             shown = found if signature.findings else lost if signature.lost else tests_failed
-            if shown and (reasons := _reasons(bug, signature, history, run)) is not None:
-                why = "; ".join([*(f"the finding {kind}" for kind in found), *_describe(lost), *reasons])
+            if shown and (reasons := _reasons(bug, signature, history, run, min(groups, default=""))) is not None:
+                why = "; ".join([*sorted({f"the finding {each.kind}" for each in found}), *_describe(lost), *reasons])
                 matches.setdefault(bug.id, BugMatch(bug.id, str(bug), why, bug.workaround, bug.link))
                 explained.update(found, lost, signature.explains)
     explained.update(LOST if losses else ())  # these are listed by their locations instead
-    rest = [*dict.fromkeys(finding.kind for finding in verdict.violations if finding.kind not in explained)]
+    rest = [*dict.fromkeys(each.kind for each in verdict.violations if explained.isdisjoint((each, each.kind)))]
     rest += _describe(loss for loss in losses if loss not in explained)
     return BugMatches(tuple(matches.values()), _describe(allowed), tuple(rest), not rest or bool(run.releases))
+
+
+def brokers_hit(fault: FaultInterval) -> list[str]:
+    """Return the brokers in a target such as ``n0,namesrv0``, ``n0->n1`` or ``RaftNode00/n0 (5.3.2)``."""
+    return [name for name in re.split(",|--|->", fault.target.partition(" ")[0]) if not name.startswith("namesrv")]
+
+
+def may_affect(fault: FaultInterval, group: str) -> bool:
+    """Return False if a fault hit only brokers of other groups. An empty ``group`` stands for any."""
+    groups = {name.rpartition("/")[0] for name in brokers_hit(fault) if "/" in name}
+    return not group or not groups or group in groups
+
+
+def _most_hit(fault: FaultInterval, group: str) -> int:
+    hit = Counter(name.rpartition("/")[0] for name in brokers_hit(fault))
+    return hit[group] if group else max(hit.values(), default=0)
+
+
+def _is_about(signature: Signature, finding: Finding, history: History) -> bool:
+    topics = {record.topic for record in history.workloads if record.workload == signature.workload}
+    return finding.kind in signature.findings and (
+        not signature.workload or any(send.topic in topics for send in history.sends(set(finding.examples)))
+    )
 
 
 def _explains(signature: Signature, loss: Loss, history: History) -> bool:
@@ -139,17 +173,19 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     )
 
 
-def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circumstances) -> list[str] | None:
+def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circumstances, group: str) -> list[str] | None:
     """Describe the conditions on the cluster, its faults and its logs. Returns None if one does not hold."""
     releases = [name for name in run.releases if bug.affects(release(name))]
-    injected = {fault.kind for fault in fault_intervals(history.fault_events)}
-    faults = sorted(injected.intersection(signature.faults or signature.lost_during))
-    logged = [text for text, n in run.logged.items() if re.fullmatch(signature.log, text) and n >= signature.log_times]
+    injected = [fault for fault in fault_intervals(history.fault_events) if may_affect(fault, group)]
+    kinds = {fault.kind for fault in injected if _most_hit(fault, group) >= signature.together}
+    faults = sorted(kinds.intersection(signature.faults or signature.lost_during))
+    texts = run.logged_by_group.get(group, {}) if group else run.logged
+    logged = [text for text, n in texts.items() if re.fullmatch(signature.log, text) and n >= signature.log_times]
     if (
         (bug.releases and not releases)
         or (bug.modes and run.mode not in bug.modes)
-        or (signature.faults and not faults)
-        or injected.intersection(signature.without_faults)
+        or ((signature.faults or signature.together) and not faults)
+        or any(fault.kind in signature.without_faults for fault in injected)
         or not all(re.fullmatch(value, run.config.get(key, "")) for key, value in signature.config.items())
         or (signature.log and not logged)
         or (signature.sql and not _has_row(history, signature.sql))

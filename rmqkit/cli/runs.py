@@ -1,4 +1,4 @@
-"""``drill``, ``chaos`` and ``replay``: break a cluster under traffic, and check whether messages were lost."""
+"""``drill``, ``chaos``, ``rehearse`` and ``replay``: break a cluster under traffic, and look for lost messages."""
 
 from __future__ import annotations
 
@@ -53,8 +53,7 @@ def chaos(
     """Sends messages, injects one fault at a time, and then reads every replica. A run prints the command that repeats
     its faults. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    sources = filter(None, map(output.context.get_parameter_source, asdict(random)))
-    if schedule is not None and any(source.name == "COMMANDLINE" for source in sources):
+    if schedule is not None and any(_is_given(name, output) for name in asdict(random)):
         raise UsageError(
             "--scope, --seed, --duration and --faults cannot be used with --schedule", hint="leave them out"
         )
@@ -81,13 +80,18 @@ def rehearse(
     own = read_own_settings(file, say=say) if file else {}
     if not version and "version" not in own:
         raise UsageError("--from is missing", hint="name the version that you run now, such as --from 4.9.8")
-    repeat = command_line("rehearse", *filter(None, [file]), **{"from": version, **asdict(rehearsal), **plan.changed()})
-    run = partial(rehearsal.run, replace(plan, version=version), own)
+    # A plan cannot tell whether a number is its default or was asked for.
+    numbers = {name: getattr(plan, name) for name in ("groups", "nameservers") if file and _is_given(name, output)}
+    options = {"from": version, **asdict(rehearsal), **plan.changed(), **numbers}
+    repeat = command_line("rehearse", *filter(None, [file]), **options)
+    run = partial(rehearsal.run, replace(plan, version=version), {**own, **numbers})
     return _run(run, lambda _recorder: repeat, output, verbose=verbose)
 
 
 def replay(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved run of drill, chaos or matrix")],
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="folder of a saved run of drill, chaos, rehearse or matrix")
+    ],
     *,
     backend: BackendName = None,
     max_outage: MaxOutage = None,
@@ -107,6 +111,11 @@ def replay(
     }
     run = partial(replay_run, directory, **{name: value for name, value in given.items() if value is not None})
     return _run(run, lambda _recorder: command_line("replay", directory, **given), output, verbose=verbose)
+
+
+def _is_given(name: str, output: OutputOptions) -> bool:
+    source = output.context.get_parameter_source(name)
+    return source is not None and source.name == "COMMANDLINE"
 
 
 def _run_plan(

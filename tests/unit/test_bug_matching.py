@@ -14,7 +14,7 @@ import pytest
 from fake_engine import fake_cluster
 
 from rmqkit.artifacts.circumstances import group_losses, read_circumstances
-from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState
+from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState, ReplicaView
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.bugs.catalog import known_bugs
 from rmqkit.bugs.matching import BugMatches, Circumstances, Loss, match_bugs
@@ -22,8 +22,8 @@ from rmqkit.checks import Finding, Thresholds, Verdict, VerdictStatus
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.cli.saved_runs import check
 from rmqkit.cluster.peers import from_spec
-from rmqkit.faults import FAULTS
-from rmqkit.history import History, Outcome, SendRecord, load_history, query
+from rmqkit.faults import FAULTS, CutLink
+from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendRecord, WorkloadRecord, load_history, query
 from rmqkit.replication import MODES
 from rmqkit.report import write_report
 from rmqkit.spec.spec import ClusterSpec
@@ -43,11 +43,11 @@ def history_of(faults: Sequence[str], target: str = "n0") -> History:
     return history
 
 
-def match(run: str, *losses: Loss, findings: str = "acknowledged-lost", **more: Any) -> BugMatches:
+def match(run: str, *losses: Loss, findings: str = "acknowledged-lost", target: str = "n0", **more: Any) -> BugMatches:
     release, mode, *faults = run.split()
     verdict = Verdict(VerdictStatus.FAILED, tuple(Finding(kind, 1, kind) for kind in findings.split()), (), (), {})
     circumstances = Circumstances(releases=[release], mode=mode, config=OURS, losses=losses)
-    return match_bugs(verdict, history_of(faults), replace(circumstances, **more))
+    return match_bugs(verdict, history_of(faults, target), replace(circumstances, **more))
 
 
 @pytest.mark.parametrize(
@@ -120,11 +120,97 @@ def test_which_losses_are_allowed(mode: str, setting: str, fault: str, acked_s: 
     assert [bool(loss.allowed) for loss in group_losses(report, history, peers, {key: value})] == [is_allowed, False]
 
 
+@pytest.mark.parametrize(
+    ("target", "elected", "is_during", "is_allowed"),
+    [
+        ("RaftNode00/n1", "RaftNode00/n2", False, False),
+        ("RaftNode01/n0", "", True, True),
+        ("RaftNode01/n0 (5.5.1)", "", True, True),
+        ("RaftNode00/n0--RaftNode00/n1", "", False, False),
+        ("namesrv0", "", True, False),
+        ("namesrv0", "RaftNode01/n1", True, True),
+    ],
+)
+def test_only_a_fault_or_an_election_in_its_group_allows_a_loss(
+    target: str, elected: str, *, is_during: bool, is_allowed: bool
+) -> None:
+    peers = from_spec(ClusterSpec.local(base_port=21000, version="5.5.1", mode="controller", groups=2))
+    history, at_ns = history_of(["pause"], target), 105 * SECOND
+    if elected:
+        history.add_fault_event("pause", "elected", elected, at_ns=at_ns)
+    history.add_send(SendRecord("m", "T", at_ns, at_ns, Outcome.ACKNOWLEDGED, 0, 0, str(peers.peers[3].address), ""))
+    place = MessageLocation("m", MessageState.DATA_LOSS, (), "", None, (ReplicaView("RaftNode01/n0"),))
+    (loss,) = group_losses(LocationReport((place,)), history, peers, {"allAckInSyncStateSet": "false"})
+    assert (loss.group, bool(loss.during), bool(loss.allowed)) == ("RaftNode01", is_during, is_allowed)
+
+
+@pytest.mark.parametrize(("hit", "logged"), [("A", "A"), ("A", "B"), ("B", "A")])
+def test_another_group_gives_no_evidence_for_a_loss(hit: str, logged: str) -> None:
+    loss, logs = replace(GONE, group="A"), {logged: {ELECTED: 2}}
+    found = match("4.9.8 dledger power-cut", loss, target=f"{hit}/n0", logged={ELECTED: 2}, logged_by_group=logs)
+    assert bool(found.matches) == (hit == logged)
+    run = Circumstances(losses=(loss,), logged_by_group=logs)
+    assert Circumstances.parse(asdict(run)) == run
+
+
+@pytest.mark.parametrize(
+    ("target", "group", "matches"),
+    [
+        ("n0,n1", "", True),
+        ("n0,namesrv0", "", False),
+        ("A/n0,A/n1", "A", True),
+        ("A/n0,B/n0", "", False),
+        ("A/n0,B/n0,B/n1", "A", False),
+    ],
+)
+def test_a_partition_must_cut_off_two_brokers_of_the_group(target: str, group: str, *, matches: bool) -> None:
+    found = match("5.5.1 controller isolate", replace(GONE, during=("isolate",), group=group), target=target)
+    assert ("lost-by-partition" in [each.id for each in found.matches]) == matches
+
+
+def test_a_cut_link_names_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, peers = fake_cluster(), from_spec(ClusterSpec.local(base_port=21000, groups=2))
+    monkeypatch.setattr(cluster, "peer_set", peers)
+    assert CutLink().target_text(cluster, peers.peers[:2]) == "RaftNode00/n0--RaftNode00/n1"
+
+
+def fail(history: History, message_id: str, topic: str, at_s: int, retries: int = 0) -> Finding:
+    """Record that a handler failed on a message, and return the finding for its loss."""
+    history.add_send(SendRecord(message_id, topic, 0, 0, Outcome.ACKNOWLEDGED, -1, -1, "", ""))
+    history.add_receive(ReceiveRecord("g/0", message_id, topic, -1, -1, at_s * SECOND, retries, failed=True))
+    return Finding("retry-lost", 1, "retry-lost", (message_id,))
+
+
+@pytest.mark.parametrize(
+    ("at_s", "retries", "expected"), [(20, 0, ""), (200, 0, ""), (99, 0, "send-back-lost"), (20, 2, "dead-letter-lost")]
+)
+def test_the_bugs_of_the_cpp_client_must_fit_the_lost_message(at_s: int, retries: int, expected: str) -> None:
+    history = history_of(["kill"])
+    history.add_fault_event("kill", "elected", "n1", at_ns=107 * SECOND)
+    history.workloads.append(WorkloadRecord("retry", "T", max_retries=2, client="native, 2"))
+    fail(history, "dead", "T", 99, retries=2)
+    history.add_read(ReadRecord("n0", "dead", "%DLQ%g", 0, 0))
+    verdict = Verdict(VerdictStatus.FAILED, (fail(history, "lost", "T", at_s, retries),), (), (), {})
+    found = match_bugs(verdict, history, Circumstances(releases=["5.5.1"], mode="dledger"))
+    assert [each.id for each in found.matches] == expected.split()
+
+
+@pytest.mark.parametrize(("workloads", "rest"), [(["pop"], ()), (["pop", "retry"], ("retry-lost",))])
+def test_a_match_explains_only_its_own_workload(workloads: list[str], rest: tuple[str, ...]) -> None:
+    history = History()
+    history.workloads += [WorkloadRecord(name, f"T_{name}") for name in workloads]
+    history.add_send(SendRecord("m", "T", SECOND, SECOND, Outcome.REFUSED, -1, -1, "", "in-sync replicas not enough"))
+    findings = tuple(fail(history, name, f"T_{name}", 0) for name in workloads)
+    found = match_bugs(Verdict(VerdictStatus.FAILED, findings, (), (), {}), history, Circumstances(mode="controller"))
+    assert ([each.id for each in found.matches], found.unexplained) == (["pop-retries-dropped"], rest)
+
+
 def test_a_line_counts_once_for_each_broker_even_if_several_bugs_look_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, line = fake_cluster(), "[ChangeRoleToLeader] from term: 4"
     monkeypatch.setattr(cluster, "build_info", lambda: None)
     monkeypatch.setattr(cluster.backend, "log_files", lambda _: [("broker.log", BytesIO(line.encode()))], raising=False)
-    assert read_circumstances(cluster, History()).logged == {line: 3}
+    run = read_circumstances(cluster, History())
+    assert run.logged == run.logged_by_group[cluster.peers[0].group] == {line: 3}
 
 
 def test_signatures_name_only_things_that_exist() -> None:

@@ -98,12 +98,26 @@ def test_a_fault_follows_each_broker_and_a_replay_repeats_the_steps(
 
     first, second = (run.schedule.steps for run in fake.done)
     assert first == second
-    assert [step.fault.kind for step in first if step.fault != Rollback("5.4.0")] == [
-        "upgrade",
-        *["upgrade", "kill"] * 6,
-        *["kill"] * 6,
-    ]
+    expected = [kind for way in ("upgrade", "rollback") for kind in (way, *[way, "kill"] * 6)]
+    assert [step.fault.kind for step in first] == expected
+    assert first[-2].fault == Rollback("5.4.0")
     assert not any(text in fake.started[0].to_json() for text in ("10.0.0.", "/srv"))
+
+
+def test_options_override_the_file_even_with_their_default_values(
+    run_rmqkit: Callable[..., tuple[int, str, str]], fake: FakeRuns, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rmqkit.runs.rehearsal.connect_backend", fake.connect_backend)
+    (file := tmp_path / "cluster.yaml").write_text(CLUSTER_YAML, encoding="utf-8")
+
+    for options in ([], ["--groups", "1", "--nameservers", "1"]):
+        assert run_rmqkit("rehearse", file, "--to", "5.5.1", *options)[0] == 0
+
+    assert [(len(spec.groups), len(spec.nameservers)) for spec in fake.started] == [(2, 3), (1, 1)]
+
+
+def test_the_help_of_replay_names_rehearse(run_rmqkit: Callable[..., tuple[int, str, str]]) -> None:
+    assert "rehearse" in run_rmqkit("replay", "--help")[1]
 
 
 def test_nameservers_come_first_and_the_leader_last(fake: FakeRuns, monkeypatch: pytest.MonkeyPatch) -> None:

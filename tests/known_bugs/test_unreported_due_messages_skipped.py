@@ -70,7 +70,7 @@ def kill_a_master_with_lagging_slaves(cluster: Cluster, *, position_is_copied: b
     return BugFinding(
         "due-messages-skipped",
         BugStatus.REPRODUCED if any(lost.values()) else BugStatus.NOT_SEEN,
-        tuple(f"{topic}: neither master returned {count} of {MESSAGES} messages" for topic, count in lost.items()),
+        tuple(f"{topic}: {count} of {MESSAGES} messages were never delivered" for topic, count in lost.items()),
     )
 
 

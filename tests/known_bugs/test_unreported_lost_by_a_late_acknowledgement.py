@@ -23,13 +23,18 @@ import secrets
 from collections.abc import Mapping
 
 import pytest
-from by_verdict import finding_from, judge_topic, senders
+from by_verdict import finding_from, judge_topic, send_acked, senders
 from firewall import accepted_from, dropped, ports_towards
-from known_bug import BugFinding, Check, red_and_green
+from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.errors import WaitTimeoutError
+from rmqkit.faults import Isolate
 from rmqkit.history import History
 from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
@@ -70,10 +75,16 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
             CONTROLLER.transfer_leadership(cluster.pool, new, cluster.peers)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
         history.add_fault_event("isolate", "undone", str(old))
+    verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new])
+    if verdict.violations:
+        # The messages are located as a data loss only when the other brokers have overwritten their copies.
+        cluster.wait_ready()
+        send_acked(cluster, topic, History(), 100)
+        cluster.wait_caught_up()
     return finding_from(
         "late-acknowledgement",
         history,
-        judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new]),
+        verdict,
         "acknowledged-lost",
         f"{new} replaced {old}, which was still running",
     )
@@ -82,3 +93,28 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
 @red_and_green("5.5.0", "5.3.2")
 def test_a_replaced_master_acknowledges_messages_that_no_other_broker_has(check: Check) -> None:
     check(replace_the_master)
+
+
+def read_from_an_isolated_master(cluster: Cluster) -> BugFinding:
+    """The same cause lets consumers read what no slave has. A delayed message is stored even without slaves."""
+    create_topic(cluster, "Orders", queues=1)
+    master = cluster.leader()
+    outcome = Producer(cluster.pool, cluster.nameservers).send("Orders", b"due in 30 s", delay_level=4)
+    assert isinstance(outcome, Acknowledged), outcome
+
+    def delivered() -> bool | Pending:
+        return any(read_topic_from(cluster.pool, master.address, "Orders")) or Pending("nothing")
+
+    with raw_fault(cluster, Isolate(master.id)):
+        assert delivered() is not True, "the message was due before the partition"
+        try:
+            wait_until(delivered, label="the message is delivered", timeout_s=45, interval_s=0.5)
+        except WaitTimeoutError:
+            return BugFinding("late-acknowledgement", BugStatus.NOT_SEEN, (f"{master} held the message back",))
+    evidence = f"{master} delivered a message that it had put into the topic during the partition"
+    return BugFinding("late-acknowledgement", BugStatus.REPRODUCED, (evidence,))
+
+
+@red_and_green("5.5.1", "5.3.2")
+def test_an_isolated_master_delivers_messages_that_no_other_broker_has(check: Check) -> None:
+    check(read_from_an_isolated_master)

@@ -1,0 +1,192 @@
+"""Write the tables and the chart of docs/guarantees.md from the committed data. With --measure, replace the data first.
+
+A measurement needs root, iptables, a JDK and Maven, and takes about two hours. Runs that are already in its folder are
+only judged again, so it can be resumed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from matplotlib.figure import Figure
+
+from rmqkit.artifacts.saved_runs import recheck_run
+from rmqkit.faults import Isolate, Kill, Pause, Restart, Schedule, Step, Stop
+from rmqkit.history.history import INJECTED
+from rmqkit.report.figures import WIDTH, colour, fixed_settings, save_figure, series_colour
+from rmqkit.runs.plan import RunPlan
+from rmqkit.runs.start import run_plan
+
+Run = dict[str, Any]
+
+DOCS = Path(__file__).parent.parent / "docs"
+DATA = DOCS / "measurements" / "hunt.json"
+CLUSTERS = (("4.9.8", "dledger"), ("5.3.2", "dledger"), ("5.5.1", "controller"))
+MODES = {"dledger": "DLedger", "controller": "Controller"}
+FAULTS_S = 20 * 60
+"""Each cluster gets new runs until their faults, gaps and recoveries have taken this long."""
+FAULTS = (Kill("leader"), Stop("leader"), Restart("leader"), Pause("leader"), Isolate("leader"), Kill("follower"))
+MIN_FAULTS = 5
+COLUMNS = {"lost": "Lost", "redelivered": "Duplicated", "reordered": "Reordered", "late": "Late"}
+SENDS, DELIVERIES = "message-faults.md#faults-on-sends", "message-faults.md#faults-on-deliveries"
+ADVICE = {
+    "plain": f"send again after a timeout, and ignore copies: [`lost-ack`]({SENDS})",
+    "batch": f"recognize each copy by a business key: [`duplicate-send-new-id`]({SENDS})",
+    "ordered": f"ignore steps that it has already applied: [`rebalance`]({DELIVERIES})",
+    "delayed": f"keep deadlines in its database too, and ignore copies: [`duplicate-send`]({SENDS})",
+    "timer": f"keep deadlines in its database too, and ignore copies: [`duplicate-send`]({SENDS})",
+    "transaction": f"answer check-backs from its database, and ignore copies: [`lost-commit`]({SENDS})",
+    "retry": f"record a failure before it asks for a retry: [`refuse-send-back`]({DELIVERIES})",
+    "pop": f"record a message before it handles it, and ignore copies: [`redeliver`]({DELIVERIES})",
+}
+
+
+def schedule(seed: int) -> Schedule:
+    """Return each fault once. The gaps are long, so that brokers also get to their periodic tasks."""
+    rng = Random(seed)
+    gaps = rng.sample((10, 15, 20, 30, 40, 55), len(FAULTS))
+    faults = rng.sample(FAULTS, len(FAULTS))
+    return Schedule(tuple(Step(fault, gap, rng.randint(12, 20)) for fault, gap in zip(faults, gaps, strict=True)), seed)
+
+
+def measure(folder: Path, version: str, mode: str, seed: int) -> Run:
+    """Do one run unless it is in ``folder``, and return its figures by today's rules."""
+    path = folder / f"{version}-{mode}-{seed}"
+    if not path.exists():
+        cluster = {"version": version, "mode": mode, "backend": "process", "timing": "stock"}
+        plan = RunPlan(**cluster, workload="all", rate=32, timeout_s=150)
+        run_plan(plan, schedule(seed), folder=path, on_progress=print)
+    result = recheck_run(path)
+    verdict, events = result.verdict, list(result.saved.history.fault_events)
+    injected = [event.at_ns for event in events if event.step == INJECTED]
+    first_gap_s = schedule(seed).steps[0].gap_s
+    print(path, verdict.status, *(finding.text for finding in (*verdict.violations, *verdict.doubts)), sep="\n  ")
+    return {
+        "cluster": f"{version} {MODES[mode]}",
+        "seed": seed,
+        "faults": len(injected),
+        "faults_s": round((max(event.at_ns for event in events) - min(injected)) / 1e9 + first_gap_s),
+        "verdict": str(verdict.status),
+        "findings": sorted({finding.kind for finding in (*verdict.violations, *verdict.doubts)}),
+        "workloads": verdict.workloads,
+    }
+
+
+def hunt(folder: Path, version: str, mode: str) -> list[Run]:
+    runs: list[Run] = []
+    while sum(run["faults_s"] for run in runs) < FAULTS_S:
+        runs.append(measure(folder, version, mode, seed=len(runs) + 1))
+    return runs
+
+
+def totals(runs: Sequence[Run]) -> dict[tuple[str, str], dict[str, int]]:
+    """Add up the runs by workload and cluster. Exits if one of these had too few faults to say anything."""
+    cells: dict[tuple[str, str], dict[str, int]] = {}
+    for run in runs:
+        for workload, counts in run["workloads"].items():
+            cell = cells.setdefault((workload, run["cluster"]), {})
+            for name, count in {**counts, "faults": run["faults"]}.items():
+                cell[name] = (max if name.startswith("max_") else sum)((cell.get(name, 0), count))
+    if few := [key for key, cell in cells.items() if cell["faults"] < MIN_FAULTS]:
+        raise SystemExit(f"fewer than {MIN_FAULTS} faults were injected for {few}; raise FAULTS_S")
+    return dict(sorted(cells.items(), key=lambda item: list(ADVICE).index(item[0][0])))
+
+
+def result_rows(runs: Sequence[Run]) -> Iterator[Sequence[object]]:
+    yield (
+        "Message",
+        "Cluster",
+        "Faults",
+        "Acknowledged",
+        *COLUMNS.values(),
+        "A service must … (the fault that tests it)",
+    )
+    for (workload, cluster), cell in totals(runs).items():
+        stored = f" ({cell['duplicated']:,} stored up to {cell['max_copies']} times)" if cell["duplicated"] else ""
+        yield (
+            f"`{workload}`",
+            cluster,
+            cell["faults"],
+            f"{cell['acknowledged']:,}",
+            f"**{cell['lost']:,}**" if cell["lost"] else 0,
+            f"{cell['redelivered']:,}{stored}",
+            cell["reordered"] if workload == "ordered" else "no order",
+            f"{cell['late']:,} (up to {cell['max_late_ms'] / 1000:.0f} s)" if cell["late"] else 0,
+            ADVICE[workload],
+        )
+
+
+def run_rows(runs: Sequence[Run]) -> Iterator[Sequence[object]]:
+    yield "Cluster", "Seed", "Faults", "Gaps, faults and recoveries", "Verdict", "Findings", "Lost"
+    for run in runs:
+        findings = ", ".join(f"`{kind}`" for kind in run["findings"])
+        lost = ", ".join(f"{name} {counts['lost']}" for name, counts in run["workloads"].items() if counts["lost"])
+        yield run["cluster"], run["seed"], run["faults"], f"{run['faults_s']} s", run["verdict"], findings, lost
+
+
+def with_table(page: Path, rows: Iterable[Sequence[object]]) -> str:
+    """Return the text of a page with new rows in its generated table."""
+    head, *body = (f"| {' | '.join(map(str, row))} |\n" for row in rows)
+    table = "".join([head, "|---" * (head.count("|") - 1) + "|\n", *body])
+    marked = r"(<!-- written by benchmarks/guarantees.py -->\n\n)(\|.*\n)+"
+    text, count = re.subn(marked, lambda match: match[1] + table, page.read_text(encoding="utf-8"))
+    assert count == 1, f"{page} needs one marked table"
+    return text
+
+
+def pages(runs: Sequence[Run]) -> dict[Path, str]:
+    tables = {DOCS / "guarantees.md": result_rows(runs), DATA.with_suffix(".md"): run_rows(runs)}
+    return {page: with_table(page, rows) for page, rows in tables.items()}
+
+
+def chart(runs: Sequence[Run]) -> Figure:
+    """Draw a panel for each column. Every bar has its number, because a single lost message matters."""
+    cells, clusters = totals(runs), list(dict.fromkeys(run["cluster"] for run in runs))
+    figure = Figure(figsize=(WIDTH, 5.6), layout="constrained")
+    panels = figure.subplots(ncols=len(COLUMNS), sharey=True, width_ratios=(3, 3, 2, 3))
+    for axes, (name, title) in zip(panels, COLUMNS.items(), strict=True):
+        for place, cluster in enumerate(clusters):
+            shown = {
+                row + (place - (len(clusters) - 1) / 2) * 0.27: cells[workload, cluster]
+                for row, workload in enumerate(ADVICE)
+                if (workload, cluster) in cells and (name != "reordered" or workload == "ordered")
+            }
+            shares = [100 * cell[name] / cell["acknowledged"] for cell in shown.values()]
+            bars = axes.barh(list(shown), shares, height=0.24, color=series_colour(place), label=cluster)
+            labels = [f"{cell[name]:,}" for cell in shown.values()]
+            axes.bar_label(bars, labels, padding=2, size=7.5, color=series_colour(place))
+        axes.set_title(title, loc="left", weight="bold", size=9.5)
+        axes.set_xlim(0, max(1, axes.dataLim.x1 * 1.3))
+        axes.xaxis.set_major_formatter("{x:g}%")
+        axes.locator_params(axis="x", nbins=3)
+        axes.grid(axis="x")
+    panels[0].set_yticks(range(len(ADVICE)), list(ADVICE), color=colour("ink"))
+    panels[0].set_ylim(len(ADVICE) - 0.5, -0.5)
+    figure.legend(*panels[0].get_legend_handles_labels(), loc="outside upper center", ncols=len(clusters))
+    note = "Bars: share of the acknowledged messages, with a scale for each panel. Numbers: messages."
+    figure.supxlabel(note, size=8.5, color=colour("muted"))
+    return figure
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--measure", type=Path, metavar="FOLDER", help="do the runs, and save them in this folder")
+    if folder := parser.parse_args().measure:
+        folder.mkdir(parents=True, exist_ok=True)
+        measured = [run for cluster in CLUSTERS for run in hunt(folder, *cluster)]
+        DATA.write_text("[\n" + ",\n".join(map(json.dumps, measured)) + "\n]\n")
+    runs = json.loads(DATA.read_text())
+    for page, text in pages(runs).items():
+        page.write_text(text, encoding="utf-8")
+    with fixed_settings():
+        (DOCS / "guarantees.png").write_bytes(save_figure("guarantees", chart(runs))["guarantees.png"])
+
+
+if __name__ == "__main__":
+    main()

@@ -35,6 +35,8 @@ MAY = {
     "fixtures/failure.py": "when a test began, as a date to compare with logs",
     "ops/diagnosis.py": "it is what is measured: how far a broker's clock is off",
     "history/history.py": "when a history began, as a date; its times are of the monotonic clock",
+    "load/workloads.py": "whether a stored message is new, which its date of birth shows",
+    "client/pop.py": "when a request was born, a field of it",
     "load/runner.py": "when a load began, as words",
     "artifacts/run_folder.py": "when a report was written, as words",
     "artifacts/collect.py": "when a sample was taken, as a date to be held against brokers' logs",

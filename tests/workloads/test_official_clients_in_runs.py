@@ -35,8 +35,6 @@ def passed(plan: RunPlan, faults: Faults, folder: Path) -> dict[str, dict[str, i
     "plan",
     [
         pytest.param(replace(JAVA, version="5.5.1"), id="java", marks=pytest.mark.long),
-        # On 5.5, the dead letters of this client are lost.
-        pytest.param(replace(NATIVE, version="5.3.2"), id="native", marks=pytest.mark.long),
         pytest.param(GRPC, id="grpc"),
     ],
 )
@@ -45,9 +43,18 @@ def test_every_workload_of_a_driver_passes_without_faults(plan: RunPlan, tmp_pat
     assert set(counts) == {name for name, kind in WORKLOADS.items() if plan.driver in kind.drivers}
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("version", "workload"), [("4.9.8", "all"), ("5.5.1", "plain,ordered,delayed,timer")])
+def test_the_workloads_of_the_cpp_client_pass_without_faults(version: str, workload: str, tmp_path: Path) -> None:
+    """RocketMQ 5 loses the dead letters of this client, so ``retry`` fails there."""
+    plan = replace(NATIVE, mode="single", version=version, workload=workload)
+    assert len(passed(plan, Schedule((), quiet_s=1), tmp_path)) == 4
+
+
 def test_lost_answers_to_the_java_client_cause_no_false_alarm(tmp_path: Path) -> None:
     step = Step(create_fault("lost-ack", times=0), gap_s=0, hold_s=2)
-    passed(replace(JAVA, mode="single", workload="batch,ordered,transaction"), Schedule((step,)), tmp_path)
+    plan = replace(JAVA, version="5.5.1", mode="single", workload="batch,ordered,transaction")
+    passed(plan, Schedule((step,)), tmp_path)
 
 
 def test_copies_from_hidden_retries_are_only_counted(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@ package rmqkit.driver;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
+import java.lang.invoke.MethodHandles;
 import java.nio.charset.StandardCharsets;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -35,6 +36,8 @@ public final class Main {
     }
 
     public static void main(String[] args) throws Exception {
+        // On Java 8, the fastjson2 of 5.5.1 fails with "Invalid caller" if it is loaded before this class is initialized.
+        MethodHandles.lookup();
         PrintStream out = System.out;
         System.setOut(System.err); // output of libraries must not get between the lines
         Output output = new Output(out);

@@ -545,12 +545,14 @@ class Workloads:
                 )
             return False
 
-        def probe() -> bool:
+        def probe() -> bool | Pending:
             missing.difference_update([pair for pair in missing if has_new_message(*pair)])
-            return not missing
+            return not missing or Pending(str(missing))
 
         with suppress(WaitTimeoutError), ChannelPool(security=self.clients.security) as pool:
             wait_until(probe, label="every group has new messages", timeout_s=self._timeout_s, interval_s=0.5)
+            for sender in self._senders:  # a message can be read before its acknowledgement arrives
+                sender.wait_all_served(timeout_s=self._timeout_s)
 
     def run_for(self, seconds: float) -> None:
         """Let the traffic run for ``seconds``. Raises the first error of a thread."""

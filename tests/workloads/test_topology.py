@@ -96,3 +96,11 @@ def test_fixtures_locate_and_load_tell_two_groups_apart(tmp_path: Path) -> None:
     load = load_history(tmp_path / "h")
     assert {record.broker_group for record in load.offsets()} == set(GROUPS)
     assert not judge(load, Thresholds(ordered=True)).violations
+
+
+def test_a_run_waits_until_its_workload_has_reached_each_group(tmp_path: Path) -> None:
+    """The first eight messages have keys of one group."""
+    cluster = "--version 4.9.8 --backend process --mode single --groups 2"
+    traffic = "--workload ordered --acked 1 --rate 5 --threads 1"
+    verdict = rmqkit(tmp_path, f"chaos {cluster} {traffic} --faults none --duration 0.1")["verdict"]
+    assert (verdict["doubts"], verdict["violations"]) == ([], [])

@@ -555,10 +555,14 @@ def download(
         waiting.put(path)
     try:
         # A blocked download cannot be cancelled, so nothing waits for these threads, and they write no files.
-        for _ in range(_PARALLEL_DOWNLOADS):
-            threading.Thread(target=work, name="rmqkit-download", daemon=True).start()
+        # The list keeps them alive: Python ignores a Ctrl-C that arrives while it disposes of a thread.
+        threads = [
+            threading.Thread(target=work, name="rmqkit-download", daemon=True) for _ in range(_PARALLEL_DOWNLOADS)
+        ]
+        for thread in threads:
+            thread.start()
         for number in range(len(files) - len(missing) + 1, len(files) + 1):
-            if isinstance(result := results.get(), Exception):
+            if isinstance(result := _next_result(results), Exception):
                 raise result
             file = into / result[0]
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -567,6 +571,12 @@ def download(
             on_file(file.name, number)
     finally:
         stopped.set()
+
+
+def _next_result(results: SimpleQueue[tuple[str, bytes] | Exception]) -> tuple[str, bytes] | Exception:
+    while True:
+        with suppress(Empty):  # a signal that another thread receives would not end a wait without a timeout
+            return results.get(timeout=0.2)
 
 
 def _tls_context(ca_bundle: Path | None) -> ssl.SSLContext:

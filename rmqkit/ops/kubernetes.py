@@ -145,6 +145,7 @@ WHY_NO_PULL: Final = "No public registry has this image: load it on the nodes, o
 WHY_READINESS_PROBE: Final = """\
 Checks that the process listens on its ports. There is no liveness probe: a process that exits is restarted anyway, and
 one that is checking a large store after a crash must not be interrupted."""
+WHY_SHARED_PROCESSES: Final = "Otherwise Java is process 1, which ignores SIGKILL and SIGSTOP from inside the pod."
 WHY_BUDGET: Final = "Draining nodes stops only one of these pods at a time."
 
 
@@ -267,12 +268,13 @@ def _stateful_set(plan: DeploymentPlan, workload: Workload) -> str:
     restart the replicas in the order of their numbers, whichever of them leads.
     """
     labels = _pod_labels(plan, workload)
+    environment = {layout.LABEL_ENVIRONMENT: plan.deployment.environment.value}  # not in selectors: they cannot change
     spec: dict[str, Node] = {
         "replicas": 1,
         "serviceName": workload.name,
         "selector": {"matchLabels": labels},
         "updateStrategy": Commented({"type": "OnDelete"}, WHY_ON_DELETE),
-        "template": {"metadata": {"labels": labels}, "spec": _pod(plan, workload)},
+        "template": {"metadata": {"labels": labels | environment}, "spec": _pod(plan, workload)},
     }
     if workload.host.store == "volume" or not _uses_host_network(plan):
         spec["volumeClaimTemplates"] = [_claim(plan, workload)]
@@ -292,6 +294,7 @@ def _pod(plan: DeploymentPlan, workload: Workload) -> Mapping[str, Node]:
     pod: dict[str, Node] = {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
+        "shareProcessNamespace": Commented(value=True, comment=WHY_SHARED_PROCESSES),
         "terminationGracePeriodSeconds": 30,
         "securityContext": {
             "runAsNonRoot": True,

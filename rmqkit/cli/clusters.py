@@ -45,7 +45,7 @@ from rmqkit.history import History
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
 from rmqkit.replication import MODES, mode_of
-from rmqkit.runs.options import broker_keys
+from rmqkit.runs.options import ALLOW_FAULTS, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
@@ -204,7 +204,7 @@ def create_topic(
     timeout: Timeout = None,
 ) -> int:
     """Creates the topic in every broker group, and waits until every NameServer knows it."""
-    with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
+    with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
         topics.create_topic(target, name, queues=queues, message_type=message_type, force=force)
         shapes: dict[str, list[str]] = {}
         for group in target.peer_set.groups:
@@ -229,7 +229,7 @@ def create_consumer_group(
     """Brokers with autoCreateSubscriptionGroup=false serve only groups that were created. Creates the group in every
     broker group, and waits until the followers have copied it. An existing group keeps its settings.
     """
-    with connect(cluster.cluster_name, cluster.settings(timeout_s=timeout)) as target:
+    with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
         state = "created" if topics.create_consumer_group(target, name) else "already exists"
         say(f"consumer group {name}: {state} in {' and '.join(target.peer_set.groups)}")
     return EXIT_OK
@@ -242,6 +242,7 @@ def kill_leader(
     ] = None,
     *,
     cluster: ClusterOptions,
+    allow_faults: Annotated[bool, typer.Option("--allow-faults", help=ALLOW_FAULTS.help)] = False,
     project: Project = None,
     engine: Engines = None,
     group: Group = None,
@@ -252,17 +253,20 @@ def kill_leader(
     """Sends SIGKILL to the leader, waits until a new leader accepts messages, and restarts the killed broker. With
     --namesrv, you must also pass --project.
     """
-    if spec is not None and (cluster.namesrv, cluster.cluster_name, project) != (None, None, None):
+    if spec is not None and (cluster.given or project is not None):
         raise UsageError(
-            "cluster.yaml and --namesrv, --project or --cluster name two clusters", hint="give one of them"
+            "cluster.yaml and --namesrv, --namespace, --project or --cluster name two clusters", hint="give one of them"
         )
     if engine and spec is None:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit kill-leader cluster.yaml --engine …")
     settings = cluster.settings(timeout_s=timeout)
     if project is not None and settings.namesrv is None:
         raise UsageError("--project needs --namesrv", hint="give the NameServers of that project, too")
+    NamespaceFaultOptions(namespace=cluster.namespace, allow_faults=allow_faults).require_consent()
     with sigterm_as_exception(), ExitStack() as stack:
-        if spec is not None:
+        if cluster.namespace:
+            context = cluster.attach(allow_faults=allow_faults, settings=settings, say=say)
+        elif spec is not None:
             plan, engines = read_deployment(spec), parse_engines(engine)
             context = attach_deployment(
                 plan, engines=engines, timeout_s=settings.timeout_s, security=access_of(settings)
@@ -304,12 +308,18 @@ def logs(
     ] = None,
     *,
     cluster_name: ClusterName = None,
+    kubernetes: NamespaceOptions,
     tail: Annotated[int, typer.Option(help="number of lines from the end of each log")] = 50,
 ) -> int:
-    """Works for clusters that rmqkit started."""
+    """Works for clusters that rmqkit started, and on Kubernetes."""
     if tail < 0:
         raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
-    with attach_own_cluster(cluster_name, read_settings(), revert_faults=False) as cluster:
+    settings = ClusterOptions(cluster_name=cluster_name, namespace=kubernetes.namespace).settings()
+    with (
+        kubernetes.attach(for_logs=True, settings=settings, say=say)
+        if kubernetes.namespace
+        else attach_own_cluster(cluster_name, settings, revert_faults=False)
+    ) as cluster:
         services = cluster.services
         peers = [peer.service for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
         selected = peers or [name for name in services if name == target or (target is None and name != NET_SERVICE)]

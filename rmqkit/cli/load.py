@@ -190,16 +190,20 @@ def _run(
 
     @contextmanager
     def open_target() -> Iterator[Target]:
-        if settings.namesrv is None:
+        if settings.namesrv is None and not options.namespace:
             question = "Kill its leader during the load?" if kill is not None and not yes else ""
             with attach_own_cluster(options.cluster_name, settings, question=question) as cluster:
                 yield Target(nameservers=tuple(cluster.nameservers), cluster=cluster, security=cluster.security)
         elif kill is not None or (send is not None and JAVA in send.drivers):
             option = "--kill-leader-at" if kill else "--driver java"
+            naming = "--namespace" if options.namespace else "--namesrv"
             raise ReadOnlyClusterError(
-                f"{option} needs a cluster that rmqkit started, but --namesrv names another one",
+                f"{option} needs a cluster that rmqkit started, but {naming} names another one",
                 hint="start one with `rmqkit up`, and name it with --cluster",
             )
+        elif settings.namesrv is None:
+            with options.attach(settings=settings, say=say) as cluster:
+                yield Target.of(cluster)
         else:
             yield Target(nameservers=tuple(split_addresses(settings.namesrv)), security=access_of(settings))
 

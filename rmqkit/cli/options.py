@@ -18,7 +18,15 @@ from typing import Annotated, Any, Final, get_type_hints
 import typer
 
 from rmqkit.errors import UsageError
-from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, check_duration, declared_options, option_name
+from rmqkit.runs.options import (
+    BACKEND,
+    GROUP,
+    MAX_OUTAGE,
+    NamespaceOptions,
+    check_duration,
+    declared_options,
+    option_name,
+)
 from rmqkit.settings import Settings
 from rmqkit.timing import heartbeat_ms
 
@@ -85,19 +93,25 @@ Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="print all detail
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterOptions:
+class ClusterOptions(NamespaceOptions):
     """The options that select a running cluster and connect to it."""
 
     namesrv: Namesrv = None
     cluster_name: ClusterName = None
     client_config: ClientConfig = None
 
+    @property
+    def given(self) -> list[str]:
+        """The options that were used to name a cluster."""
+        values = {"--namesrv": self.namesrv, "--cluster": self.cluster_name, "--namespace": self.namespace}
+        return [option for option, value in values.items() if value is not None]
+
     def settings(self, **others: object) -> Settings:
-        """Return the settings of this command. Their ``namesrv`` is None if rmqkit runs the cluster."""
-        if self.namesrv is not None and self.cluster_name is not None:
-            raise UsageError("--namesrv and --cluster name two clusters", hint="give one of them")
+        """Return the settings of this command. Their ``namesrv`` is None if the cluster is named otherwise."""
+        if len(self.given) > 1:
+            raise UsageError(f"{' and '.join(self.given[:2])} name two clusters", hint="give one of them")
         settings = read_settings(namesrv=self.namesrv, client_config=self.client_config, **others)
-        return settings if self.cluster_name is None else replace(settings, namesrv=None)
+        return replace(settings, namesrv=self.namesrv) if self.given else settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

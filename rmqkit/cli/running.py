@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from rmqkit.cli.options import read_settings
+from rmqkit.cli.options import ClusterOptions, read_settings
 from rmqkit.cli.output import say
 from rmqkit.client.access import access_of
 from rmqkit.cluster.ownership import started_from
@@ -105,10 +105,12 @@ def attach_own_cluster(
         yield cluster
 
 
-def connect(cluster_name: str | None, settings: Settings) -> AbstractContextManager[Cluster]:
-    """Attach to the NameServers in the settings, or else to rmqkit's cluster ``cluster_name``. Changes nothing."""
+def connect(options: ClusterOptions, settings: Settings, *, default_name: str = "") -> AbstractContextManager[Cluster]:
+    """Attach to a namespace, to the NameServers in the settings, or else to a cluster of rmqkit, without faults."""
     from rmqkit.cluster.cluster import Cluster  # noqa: PLC0415 - `rmqkit status` does not need it
 
+    if options.namespace:
+        return options.attach(settings=settings, say=say)
     if settings.namesrv is None:
-        return attach_own_cluster(cluster_name, settings, revert_faults=False)
+        return attach_own_cluster(options.cluster_name or default_name or None, settings, revert_faults=False)
     return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, security=access_of(settings))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import asdict, replace
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -20,19 +20,31 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.options import command_line
+from rmqkit.runs.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import OnResult, RunRecorder
 from rmqkit.runs.rehearsal import Rehearsal
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.start import run_plan
 
-RunningCluster = Annotated[
-    str | None, typer.Option("--cluster", help="use this running rmqkit cluster instead of a new one")
-]
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunningCluster(NamespaceFaultOptions):
+    """The options that replace the new cluster of a run."""
+
+    cluster: Annotated[str | None, Option("use this running rmqkit cluster instead of a new one")] = None
+
+    def open(self, plan: RunPlan) -> AbstractContextManager[Cluster] | None:
+        if self.namespace is None:
+            return None if self.cluster is None else attach_own_cluster(self.cluster, plan.settings())
+        if self.cluster is not None:
+            raise UsageError("--cluster and --namespace name two clusters", hint="give one of them")
+        reject_cluster_options(RunPlan, plan.changed(), "--namespace names a running cluster")
+        self.require_consent()
+        return self.attach(allow_faults=self.allow_faults, settings=plan.settings(), say=say)
 
 
-def drill(*, plan: RunPlan, cluster: RunningCluster = None, output: OutputOptions, verbose: Verbose = False) -> int:
+def drill(*, plan: RunPlan, cluster: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:
     """Sends messages, kills the leader, restarts it, and reads every replica.
     Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
@@ -46,7 +58,7 @@ def chaos(
         Path | None, typer.Option(help="JSON file with faults to inject instead of random ones")
     ] = None,
     plan: RunPlan,
-    cluster: RunningCluster = None,
+    cluster: RunningCluster,
     output: OutputOptions,
     verbose: Verbose = False,
 ) -> int:
@@ -121,20 +133,21 @@ def _is_given(name: str, output: OutputOptions) -> bool:
 def _run_plan(
     plan: RunPlan,
     faults: Faults,
-    name: str | None,
+    running: RunningCluster,
     output: OutputOptions,
     *,
     verbose: bool,
     schedule: Path | None = None,
 ) -> int:
-    """Run a plan on the cluster ``name``, or on a new one. ``schedule`` is the file that ``faults`` came from."""
+    """Run a plan on a running cluster, or on a new one. ``schedule`` is the file that ``faults`` came from."""
 
     def repeat(recorder: RunRecorder) -> str:
         chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}
-        return command_line(recorder.command, **chosen, **recorder.plan.changed(), cluster=name)
+        place = {name: value for name, value in asdict(running).items() if value}
+        return command_line(recorder.command, **chosen, **recorder.plan.changed(), **place)
 
-    cluster = None if name is None else attach_own_cluster(name, plan.settings())
-    last_step = "taking the cluster down" if name is None else "done; the cluster is still running"
+    cluster = running.open(plan)
+    last_step = "taking the cluster down" if cluster is None else "done; the cluster is still running"
     return _run(partial(run_plan, plan, faults, cluster=cluster), repeat, output, verbose=verbose, last_step=last_step)
 
 
@@ -179,12 +192,12 @@ def _run(
 
 def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose: bool) -> None:
     if as_json:
-        show_json({"build": str(cluster.build_info()), "timing": cluster.timing, **result.as_dict()})
+        show_json({"build": cluster.describe_build(), "timing": cluster.timing, **result.as_dict()})
         return
     timing = cluster.peer_set.replication.describe_timing(cluster.timing)
     lines = [*result_lines(result.verdict, result.timelines), *bug_lines(result.known_bugs), "", f"timing: {timing}"]
     if verbose:
-        lines.append(f"build: {cluster.build_info()}")
+        lines.append(f"build: {cluster.describe_build()}")
         lines += detail_lines(
             result.verdict, result.timelines, result.outages, locations=result.locations, unread=result.unread
         )

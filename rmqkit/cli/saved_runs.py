@@ -172,9 +172,9 @@ def locate(
     recorded_name = saved.about_cluster("name") if saved else ""
     with sigterm_as_exception(), ExitStack() as stack:
         try:
-            target = stack.enter_context(connect(cluster.cluster_name or recorded_name or None, settings))
+            target = stack.enter_context(connect(cluster, settings, default_name=recorded_name))
         except (NotFoundError, EngineError) as error:
-            other_cluster = settings.namesrv is not None or cluster.cluster_name not in (None, recorded_name)
+            other_cluster = settings.namesrv or cluster.namespace or cluster.cluster_name not in (None, recorded_name)
             if other_cluster or saved is None or not recorded_name:
                 raise
             locations = _recorded_locations_of(saved, message_ids, error, stores=stores)

@@ -15,7 +15,7 @@ import typer
 
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_json
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json
 from rmqkit.cli.running import choose_cluster, running_clusters
 from rmqkit.cli.status_table import show_overview, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
@@ -69,7 +69,7 @@ def status(
             hint="rmqkit status --namesrv host:port --consumer-group NAME",
         )
     if spec is not None:
-        if watch or list_clusters or (cluster.namesrv, cluster.cluster_name) != (None, None):
+        if watch or list_clusters or cluster.given:
             raise UsageError(
                 "with a cluster.yaml, status only takes --engine, --client-config, --wait, --wide and --json",
                 hint="to watch a deployment, name its NameServers: rmqkit status --namesrv host:port --watch",
@@ -78,7 +78,7 @@ def status(
     if engine:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit status cluster.yaml --engine host=ssh://…")
     if list_clusters:
-        if watch or as_json or (cluster.namesrv, cluster.cluster_name) != (None, None):
+        if watch or as_json or cluster.given:
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
         show([str(running) for running in running_clusters()] or ["no rmqkit cluster is running"])
         return EXIT_OK
@@ -109,8 +109,16 @@ def _cluster_status(
     settings = options.settings()
     security, grpc_endpoint = access_of(settings), ""
     with ExitStack() as stack:
-        if settings.namesrv is not None:
-            running, nameservers = None, split_addresses(settings.namesrv)
+        running, nameservers = None, split_addresses(settings.namesrv or "")
+        if options.namespace:
+            from rmqkit.cluster.backends.kubernetes import KubernetesBackend  # noqa: PLC0415 - rarely needed
+
+            backend = KubernetesBackend(
+                options.namespace, context=options.kube_context, selector=options.selector, say=say
+            )
+            stack.enter_context(backend).undo_abandoned()
+            nameservers, security = backend.nameservers(), backend.access(settings)
+        if options.namespace or settings.namesrv is not None:
             pool = stack.enter_context(ChannelPool(security=security))
             peer_set = _find_peers(pool, nameservers) if watch else PeerSet(())
         else:

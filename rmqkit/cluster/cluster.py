@@ -99,6 +99,8 @@ class Cluster:
         self.interceptor: Interceptor | None = None
         """Set during the block of ``intercept``."""
         self._redirected_to: Interceptor | None = None
+        self.forward: Callable[[], str] | None = None
+        """Behind a tunnel: makes the cluster reachable for other clients, and returns their NameServer addresses."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()
@@ -300,6 +302,20 @@ class Cluster:
             return self.read_only_reason or "this cluster is attached by NameServer address only, so it is read-only"
         return self.backend.unsupported_reason(feature, self.name)
 
+    def obstacle(self, action: str, *services: str) -> str:
+        """Return why an action is impossible for one of these services; else "". See :meth:`Backend.obstacle`."""
+        known = (name for name in services if name in self._process_ids)
+        return next(filter(None, (self._backend_for(n).obstacle(action, self._process_ids[n]) for n in known)), "")
+
+    def host_of(self, target: Peer | str) -> str:
+        """Return the machine of a peer or NameServer: its node or its address; "" if that is unknown."""
+        service = target.service if isinstance(target, Peer) else target
+        if self.backend and service in self._process_ids and (node := self.backend.host_of(self._process_ids[service])):
+            return node
+        if isinstance(target, Peer):
+            return (target.address or "").rpartition(":")[0]
+        return self.nameserver_hosts.get(target, "")
+
     def kill(self, peer: Peer | str) -> None:
         """Kill a peer with SIGKILL. It stays down until :meth:`start_process`."""
         self._expect(peer, down=True)
@@ -365,7 +381,9 @@ class Cluster:
     @property
     def namesrv_addr(self) -> str:
         """The addresses of the NameServers in the format of RocketMQ's clients: ``host:port;host:port``."""
-        return self._redirected_to.namesrv_addr if self._redirected_to else ";".join(self.nameservers)
+        if self._redirected_to:
+            return self._redirected_to.namesrv_addr
+        return self.forward() if self.forward else ";".join(self.nameservers)
 
     @contextmanager
     def redirecting_clients(self) -> Iterator[None]:
@@ -469,6 +487,10 @@ class Cluster:
             )
         return self._build_info
 
+    def describe_build(self) -> str:
+        """Return :meth:`build_info` as a line for results."""
+        return str(self.build_info() or "not started by rmqkit")
+
     # ---- waiting ----------------------------------------------------------------------------------------
 
     def wait_ready(
@@ -522,7 +544,7 @@ class Cluster:
             self.peer_set,
             self.nameservers,
             group=name,
-            timeout_s=timeout_s or self.timeout_s,
+            timeout_s=timeout_s or self.timeout_s + (self.backend.restart_delay_s if self.backend else 0),
             write=bool(self._process_ids),
             alive=alive or self.check_alive,
             restart=self._restart_out_of_sync if self.spec is not None else None,

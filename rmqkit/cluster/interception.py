@@ -50,7 +50,10 @@ def intercept(
     if cluster.interceptor is not None:
         raise UsageError("this cluster already has an interceptor", hint="use cluster.interceptor")
     if cluster.security.tls is not None:
-        raise NotSupportedError("the interceptor cannot read TLS", hint="use a cluster without TLS for message faults")
+        hint = "use a cluster without TLS for message faults"
+        if cluster.security.tunnel is not None:
+            hint += "; without them, other clients than rmqkit's own can use TLS from a Job inside the cluster"
+        raise NotSupportedError("the interceptor cannot read TLS", hint=hint)
     if not check_advertise(advertise).is_loopback:
         info = cluster.build_info()
         say(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
@@ -67,7 +70,9 @@ def intercept(
         ]
         has_acl = cluster.security.credentials is not None
         interceptor = stack.enter_context(
-            Interceptor(endpoints, history=history or History(), say=say, access_control=has_acl)
+            Interceptor(
+                endpoints, history=history or History(), say=say, access_control=has_acl, tunnel=cluster.security.tunnel
+            )
         )
         if any(len(endpoint.servers) > 1 for endpoint in endpoints):
             stack.enter_context(_following_masters(cluster, interceptor))

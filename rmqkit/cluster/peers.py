@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -105,9 +106,23 @@ def from_configs(configs: Iterable[tuple[Mapping[str, str], str]]) -> PeerSet:
 
 
 def _seen_from(address: str, leadership_addresses: str) -> str:
-    """Return leadership addresses for clients. 127.0.0.1 in broker.conf is the network of the broker at ``address``."""
-    host, rafts = address.rpartition(":")[0], split_addresses(leadership_addresses)
-    return ";".join(f"{host}:{raft.rpartition(':')[2]}" if raft.startswith("127.") else raft for raft in rafts)
+    """Return leadership addresses for clients. In broker.conf, they are relative to the broker at ``address``.
+
+    127.0.0.1 is that broker's network. On Kubernetes, ``service`` and ``pod.service`` are in its namespace.
+    """
+    own = address.rpartition(":")[0]
+    domain = re.search(r"(\.[^.]+)\.svc(\..*)?$", own)
+
+    def qualified(host: str) -> str:
+        if host.startswith("127."):
+            return own
+        if domain and re.fullmatch(r"[\w-]+(\.[\w-]+)?", host) and not host.endswith(domain[1]):
+            is_relative = "." not in host or host.split(".")[1] == own.split(".")[1]
+            return host + domain[0] if is_relative else host
+        return host
+
+    parts = (raft.rpartition(":") for raft in split_addresses(leadership_addresses))
+    return ";".join(f"{qualified(host)}{colon}{port}" for host, colon, port in parts)
 
 
 def discover(pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float = 3.0) -> PeerSet:

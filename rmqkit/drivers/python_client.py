@@ -477,6 +477,8 @@ def _native_nameservers(target: Target) -> str:
             "the native driver does not sign requests, and this cluster requires accounts (aclEnable)",
             hint="use the built-in driver",
         )
+    if (cluster := target.cluster) and cluster.forward and target.nameservers == cluster.nameservers:
+        return cluster.forward()
     return ";".join(target.nameservers)
 
 

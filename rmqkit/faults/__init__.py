@@ -41,6 +41,8 @@ from rmqkit.faults.network import MinorityPartition as MinorityPartition
 from rmqkit.faults.network import PacketLoss as PacketLoss
 from rmqkit.faults.network import Ring as Ring
 from rmqkit.faults.network import SlowNetwork as SlowNetwork
+from rmqkit.faults.pods import DeletePod as DeletePod
+from rmqkit.faults.pods import Drain as Drain
 from rmqkit.faults.process import Kill as Kill
 from rmqkit.faults.process import NameServerKill as NameServerKill
 from rmqkit.faults.process import NameServerPause as NameServerPause

@@ -87,6 +87,8 @@ class Fault(abc.ABC):
     targets_are_cut_off: ClassVar[bool] = False
     """Whether the targets still run but are excluded from the quorum, as with ``Isolate``. Later faults treat them as
     down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
+    action: ClassVar[str] = ""
+    """What the fault does to a process, if not every process allows it; see ``Backend.obstacle``."""
     own_clusters_only: ClassVar[bool] = False
     """Whether the fault needs a cluster that rmqkit started."""
     docker_requirement: ClassVar[str] = ""
@@ -114,7 +116,13 @@ class Fault(abc.ABC):
             return cluster.read_only_reason or READ_ONLY
         if self.own_clusters_only and cluster.spec is None:
             return NOT_STARTED_HERE
+        if self.action and (reason := cluster.obstacle(self.action, *self.candidates(cluster))):
+            return reason
         return self.unsupported_by_processes() if cluster.unsupported_reason(Feature.CONTAINERS) else ""
+
+    def candidates(self, cluster: Cluster) -> Sequence[str]:
+        """Return the services that may become targets, and must therefore allow ``action``."""
+        return [peer.service for peer in cluster.peers]
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
         """Return the groups that must be healthy before the fault and recover after it. By default all."""
@@ -245,17 +253,17 @@ class PeerFault(Fault):
 
 
 def hosts_of(cluster: Cluster) -> dict[str, list[Peer | str]]:
-    """Return the brokers and NameServers of each host that has a broker, by the host's address.
+    """Return the brokers and NameServers of each host that has a broker, by its address or its node's name.
 
     If all brokers share one machine, host "0" has the first broker of every group and the first NameServer, and so on.
     """
     hosts: dict[str, list[Peer | str]] = {}
-    places = {peer: peer.address.rpartition(":")[0] for peer in cluster.peers if peer.address}
+    places = {peer: cluster.host_of(peer) for peer in cluster.peers if peer.address}
     is_local = len(set(places.values())) == 1
     for peer, host in places.items():
         hosts.setdefault(str(cluster.peer_set.of(peer.group).index(peer)) if is_local else host, []).append(peer)
     for number, name in enumerate(cluster.nameserver_services):
-        hosts.get(str(number) if is_local else cluster.nameserver_hosts.get(name, ""), []).append(name)
+        hosts.get(str(number) if is_local else cluster.host_of(name), []).append(name)
     return hosts
 
 

@@ -44,6 +44,7 @@ class Kill(ProcessFault):
     """Kill peers with SIGKILL. The revert starts them again, with their stores."""
 
     kind: ClassVar[str] = "kill"
+    action: ClassVar[str] = "kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         return apply_to_all(self.processes(cluster, targets), cluster.kill, cluster.start_process)
@@ -57,6 +58,7 @@ class Stop(ProcessFault):
     """
 
     kind: ClassVar[str] = "stop"
+    action: ClassVar[str] = "stop"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         return apply_to_all(
@@ -79,6 +81,7 @@ class Restart(ProcessFault):
     """
 
     kind: ClassVar[str] = "restart"
+    action: ClassVar[str] = "kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Kill and start each target. The revert starts them once more, which does nothing to a running peer."""
@@ -99,6 +102,7 @@ class Pause(ProcessFault):
     """
 
     kind: ClassVar[str] = "pause"
+    action: ClassVar[str] = "pause"
 
     def min_duration_s(self, cluster: Cluster) -> float:  # noqa: ARG002
         """Return a time that is longer than the pauses that a healthy JVM has anyway."""
@@ -117,6 +121,7 @@ class RollingRestart(Fault):
     """
 
     kind: ClassVar[str] = "rolling-restart"
+    action: ClassVar[str] = "stop"
     applies_quickly: ClassVar[bool] = False
     group: str | None = None
 
@@ -226,6 +231,9 @@ class NameServerFault(Fault):
             )
         return ""
 
+    def candidates(self, cluster: Cluster) -> Sequence[str]:
+        return cluster.nameserver_services
+
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
         self.names(cluster)  # rejects an unknown name before anything is changed
         return ()
@@ -262,6 +270,7 @@ class NameServerKill(NameServerFault):
     """Kill NameServers with SIGKILL. The revert starts them again, with empty tables."""
 
     kind: ClassVar[str] = "nameserver-kill"
+    action: ClassVar[str] = "kill"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
         return apply_to_all(self.names(cluster), cluster.kill, cluster.start_process)
@@ -272,6 +281,7 @@ class NameServerPause(NameServerFault):
     """Freeze NameServers. The revert resumes them, with their old tables."""
 
     kind: ClassVar[str] = "nameserver-pause"
+    action: ClassVar[str] = "pause"
 
     def min_duration_s(self, cluster: Cluster) -> float:
         """Return how often brokers register (registerNameServerPeriod). Clients keep their routes for longer."""

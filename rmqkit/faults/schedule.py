@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
-from rmqkit.faults import disk_clock, message, network, process, upgrade
+from rmqkit.faults import disk_clock, message, network, pods, process, upgrade
 from rmqkit.faults.fault import ALL_GROUPS, HOST, ROLES, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
 
@@ -41,11 +41,13 @@ def _find_faults(*modules: ModuleType, first: str = "") -> dict[str, Any]:
 FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(process, network, disk_clock, first=_SEED_ORDER)
 """Every cluster fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
 MESSAGE_FAULTS: Final[Mapping[str, type[message.MessageFault]]] = _find_faults(message)
+POD_FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(pods)
+"""These need Kubernetes and further permissions, so ``all`` does not include them."""
 _REPLACEMENTS: Final = _find_faults(upgrade)
 """These are never reverted, so only a schedule can name them."""
 ALIASES: Final = {"partition": network.Isolate.kind}
 ALL_FAULTS: Final = "all"
-NAMES: Final = (*sorted({*FAULTS, *MESSAGE_FAULTS, *ALIASES}),)
+NAMES: Final = (*sorted({*FAULTS, *MESSAGE_FAULTS, *POD_FAULTS, *ALIASES}),)
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
@@ -62,7 +64,7 @@ def parse_kind(name: str) -> type[Fault]:
         matches = get_close_matches(name, NAMES, n=1, cutoff=0.8)
         suggestion = f"did you mean {matches[0]}? " if matches else ""
         raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(NAMES)}")
-    return MESSAGE_FAULTS.get(name) or FAULTS[ALIASES.get(name, name)]
+    return MESSAGE_FAULTS.get(name) or POD_FAULTS.get(name) or FAULTS[ALIASES.get(name, name)]
 
 
 def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault]]:

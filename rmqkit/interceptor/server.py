@@ -8,11 +8,12 @@ import struct
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-from rmqkit.errors import MachineError, UsageError, WaitTimeoutError, WireError, printable
+from rmqkit.errors import ConnectFailedError, MachineError, UsageError, WaitTimeoutError, WireError, printable
 from rmqkit.history import History
 from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
 from rmqkit.interceptor.consumers import COMMIT_TIMEOUT_S
@@ -21,7 +22,7 @@ from rmqkit.interceptor.exchange import Trigger
 from rmqkit.interceptor.producers import Send
 from rmqkit.resources import Closing
 from rmqkit.signals import signals_deferred
-from rmqkit.transport.connect import parse_address
+from rmqkit.transport.connect import Tunnel, parse_address
 from rmqkit.waiting import Pending, wait_until
 
 T = TypeVar("T")
@@ -49,16 +50,19 @@ class Interceptor(Closing):
         history: History,
         say: Callable[[str], None],
         access_control: bool = False,
+        tunnel: Tunnel | None = None,
     ) -> None:
         self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
         """The address to give to clients, in place of the NameServers'."""
         self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
         self.grpc_endpoint = ""
         self._loop = asyncio.new_event_loop()
+        # Tunnels to a dead server must not delay the others.
+        self._loop.set_default_executor(ThreadPoolExecutor(256, "rmqkit-tunnel"))
         self._dispatcher = Dispatcher(endpoints, self._loop, history)
         self._shared, self._groups = self._dispatcher.shared, self._dispatcher.groups
         self._shared.checks_signatures = access_control
-        self._listeners = [_Listener(endpoint, self._dispatcher, say) for endpoint in endpoints]
+        self._listeners = [_Listener(endpoint, self._dispatcher, say, tunnel) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
         self._thread.start()
         try:
@@ -275,8 +279,11 @@ class _Socket(asyncio.Protocol):
 class _Listener:
     """Accepts the clients of one endpoint, and gives each its own connection to the server."""
 
-    def __init__(self, endpoint: Endpoint, dispatcher: Dispatcher, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, endpoint: Endpoint, dispatcher: Dispatcher, say: Callable[[str], None], tunnel: Tunnel | None
+    ) -> None:
         self.endpoint = endpoint
+        self._tunnel = tunnel
         self._dispatcher = dispatcher
         self._say = say
         self._warnings: set[str] = set()
@@ -341,9 +348,8 @@ class _Listener:
     async def _connected(self) -> AsyncIterator[_Socket | None]:
         address = self._server_address
         try:
-            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-                _, server = await asyncio.get_running_loop().create_connection(_Socket, *parse_address(address))
-        except OSError:
+            server = await self._connect(address)
+        except (OSError, ConnectFailedError):
             yield None
             return
         self._to_server.add(server)
@@ -352,6 +358,20 @@ class _Listener:
         finally:
             self._to_server.remove(server)
             server.transport.close()
+
+    async def _connect(self, address: str) -> _Socket:
+        loop = asyncio.get_running_loop()
+        if self._tunnel is None:
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                return (await loop.create_connection(_Socket, *parse_address(address)))[1]
+        opening = loop.run_in_executor(None, partial(self._tunnel, address, timeout_s=_CONNECT_TIMEOUT_S))
+        try:
+            stream = await asyncio.shield(opening)
+        except asyncio.CancelledError:
+            with suppress(ConnectFailedError):
+                (await opening).close()
+            raise
+        return (await loop.create_connection(_Socket, sock=stream))[1]
 
     async def _serve(self, client: _Socket) -> None:
         dispatcher = self._dispatcher

@@ -5,10 +5,15 @@ from __future__ import annotations
 import shlex
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, get_args, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
 
 from rmqkit.errors import UsageError
 from rmqkit.spec.security import hide_secrets
+
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    from rmqkit.cluster.cluster import Cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +34,47 @@ class Option:
 BACKEND: Final = Option("docker, process (plain Java), or auto (default): Docker if it is running")
 GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
 MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15s")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NamespaceOptions:
+    """The options that name a cluster on Kubernetes. No variable sets them, so that nobody uses one by accident."""
+
+    namespace: Annotated[str | None, Option("use the cluster in this Kubernetes namespace (docs/kubernetes.md)")] = None
+    kube_context: Annotated[str | None, Option("with --namespace: the context (default: the current one)")] = None
+    selector: Annotated[
+        str | None, Option("with --namespace: the labels of the pods, if there are several clusters")
+    ] = None
+
+    def __post_init__(self) -> None:
+        for name in ("kube_context", "selector", "allow_faults"):
+            if getattr(self, name, None) and self.namespace is None:
+                raise UsageError(f"{option_name(name)} needs --namespace", hint="see docs/kubernetes.md")
+        if "" in (self.namespace, self.kube_context, self.selector):  # an unset variable must not mean the default
+            raise UsageError("--namespace, --kube-context and --selector cannot be empty", hint="is a variable unset?")
+
+    def attach(self, **options: Any) -> AbstractContextManager[Cluster]:
+        """Attach to the namespace. ``options`` are further arguments of ``attach_namespace``."""
+        from rmqkit.cluster.backends.kubernetes import attach_namespace  # noqa: PLC0415 - most commands do not need it
+
+        assert self.namespace is not None
+        return attach_namespace(self.namespace, context=self.kube_context, selector=self.selector, **options)
+
+
+ALLOW_FAULTS: Final = Option("with --namespace: allow faults; the cluster must also be labelled as staging")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NamespaceFaultOptions(NamespaceOptions):
+    """The same options for a command that injects faults."""
+
+    allow_faults: Annotated[bool, ALLOW_FAULTS] = False
+
+    def require_consent(self) -> None:
+        """Raise UsageError if a namespace is named, but faults are not allowed."""
+        if self.namespace is not None and not self.allow_faults:
+            what = f"this command would inject faults into namespace {self.namespace}"
+            raise UsageError(what, hint="if that is intended, add --allow-faults")
 
 
 def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:

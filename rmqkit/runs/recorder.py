@@ -96,7 +96,7 @@ class RunRecorder:
         peers, info = cluster.peer_set.named(self.plan.group), cluster.build_info()
         groups = dict.fromkeys(peer.group for peer in peers.values())
         for group in groups:
-            self.on_progress(f"{cluster.status().group(group).summary} ({info})")
+            self.on_progress(f"{cluster.status().group(group).summary} ({cluster.describe_build()})")
         self.title += f" on {info.short}" if info else ""
         self._cluster = {
             "version": info.version if info else "unknown",
@@ -109,7 +109,7 @@ class RunRecorder:
         }
         self._options = asdict(self.plan) | {  # a replay must not depend on the defaults of its own environment
             "version": cluster.spec.version if cluster.spec else None,
-            "backend": cluster.backend.name if cluster.backend else None,
+            "backend": cluster.backend.name if cluster.backend and cluster.spec else None,
             "mode": cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
             "timing": cluster.spec.timing if cluster.spec else None,
             "timeout_s": cluster.timeout_s,

@@ -1,10 +1,10 @@
-"""A sandbox for the user's service: a new cluster with its topics, behind the interceptor."""
+"""A sandbox for the user's service: a cluster with its topics, behind the interceptor."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, fields, replace
 from typing import Annotated, Any, Final, Self
 
@@ -20,7 +20,7 @@ from rmqkit.faults import Fault, MessageFault
 from rmqkit.faults.process import NameServerFault
 from rmqkit.history import History
 from rmqkit.replication import mode_of
-from rmqkit.runs.options import BACKEND, Option, broker_keys
+from rmqkit.runs.options import BACKEND, NamespaceFaultOptions, Option, broker_keys, reject_cluster_options
 from rmqkit.runs.plan import OnProgress
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LOOPBACK
@@ -32,29 +32,38 @@ PROXY_VERSION: Final = "5.5.1"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SandboxPlan:
+class SandboxPlan(NamespaceFaultOptions):
     """The cluster that a service is tested with. Raises UsageError for an invalid value.
 
     For a field that is None, its ``RMQKIT_*`` environment variable or its default applies.
     """
 
     version: Annotated[
-        str | None, Option(f"RocketMQ version, such as 4.9.8 (default {VERSION}; with --proxy {PROXY_VERSION})")
+        str | None,
+        Option(f"RocketMQ version, such as 4.9.8 (default {VERSION}; with --proxy {PROXY_VERSION})", new_cluster=True),
     ] = None
-    backend: Annotated[str | None, BACKEND] = None
+    backend: Annotated[str | None, replace(BACKEND, new_cluster=True)] = None
     mode: Annotated[
         str | None,
-        Option("replication mode: single (default), dledger (default for a broker fault), controller or master-slave"),
+        Option(
+            "replication mode: single (default), dledger (default for a broker fault), controller or master-slave",
+            new_cluster=True,
+        ),
     ] = None
-    config: Annotated[tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE")] = ()
+    config: Annotated[
+        tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
+    ] = ()
     timing: Annotated[
-        str | None, Option("failover speed: fast (default, with a stable master address) or stock (as in production)")
+        str | None,
+        Option(
+            "failover speed: fast (default, with a stable master address) or stock (as in production)", new_cluster=True
+        ),
     ] = None
     topic: Annotated[
         tuple[str, ...],
         Option("create this topic; repeatable. TYPE is DELAY, FIFO or TRANSACTION (RocketMQ 5)", metavar="NAME[:TYPE]"),
     ] = ()
-    proxy: Annotated[bool, Option("add RocketMQ's proxy for gRPC clients")] = False
+    proxy: Annotated[bool, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = False
     advertise: Annotated[
         str, Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS")
     ] = LOOPBACK
@@ -65,6 +74,9 @@ class SandboxPlan:
     def __post_init__(self) -> None:
         for name in ("config", "topic"):
             object.__setattr__(self, name, tuple(getattr(self, name)))
+        NamespaceFaultOptions.__post_init__(self)
+        if self.namespace:
+            reject_cluster_options(SandboxPlan, self.changed(), "--namespace names a running cluster")
         broker_keys(self.config)
         self.topics()
         heartbeat_ms(self.timing or FAST)
@@ -87,6 +99,8 @@ class SandboxPlan:
 
     def complete(self) -> Self:
         """Return a copy with the values that the environment sets, for a command that repeats a run elsewhere."""
+        if self.namespace:
+            return self
         settings, names = self.settings(), ("version", "backend", "mode", "timing", "proxy")
         return replace(self, **{name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")})
 
@@ -114,21 +128,25 @@ def start_sandbox(
 
     ``faults`` are not injected: they choose the default mode, and the disks and clocks of the brokers. As in
     production, brokers do not create topics by themselves. The interceptor records in ``history``. Raises the errors of
-    ``start_cluster``.
+    ``start_cluster``. If the plan names a namespace, its cluster is used instead, and stays with its topics.
     """
     settings = plan.settings(faults)
-    with start_cluster(
+    starting: AbstractContextManager[Cluster] = start_cluster(
         settings=settings,
         say=say,
         on_progress=on_progress,
         if_supported={name: value for fault in faults for name, value in fault.spec_overrides.items()},
         config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
-    ) as cluster:
+    )
+    if plan.namespace:
+        starting = plan.attach(allow_faults=plan.allow_faults, settings=settings, say=say)
+    with starting as cluster:
         for name, message_type in plan.topics().items():
-            create_topic(cluster, name, message_type=message_type)
+            create_topic(cluster, name, queues=None, message_type=message_type)
         for name in plan.topics():  # a follower that lacks a topic refuses its messages after an election
             wait_topic_everywhere(cluster, name)
-        is_fast = settings.timing == FAST  # not cluster.timing, because a single broker has no timing profiles
+        # A single broker has no timing profiles, so the settings decide for a new cluster.
+        is_fast = (cluster.timing if plan.namespace else settings.timing) == FAST
         with intercept(
             cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy, say=say
         ):

@@ -1,4 +1,4 @@
-"""Run the user's command without a fault, and then under each fault, each time on a new cluster."""
+"""Run the user's command without a fault, and then under each fault, each time in a new sandbox."""
 
 from __future__ import annotations
 
@@ -184,6 +184,8 @@ class TrialRunner:
         if not shutil.which(self.argv[0]):
             hint = "give a program and its arguments after --, without quotes around them: rmqkit run -- mvn -q test"
             raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
+        if self.plan.faults:
+            self.sandbox.require_consent()
         self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
         accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
         self.results = TrialResults(command=shown_command(self.argv), accepted=accepted)
@@ -251,7 +253,7 @@ class TrialRunner:
         history, old_reports = History(), find_reports(self.plan.junit)
         with start_sandbox(self.sandbox, faults=[fault] if fault else [], history=history, say=self.say) as cluster:
             assert cluster.interceptor is not None
-            self.results.build, self.results.addressing = str(cluster.build_info()), cluster.interceptor.addressing
+            self.results.build, self.results.addressing = cluster.describe_build(), cluster.interceptor.addressing
             try:
                 command, hits = self._execute(cluster, fault, choice, log=folder / OUTPUT)
                 cluster.check_alive()  # the tests are not to blame for a broker that crashed
@@ -268,7 +270,7 @@ class TrialRunner:
                     was_aborted=command.was_aborted,
                     unread_reports=unread,
                     duration_s=round(command.duration_s, 3),
-                    mode=cluster.spec.mode if cluster.spec else "",
+                    mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
                     tail=list(command.tail),
                     traces=traces(history, limit=MAX_TRACES),
                 )

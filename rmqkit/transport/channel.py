@@ -26,7 +26,7 @@ from rmqkit.errors import ConnectionLostError, RequestTimeoutError, RmqkitError,
 from rmqkit.protocol.codes import ResponseCode, request_name
 from rmqkit.protocol.frames import FLAG_RESPONSE, Command, FrameDecoder, Request, encode
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import TlsClient, TlsMismatchError, describe_error, dial
+from rmqkit.transport.connect import TlsClient, TlsMismatchError, Tunnel, describe_error, dial
 
 _READ_BYTES = 262_144
 _MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
@@ -67,13 +67,14 @@ class Channel(Closing):
         connect_timeout_s: float = 3.0,
         on_request: OnRequest | None = None,
         tls: TlsClient | None = None,
+        tunnel: Tunnel | None = None,
     ) -> None:
         """Connect to ``host:port``. ``on_request`` is described at :class:`~rmqkit.transport.pool.ChannelPool`.
 
         Raises :class:`ConnectFailedError` within ``connect_timeout_s``.
         """
         end = time.monotonic() + connect_timeout_s
-        stream = dial(address, timeout_s=connect_timeout_s)
+        stream = (tunnel or dial)(address, timeout_s=connect_timeout_s)
         self._tls = None if tls is None else tls.handshake(stream, address, timeout_s=end - time.monotonic())
         stream.settimeout(None)
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, int(_RECV_TIMEOUT_S * 1e6)))

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from rmqkit.errors import ConnectFailedError, RmqkitError, UsageError
 from rmqkit.protocol.frames import Credentials, Secret
@@ -63,12 +63,19 @@ class Tls:
             )
 
 
+class Tunnel(Protocol):
+    """Replaces :func:`dial` for servers that this machine cannot reach directly."""
+
+    def __call__(self, address: str, *, timeout_s: float) -> socket.socket: ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSecurity:
-    """How to access servers: ``credentials`` sign every request, ``tls`` encrypts connections."""
+    """How to access servers: ``credentials`` sign each request, ``tls`` encrypts connections, ``tunnel`` opens them."""
 
     credentials: Credentials | None = None
     tls: Tls | None = None
+    tunnel: Tunnel | None = None
 
 
 NO_SECURITY = ClientSecurity()

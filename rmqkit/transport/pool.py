@@ -136,7 +136,13 @@ class ChannelPool(Closing):
             if self._closed:
                 raise UsageError("the channel pool is closed", hint="use it inside its `with` block")
             timeout_s = min(self._connect_timeout_s, deadline.left_s)
-            channel = Channel(address, connect_timeout_s=timeout_s, on_request=self._on_request, tls=self._tls)
+            channel = Channel(
+                address,
+                connect_timeout_s=timeout_s,
+                on_request=self._on_request,
+                tls=self._tls,
+                tunnel=self.security.tunnel,
+            )
             with self._lock:
                 if not self._closed:
                     self._channels[address] = channel

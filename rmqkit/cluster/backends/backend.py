@@ -1,4 +1,4 @@
-"""The interface of backends, which run clusters: Docker, plain processes, and the hosts of a deployment."""
+"""The interface of backends, which run clusters: Docker, plain processes, Kubernetes, and the hosts of a deployment."""
 # ruff: noqa: ARG002 - the defaults of the interface ignore their arguments
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class Backend(Closing):
     """
 
     name: ClassVar[str]
-    """``docker``, ``process`` or ``remote``."""
+    """``docker``, ``process``, ``kubernetes`` or ``remote``."""
     artifact: ClassVar[str] = "image"
     """The kind of artifact that a build produces and a cluster runs from."""
     test_id_suffix: ClassVar[str] = ""
@@ -118,6 +118,8 @@ class Backend(Closing):
     def __init__(self) -> None:
         self.verified: set[tuple[str, str]] = set()
         """The (image, capability) pairs that sidecars have been verified to support on this backend."""
+        self.restart_delay_s = 0.0
+        """How long it may take until a process runs after :meth:`start`."""
 
     def close(self) -> None:
         """Close the connection, if there is one. Processes keep running."""
@@ -130,6 +132,14 @@ class Backend(Closing):
         return not self.unsupported_reason(feature)
 
     # ---- one process ------------------------------------------------------------------------------------
+
+    def obstacle(self, action: str, process_id: str) -> str:
+        """Return why ``kill``, ``stop``, ``pause``, ``delete`` or ``drain`` is impossible for a process; else ""."""
+        return "it needs a cluster on Kubernetes (--namespace)" if action in ("delete", "drain") else ""
+
+    def host_of(self, process_id: str) -> str:
+        """Return the machine that runs a process; "" if its address tells that."""
+        return ""
 
     @abc.abstractmethod
     def state(self, process_id: str) -> ProcessState:

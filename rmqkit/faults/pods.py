@@ -1,0 +1,70 @@
+"""Faults on Kubernetes: delete a pod, or drain its node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import TYPE_CHECKING, ClassVar, cast
+
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import Peer
+from rmqkit.faults.fault import Revert, apply_to_all, reverted_on_error, select
+from rmqkit.faults.process import ProcessFault
+
+if TYPE_CHECKING:
+    from rmqkit.cluster.backends.kubernetes import KubernetesBackend
+
+
+@dataclass(frozen=True, slots=True)
+class DeletePod(ProcessFault):
+    """Delete the pods of peers, as ``kubectl delete pod`` does. They shut down, and Kubernetes replaces them."""
+
+    kind: ClassVar[str] = "delete-pod"
+    verb: ClassVar[str] = "delete the pod of"
+    action: ClassVar[str] = "delete"
+
+    def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
+        process_ids = [cluster.process_id_of(target) for target in self.processes(cluster, targets)]
+        return apply_to_all(process_ids, _backend(cluster).delete_pod, lambda _process_id: None)
+
+    def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:  # noqa: ARG002
+        _backend(cluster).wait_removed(timeout_s=cluster.timeout_s)
+
+
+@dataclass(frozen=True, slots=True)
+class Drain(DeletePod):
+    """Cordon the node of a peer, and evict the cluster's brokers and NameServers from it. The revert uncordons it.
+
+    As with ``kubectl drain``, disruption budgets apply. Other pods stay: the consent to faults does not cover them.
+    """
+
+    kind: ClassVar[str] = "drain"
+    verb: ClassVar[str] = "drain the node of"
+    action: ClassVar[str] = "drain"
+    scopes: ClassVar[tuple[str, ...]] = ("group",)
+    applies_quickly: ClassVar[bool] = False
+
+    def groups(self, cluster: Cluster) -> tuple[str, ...]:
+        return cluster.peer_set.groups
+
+    def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
+        """Return the chosen peers, and then the brokers that share their nodes."""
+        chosen = select(cluster, self.target, group=self.group, rng=Random(self.seed))
+        cluster.require_control(*chosen)
+        nodes = set(map(cluster.host_of, chosen))
+        return tuple(dict.fromkeys((*chosen, *(peer for peer in cluster.peers if cluster.host_of(peer) in nodes))))
+
+    def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
+        backend, nodes = _backend(cluster), sorted(set(map(cluster.host_of, targets)))
+        nameservers = [name for name in cluster.nameserver_services if cluster.host_of(name) in nodes]
+        movable = [name for name in nameservers if not cluster.obstacle(self.action, name)]
+        uncordon = apply_to_all(nodes, backend.cordon, backend.uncordon)
+        with reverted_on_error(uncordon):
+            for service in (*(peer.service for peer in targets), *movable):
+                backend.evict_pod(cluster.process_id_of(service), timeout_s=cluster.timeout_s)
+        return uncordon
+
+
+def _backend(cluster: Cluster) -> KubernetesBackend:
+    return cast("KubernetesBackend", cluster.backend)

@@ -55,7 +55,8 @@ def render(
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)
         servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"
-        show([servers, f"kubectl apply -f {shlex.quote(str(output / kubernetes.FOLDER))}"])
+        create = f"kubectl create namespace {plan.deployment.name}"
+        show([servers, create, f"kubectl apply -f {shlex.quote(str(output / kubernetes.FOLDER))}"])
     else:
         write_folder(output, deployment_files(plan), force=force)
         for host in plan.deployment.hosts:

@@ -233,12 +233,13 @@ class KubernetesSettings:
     """Settings for Kubernetes only.
 
     ``store_size`` is the size of each broker's volume claim, ``storage_class`` its storage class; empty for the default
-    of the Kubernetes cluster.
+    of the Kubernetes cluster. ``proxies`` is the number of proxies for gRPC clients.
     """
 
     network: PodNetwork = PodNetwork.POD
     store_size: str = "100g"
     storage_class: str = ""
+    proxies: int = 0
 
     def __post_init__(self) -> None:
         if self.network not in tuple(PodNetwork):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
@@ -10,10 +11,11 @@ from typing import Final
 from rmqkit.errors import SpecError, without_secrets
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, PodNetwork, parse_size_mb
 from rmqkit.replication import DLEDGER
-from rmqkit.spec import layout
-from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
+from rmqkit.resources import program
+from rmqkit.spec import layout, rules
+from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config, proxy_config
 from rmqkit.spec.compose import escape_dollars, with_tls
-from rmqkit.spec.security import ACL_PATH, SECRET_NAME
+from rmqkit.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, SECRET_NAME
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
 from rmqkit.spec.yaml_text import Commented, Node, yaml_text
 from rmqkit.timing import STOCK
@@ -24,17 +26,22 @@ BROKER_OVERHEAD_MB: Final = 512
 """Memory of a broker's JVM besides heap and direct memory: classes, compiled code, stacks of some 300 threads."""
 NAMESERVER_OVERHEAD_MB: Final = 256
 NAMESERVER_MILLICORES: Final = 250
+PROXY_PORT: Final = 8081
+TCP_TIMEOUT_MS: Final = 10_000
+"""After a node's crash, nothing resets the connections to its pods: see ``images/rocketmq/TcpTimeout.java``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """One process. ``name`` is the name of its objects. ``group`` and ``peer`` are empty for a NameServer.
+    """One process. ``name`` is the name of its objects. ``group`` and ``peer`` are empty unless it is a broker.
 
     ``address`` is the host under which clients reach it; ``ports`` maps the name of each port to its number.
     ``memory_mb`` is the memory that it needs without page cache, ``limit_mb`` its limit (0 for none), both in MiB.
+    The first port is for clients. ``members`` has ``NAME=ADDRESS`` for each broker of its group, or each NameServer.
     """
 
     name: str
+    role: str
     service: str
     host: HostSpec
     address: str
@@ -46,6 +53,7 @@ class Workload:
     millicores: int
     group: str = ""
     peer: str = ""
+    members: tuple[str, ...] = ()
 
 
 def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
@@ -54,6 +62,7 @@ def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
     needed = heap + NAMESERVER_OVERHEAD_MB
     return Workload(
         name=server.name,
+        role=layout.ROLE_NAMESERVER,
         service=server.name,
         host=host,
         address=server.host,
@@ -63,10 +72,11 @@ def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
             **_java_opts(plan, broker=False),
             **{f"RMQ_CONF_{key}": value for key, value in nameserver_config(plan.spec, server).items()},
         },
-        ports={"namesrv": server.port},
+        ports={"namesrv": server.port} | ({"controller": server.controller_port} if server.controller_port else {}),
         memory_mb=needed,
         limit_mb=_limit_mb("nameservers", plan.deployment.nameservers.memory_limit, needed),
         millicores=NAMESERVER_MILLICORES,
+        members=tuple(f"{each.name}={each.host}:{each.port}" for each in plan.spec.nameservers),
     )
 
 
@@ -77,6 +87,7 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
     needed = heap + direct + BROKER_OVERHEAD_MB
     return Workload(
         name=f"{_dns_name(group.name)}{peer.id}",
+        role=layout.ROLE_BROKER,
         service=service,
         host=host,
         address=peer.host,
@@ -88,13 +99,41 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
             **({"RMQ_TIMING": timing} if (timing := plan.deployment.brokers.timing) != STOCK else {}),
             **{f"RMQ_CONF_{key}": value for key, value in plan.broker_config(host, group, peer).items()},
         },
-        ports={"listen": peer.listen_port, "fast": peer.vip_port, "raft": peer.replication_port},
+        ports={
+            "listen": peer.listen_port,
+            "fast": peer.vip_port,
+            "raft" if peer.raft_port else "ha": peer.replication_port,
+        },
         memory_mb=needed,
         limit_mb=_limit_mb("brokers", plan.deployment.brokers.memory_limit, needed),
         # Brokers request half of the host's cores. The rest is for NameServer, system and peaks: there is no CPU limit.
         millicores=host.cores * 500 // max(1, len(plan.brokers_on(host))),
         group=group.name,
         peer=peer.id,
+        members=tuple(f"{each.id}={each.host}:{each.listen_port}" for each in group.peers),
+    )
+
+
+def _proxy(plan: DeploymentPlan) -> Workload:
+    """Return a proxy. The same messages pass through it, so it gets the memory and the JVM options of a broker."""
+    broker = _broker(plan, *next(iter(plan.spec.all_peers())))
+    config = proxy_config(plan.spec, (PROXY_PORT, PROXY_PORT - 1))
+    if plan.spec.tls is not None:
+        config |= {"tlsTestModeEnable": "false", "tlsCertPath": CERTIFICATE_PATH, "tlsKeyPath": KEY_PATH}
+    jvm = {key: value for key, value in broker.environment.items() if not key.startswith(("RMQ_CONF_", "RMQ_TIMING"))}
+    return Workload(
+        name=layout.ROLE_PROXY,
+        role=layout.ROLE_PROXY,
+        service=layout.ROLE_PROXY,
+        host=broker.host,
+        address=layout.LOOPBACK,
+        uid=layout.PROXY_UID,
+        environment=jvm | {f"RMQ_CONF_{key}": value for key, value in config.items()},
+        ports={"grpc": PROXY_PORT},
+        memory_mb=broker.memory_mb,
+        limit_mb=broker.limit_mb,
+        millicores=NAMESERVER_MILLICORES,
+        members=_nameserver(plan, plan.spec.nameservers[0]).members,
     )
 
 
@@ -119,6 +158,9 @@ FOLDER: Final = "kubernetes"
 """A folder of its own, so that `kubectl apply -f` finds nothing but manifests."""
 ACL_SECRET: Final = "rocketmq-acl"  # noqa: S105 -- the name of a Secret
 TLS_SECRET: Final = "rocketmq-tls"  # noqa: S105 -- the name of a Secret
+PROBE: Final = "ready.pl"
+PROBE_CONFIG_MAP: Final = "rocketmq-probe"
+PROBE_DIR: Final = "/etc/rmqkit"
 NAMESERVER_DISK: Final = "1Gi"
 SECRET_MODE: Final = 0o440
 MAX_NAME_LENGTH: Final = 52
@@ -129,11 +171,11 @@ _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 HEADER: Final = "Generated by `rmqkit render --for kubernetes`. To change it, edit the specification and render again."
 WHY_SERVICE: Final = """\
-Gives the pod a stable name and address. The broker advertises them (brokerIP1), and its peers use them
-(dLegerPeers). The service is not headless, because clients and brokers resolve a name only once."""
+Gives the pod a stable name and address. The service is not headless, because a broker resolves its own name only once
+and writes that address into the ids of messages, and because Java caches addresses."""
 WHY_NOT_READY_ADDRESSES: Final = "Peers must find each other before any of them is ready."
 WHY_ON_DELETE: Final = """\
-A change takes effect when you delete the pod. Delete one at a time: followers first, the leader last. Kubernetes would
+A change takes effect when you delete the pod. Delete one at a time, while all others are ready. Kubernetes would
 restart all replicas at once, because it does not know that they are one group."""
 WHY_ANTI_AFFINITY: Final = "Replicas of a group never share a node, so the group keeps its majority if a node fails."
 WHY_SPREAD: Final = "If nodes have zones, replicas are spread over them, too."
@@ -141,12 +183,16 @@ HOW_TO_LABEL: Final = f"Label the node that has this address: kubectl label node
 WHY_INIT_CONTAINER: Final = """\
 A broker resolves its own name once, when it starts. If that fails, it cannot accept messages (see storeHost in
 AbstractSendMessageProcessor)."""
+WHY_PROXY_WAITS: Final = "A proxy exits if no group has a leader yet."
 WHY_NO_PULL: Final = "No public registry has this image: load it on the nodes, or set `image:` in the specification."
 WHY_READINESS_PROBE: Final = """\
-Checks that the process listens on its ports. There is no liveness probe: a process that exits is restarted anyway, and
-one that is checking a large store after a crash must not be interrupted."""
+The program is in probe.yaml. There is no liveness probe: a process that exits is restarted anyway, and one that is
+checking a large store after a crash must not be interrupted."""
+WHY_RESERVED_PORTS: Final = "Otherwise, an outgoing connection can take a port before the process listens on it."
 WHY_SHARED_PROCESSES: Final = "Otherwise Java is process 1, which ignores SIGKILL and SIGSTOP from inside the pod."
-WHY_BUDGET: Final = "Draining nodes stops only one of these pods at a time."
+WHY_BUDGET: Final = """\
+A drain stops only one of these pods at a time, and none that the others need. maxUnavailable would overlook a
+StatefulSet whose pod is missing."""
 
 
 def kubernetes_files(plan: DeploymentPlan) -> dict[str, str]:
@@ -161,7 +207,12 @@ def kubernetes_files(plan: DeploymentPlan) -> dict[str, str]:
     groups = {"nameservers": [_nameserver(plan, server) for server in plan.spec.nameservers]}
     for group in plan.spec.groups:
         groups[f"group-{_dns_name(group.name)}"] = [_broker(plan, group, peer) for peer in group.peers]
-    return {f"{FOLDER}/{name}.yaml": _manifest(plan, name, workloads) for name, workloads in groups.items()}
+    texts = {name: _manifest(plan, name, workloads) for name, workloads in groups.items()}
+    texts["probe"] = _probe_manifest(plan)
+    if plan.deployment.kubernetes.proxies:
+        texts["proxies"] = _proxy_manifest(plan)
+    header = f"# {plan.deployment.name} ({plan.deployment.environment}). {HEADER}\n"
+    return {f"{FOLDER}/{name}.yaml": header + text for name, text in texts.items()}
 
 
 def namesrv_addr(plan: DeploymentPlan) -> str:
@@ -171,10 +222,13 @@ def namesrv_addr(plan: DeploymentPlan) -> str:
 
 def _check_supported(plan: DeploymentPlan) -> None:
     deployment = plan.deployment
-    if plan.spec.mode != DLEDGER.name:
-        raise SpecError(
-            f"mode={plan.spec.mode} on Kubernetes", hint="only DLedger groups are rendered: deploy to hosts instead"
-        )
+    if deployment.kubernetes.proxies:
+        rules.check_since_5(deployment.version, "proxy for gRPC clients")
+        if deployment.acl is not None or (deployment.tls is not None and deployment.tls.client_auth):
+            raise SpecError(
+                "kubernetes.proxies does not work with acl or tls.client_auth: the proxies would serve everybody",
+                hint="remove one of the two settings",
+            )
     if not _NAMESPACE.fullmatch(deployment.name):
         raise SpecError(
             f"name={deployment.name!r} is not a valid Kubernetes namespace",
@@ -225,14 +279,50 @@ def _with_service_names(plan: DeploymentPlan) -> DeploymentPlan:
 
 def _manifest(plan: DeploymentPlan, name: str, workloads: list[Workload]) -> str:
     """Return the objects of one group of brokers, or of all NameServers."""
-    labels = _group_labels(plan, workloads[0])
-    budget = Commented({"maxUnavailable": 1, "selector": {"matchLabels": labels}}, WHY_BUDGET)
     objects = [
         *(_service(plan, workload) for workload in workloads if not _uses_host_network(plan)),
-        _object(plan, "PodDisruptionBudget", "policy/v1", name=name, labels=labels, spec=budget),
+        _budget(plan, name, workloads[0], available=max(len(workloads) - 1, _needed(plan, workloads))),
         *(_stateful_set(plan, workload) for workload in workloads),
     ]
-    return f"# {plan.deployment.name} ({plan.deployment.environment}). {HEADER}\n" + "---\n".join(objects)
+    return "---\n".join(objects)
+
+
+def _needed(plan: DeploymentPlan, workloads: list[Workload]) -> int:
+    """Return how many of these pods must run, whichever they are, for sends and failovers to work."""
+    if not workloads[0].group:
+        return len(workloads) if sum("controller" in workload.ports for workload in workloads) == 1 else 1
+    if plan.spec.mode == DLEDGER.name:
+        return DLEDGER.acknowledged_copies(len(workloads))
+    values = (workloads[0].environment.get(f"RMQ_CONF_{key}", "") for key in ("minInSyncReplicas", "inSyncReplicas"))
+    return max(int(value) if value.isdecimal() else 1 for value in values)
+
+
+def _budget(plan: DeploymentPlan, name: str, workload: Workload, *, available: int) -> str:
+    # unhealthyPodEvictionPolicy keeps its default: AlwaysAllow would give up all pods during an election.
+    labels = _group_labels(plan, workload)
+    spec = Commented({"minAvailable": available, "selector": {"matchLabels": labels}}, WHY_BUDGET)
+    return _object(plan, "PodDisruptionBudget", "policy/v1", name=name, labels=labels, spec=spec)
+
+
+def _proxy_manifest(plan: DeploymentPlan) -> str:
+    """Return the objects of the proxies. They store nothing, so they share a Deployment and use pod addresses."""
+    proxy, settings = _proxy(plan), replace(plan.deployment.kubernetes, network=PodNetwork.POD)
+    plan = replace(plan, deployment=replace(plan.deployment, kubernetes=settings, share_hosts=True))
+    labels = _pod_labels(plan, proxy)
+    service: Node = {"selector": labels, "ports": [{"name": "grpc", "port": PROXY_PORT}]}
+    spec: Node = {"replicas": settings.proxies, "selector": {"matchLabels": labels}, "template": _template(plan, proxy)}
+    objects = [
+        _object(plan, "Service", "v1", name=proxy.name, labels=labels, spec=service),
+        _budget(plan, "proxies", proxy, available=max(1, settings.proxies - 1)),
+        _object(plan, "Deployment", "apps/v1", name=proxy.name, labels=labels, spec=spec),
+    ]
+    return "---\n".join(objects)
+
+
+def _probe_manifest(plan: DeploymentPlan) -> str:
+    metadata = {"name": PROBE_CONFIG_MAP, "namespace": plan.deployment.name}
+    head = yaml_text({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
+    return f"{head}data:\n  {PROBE}: |\n{textwrap.indent(program(PROBE), '    ')}"
 
 
 def _object(plan: DeploymentPlan, kind: str, version: str, *, name: str, labels: Mapping[str, str], spec: Node) -> str:
@@ -243,7 +333,7 @@ def _object(plan: DeploymentPlan, kind: str, version: str, *, name: str, labels:
 def _group_labels(plan: DeploymentPlan, workload: Workload) -> dict[str, str]:
     """Return the labels of a process's group: the peers of a broker, or all NameServers."""
     labels = {"app.kubernetes.io/name": "rocketmq", "app.kubernetes.io/instance": plan.deployment.name}
-    labels["app.kubernetes.io/component"] = layout.ROLE_BROKER if workload.group else layout.ROLE_NAMESERVER
+    labels["app.kubernetes.io/component"] = workload.role
     return labels | ({layout.LABEL_GROUP: _dns_name(workload.group)} if workload.group else {})
 
 
@@ -268,13 +358,12 @@ def _stateful_set(plan: DeploymentPlan, workload: Workload) -> str:
     restart the replicas in the order of their numbers, whichever of them leads.
     """
     labels = _pod_labels(plan, workload)
-    environment = {layout.LABEL_ENVIRONMENT: plan.deployment.environment.value}  # not in selectors: they cannot change
     spec: dict[str, Node] = {
         "replicas": 1,
         "serviceName": workload.name,
         "selector": {"matchLabels": labels},
         "updateStrategy": Commented({"type": "OnDelete"}, WHY_ON_DELETE),
-        "template": {"metadata": {"labels": labels | environment}, "spec": _pod(plan, workload)},
+        "template": _template(plan, workload),
     }
     if workload.host.store == "volume" or not _uses_host_network(plan):
         spec["volumeClaimTemplates"] = [_claim(plan, workload)]
@@ -290,37 +379,50 @@ def _claim(plan: DeploymentPlan, workload: Workload) -> Node:
     return {"metadata": {"name": "data"}, "spec": spec}
 
 
+def _template(plan: DeploymentPlan, workload: Workload) -> Node:
+    environment = {layout.LABEL_ENVIRONMENT: plan.deployment.environment.value}  # not in selectors: they cannot change
+    return {"metadata": {"labels": _pod_labels(plan, workload) | environment}, "spec": _pod(plan, workload)}
+
+
 def _pod(plan: DeploymentPlan, workload: Workload) -> Mapping[str, Node]:
+    security: dict[str, Node] = {
+        "runAsNonRoot": True,
+        "runAsUser": workload.uid,
+        "runAsGroup": workload.uid,
+        "fsGroup": workload.uid,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
     pod: dict[str, Node] = {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "shareProcessNamespace": Commented(value=True, comment=WHY_SHARED_PROCESSES),
         "terminationGracePeriodSeconds": 30,
-        "securityContext": {
-            "runAsNonRoot": True,
-            "runAsUser": workload.uid,
-            "runAsGroup": workload.uid,
-            "fsGroup": workload.uid,
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": security,
     }
     if _uses_host_network(plan):
         pod["hostNetwork"] = True
         pod["nodeSelector"] = Commented({NODE_LABEL: workload.host.name}, f"{HOW_TO_LABEL}={workload.host.name}")
     else:
         pod |= _anti_affinity(plan, workload)
+        reserved = {"name": "net.ipv4.ip_local_reserved_ports", "value": ",".join(map(str, workload.ports.values()))}
+        security["sysctls"] = Commented([reserved], WHY_RESERVED_PORTS)
         if workload.group:
             script = f"until getent hosts {workload.address}; do sleep 1; done"
-            resolve: Node = {"name": "address", **_container_defaults(plan), "command": ["sh", "-c", script]}
+            resolve: Node = {"name": "address", **_container_defaults(plan, workload), "command": ["sh", "-c", script]}
             pod["initContainers"] = Commented([resolve], WHY_INIT_CONTAINER)
-    pod["containers"] = [_container(plan, workload)]
+    container = _container(plan, workload)
+    pod["containers"] = [container]
     volumes = [volume for volume, _ in _secrets(plan, workload)]
     if _uses_host_network(plan) and workload.host.store != "volume":
         path = f"{workload.host.store}/{workload.service}"
         volumes.insert(0, {"name": "data", "hostPath": {"path": path, "type": "Directory"}})
-    if volumes:
-        pod["volumes"] = volumes
+    if workload.role == layout.ROLE_PROXY:
+        volumes.append({"name": "data", "emptyDir": {}})
+        script = f"until perl {PROBE_DIR}/{PROBE} routes - {' '.join(workload.members)}; do sleep 3; done"
+        wait = {key: value for key, value in container.items() if key not in ("args", "ports", "readinessProbe")}
+        pod["initContainers"] = Commented([wait | {"name": "routes", "command": ["sh", "-c", script]}], WHY_PROXY_WAITS)
+    pod["volumes"] = [*volumes, {"name": "probe", "configMap": {"name": PROBE_CONFIG_MAP}}]
     return pod
 
 
@@ -339,36 +441,44 @@ def _anti_affinity(plan: DeploymentPlan, workload: Workload) -> dict[str, Node]:
     return {"affinity": {"podAntiAffinity": rule}, "topologySpreadConstraints": Commented([spread], WHY_SPREAD)}
 
 
-def _container_defaults(plan: DeploymentPlan) -> dict[str, Node]:
-    return {
-        "image": plan.spec.image_ref,
-        "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Commented("Never", WHY_NO_PULL),
-        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-    }
-
-
-def _container(plan: DeploymentPlan, workload: Workload) -> Node:
+def _container_defaults(plan: DeploymentPlan, workload: Workload) -> dict[str, Node]:
+    """Return what the containers of a pod share. A ResourceQuota needs the resources of init containers, too."""
     requests: dict[str, Node] = {"cpu": f"{workload.millicores}m", "memory": _quantity(workload.memory_mb)}
     resources: dict[str, Node] = {"requests": requests}
     if workload.limit_mb:
         resources["limits"] = {"memory": _quantity(workload.limit_mb)}
+    return {
+        "image": plan.spec.image_ref,
+        "imagePullPolicy": "IfNotPresent" if plan.deployment.image else Commented("Never", WHY_NO_PULL),
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+        "resources": resources,
+    }
+
+
+def _container(plan: DeploymentPlan, workload: Workload) -> dict[str, Node]:
     _refuse_secrets(workload)
-    environment: list[Node] = [
-        {"name": key, "value": escape_dollars(value)} for key, value in workload.environment.items()
-    ]
-    command = "broker" if workload.group else "namesrv"  # the argument of the image's entrypoint
+    variables = {"RMQ_TCP_TIMEOUT_MS": str(TCP_TIMEOUT_MS), **workload.environment}
+    command = "namesrv" if workload.role == layout.ROLE_NAMESERVER else workload.role  # for the image's entrypoint
+    own = f"{workload.address}:{next(iter(workload.ports.values()))}"
+    probe: Node = {
+        "exec": {"command": ["perl", f"{PROBE_DIR}/{PROBE}", workload.role, own, *workload.members]},
+        "periodSeconds": 5,
+        "timeoutSeconds": 10,
+        # Only a proxy loses traffic when it is not ready. For the others, the budget must know at once.
+        "failureThreshold": 3 if workload.role == layout.ROLE_PROXY else 1,
+    }
     return {
         "name": command,
-        **_container_defaults(plan),
+        **_container_defaults(plan, workload),
         "args": [command],
-        "env": environment,
+        "env": [{"name": key, "value": escape_dollars(value)} for key, value in variables.items()],
         "ports": [{"name": name, "containerPort": port} for name, port in workload.ports.items()],
-        "readinessProbe": Commented(
-            {"exec": {"command": ["rmq", "health"]}, "periodSeconds": 5, "timeoutSeconds": 3, "failureThreshold": 3},
-            WHY_READINESS_PROBE,
-        ),
-        "resources": resources,
-        "volumeMounts": [{"name": "data", "mountPath": DATA_DIR}, *(mount for _, mount in _secrets(plan, workload))],
+        "readinessProbe": Commented(probe, WHY_READINESS_PROBE),
+        "volumeMounts": [
+            {"name": "data", "mountPath": DATA_DIR},
+            {"name": "probe", "mountPath": PROBE_DIR},
+            *(mount for _, mount in _secrets(plan, workload)),
+        ],
     }
 
 

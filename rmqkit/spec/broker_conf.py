@@ -63,9 +63,9 @@ def _controller_address(spec: ClusterSpec, server: NameServerSpec) -> str:
     return "" if server.controller_port is None else f"{_internal_host(spec, server.host)}:{server.controller_port}"
 
 
-def proxy_config(spec: ClusterSpec) -> dict[str, str]:
-    """Return the rmq-proxy.json of the proxy for gRPC clients."""
-    grpc_port, remoting_port = spec.proxy_ports()
+def proxy_config(spec: ClusterSpec, ports: tuple[int, ...] = ()) -> dict[str, str]:
+    """Return the rmq-proxy.json of the proxy for gRPC clients, by default with the ports in ``spec``."""
+    grpc_port, remoting_port = ports or spec.proxy_ports()
     return {
         "rocketMQClusterName": spec.broker_cluster_name,
         "namesrvAddr": namesrv_addr_for_brokers(spec),

@@ -374,7 +374,7 @@ def _pod_services(objects: Sequence[Mapping[str, Any]], configs: Mapping[str, Ma
         for container in map(_as_dict, _as_list(spec.get("containers"))):
             name = YamlText.at(f"{_name(manifest)}/{container.get('name')}", getattr(container.get("name"), "line", 1))
             services[name] = _as_service(container, configs) | {
-                "@mounts": list(_config_map_mounts(container, volumes, configs)),
+                "@mounts": list(_pod_mounts(container, volumes, configs)),
                 "@empty-dirs": [
                     mount.get("mountPath")
                     for mount in map(_as_dict, _as_list(container.get("volumeMounts")))
@@ -424,10 +424,12 @@ def _memory_limit(owner: Any) -> Any:
     return _as_dict(_as_dict(_as_dict(owner).get("resources")).get("limits")).get("memory")
 
 
-def _config_map_mounts(
+def _pod_mounts(
     container: Mapping[str, Any], volumes: Mapping[Any, Mapping[str, Any]], configs: Mapping[str, Mapping[str, _File]]
 ) -> Iterator[_Mount]:
     for mount in map(_as_dict, _as_list(container.get("volumeMounts"))):
+        if "secret" in volumes.get(mount.get("name"), {}):  # its files exist, but their text is unknown
+            yield _Mount(str(mount.get("mountPath", "")), Setting("", ""))
         volume = _as_dict(volumes.get(mount.get("name"), {}).get("configMap"))
         paths = {item.get("key"): item.get("path") for item in map(_as_dict, _as_list(volume.get("items")))}
         for key, file in configs.get(str(volume.get("name")), {}).items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
@@ -12,10 +13,12 @@ import yaml
 
 from rmqkit.errors import SpecError
 from rmqkit.ops.deployment import DeploymentPlan, load_deployment
+from rmqkit.ops.diagnosis import examine_paths
+from rmqkit.ops.host_files import write_folder
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.spec.broker_conf import broker_config
 
-OLDEST, NEWEST = "1.25", "1.37"
+OLDEST, NEWEST = "1.31", "1.37"
 
 HOSTS = """\
 version: 4.9.8
@@ -38,6 +41,8 @@ tls:
 """
 ACL = "acl: {file: /etc/rocketmq/plain_acl.yml}\n"
 ON_HOSTS = "kubernetes: {network: host}\n"
+CONTROLLER = ONE_GROUP.replace("4.9.8", "5.3.2") + "mode: controller\n"
+PROXIES = "kubernetes: {proxies: 2}\n"
 OPTIONS = f"""\
 name: my-orders-2
 {HOSTS.replace("4.9.8", "4.5.1")}share_hosts: true
@@ -60,6 +65,7 @@ SPECIFICATIONS = {
     "two groups": TWO_GROUPS,
     "tls": ONE_GROUP + TLS,
     "options": OPTIONS,
+    "controller and proxies": CONTROLLER + PROXIES,
     "on hosts": TWO_GROUPS + ON_HOSTS,
     "accounts and tls on hosts": TWO_GROUPS + ON_HOSTS + ACL + TLS,
 }
@@ -134,9 +140,13 @@ def test_every_advertised_address_is_a_service_of_the_right_pod(name: str) -> No
         listen = int(config["RMQ_CONF_listenPort"])
         for port in (listen, listen - 2):  # followers copy topics from their leader's second port
             assert listener(f"{config['RMQ_CONF_brokerIP1']}:{port}") == name
-        peers = dict(peer.split("-") for peer in config["RMQ_CONF_dLegerPeers"].split(";"))  # as DLedger 0.1 does
-        assert listener(peers[config["RMQ_CONF_dLegerSelfId"]]) == name
-        assert len({listener(address) for address in peers.values()}) == len(peers)
+        if controllers := config.get("RMQ_CONF_controllerAddr"):
+            assert listener(f"{config['RMQ_CONF_brokerIP2']}:{listen + 1}") == name
+            assert len({listener(address) for address in controllers.split(";")}) == 3
+        else:
+            peers = dict(peer.split("-") for peer in config["RMQ_CONF_dLegerPeers"].split(";"))  # as DLedger 0.1 does
+            assert listener(peers[config["RMQ_CONF_dLegerSelfId"]]) == name
+            assert len({listener(address) for address in peers.values()}) == len(peers)
         servers = config["RMQ_CONF_namesrvAddr"]
         assert servers == namesrv_addr(plan(text))
         assert {listener(address) for address in servers.split(";")} == {n for n in sets if n.startswith("namesrv")}
@@ -167,7 +177,7 @@ def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
     for group in ("raftnode00", "raftnode01"):
         members = {f"{group}n{number}" for number in range(3)}
         budget = of_kind(found, "PodDisruptionBudget")[f"group-{group}"]["spec"]
-        assert budget["maxUnavailable"] == 1
+        assert budget["minAvailable"] == 2
         assert selected(budget["selector"]["matchLabels"], sets) == members
         for name in members:
             rules = pod_of(sets[name])["spec"]["affinity"]["podAntiAffinity"]
@@ -175,6 +185,27 @@ def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
             assert rule["topologyKey"] == "kubernetes.io/hostname"
             assert selected(rule["labelSelector"]["matchLabels"], sets) == members
             assert sets[name]["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+
+@pytest.mark.parametrize(
+    ("base", "group", "nameservers", "expected"),
+    [
+        (ONE_GROUP, "replicas: 1", "a", (1, 1)),
+        (ONE_GROUP, "replicas: 2", "a, b", (2, 1)),
+        (ONE_GROUP, "replicas: 5", "a, b, c", (4, 2)),
+        (CONTROLLER, "replicas: 1", "a", (1, 1)),
+        (CONTROLLER, "replicas: 2", "a, b", (1, 2)),  # only one of two NameServers has a controller
+        (CONTROLLER, "replicas: 3", "a, b, c", (2, 2)),
+        (CONTROLLER, "config: {minInSyncReplicas: 3}", "a, b, c", (3, 2)),
+    ],
+    ids=lambda value: {ONE_GROUP: "dledger", CONTROLLER: "controller"}.get(value),
+)
+def test_budgets_keep_the_pods_that_the_cluster_needs(
+    base: str, group: str, nameservers: str, expected: tuple[int, int]
+) -> None:
+    text = base.replace("groups: 1", f"groups: [{{name: g, {group}}}]\nshare_hosts: true")
+    budgets = of_kind(objects(f"{text}nameservers: {{on: [{nameservers}]}}\n"), "PodDisruptionBudget")
+    assert tuple(budgets[name]["spec"]["minAvailable"] for name in ("group-g", "nameservers")) == expected
 
 
 def test_containers_have_the_user_and_limits_of_the_specification() -> None:
@@ -204,6 +235,7 @@ def test_secrets_are_referenced_and_mounted_privately() -> None:
         "/var/lib/rocketmq",
         "/opt/rocketmq/conf/plain_acl.yml",
         "/etc/rocketmq/tls",
+        "/etc/rmqkit",
     }
     assert "Secret" not in {document["kind"] for document in objects(ONE_GROUP + ON_HOSTS + ACL + TLS)}
 
@@ -234,11 +266,9 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
             "begin with a letter",
         ),
         (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab occurs more than once", "different value"),
-        (
-            ONE_GROUP.replace("4.9.8", "5.5.0") + "mode: controller\n",
-            "mode=controller on Kubernetes",
-            "deploy to hosts instead",
-        ),
+        (ONE_GROUP + PROXIES, "4.9.8 has no proxy", "later version"),
+        (CONTROLLER + TLS + PROXIES, "would serve everybody", "remove one"),
+        (CONTROLLER + ACL + "kubernetes: {network: host, proxies: 1}\n", "would serve everybody", "remove one"),
         (ONE_GROUP + "brokers: {heap: 4g, memory_limit: 8g}\n", "less than the 8704m", "raise it"),
     ],
 )
@@ -262,3 +292,11 @@ def test_errors_in_the_kubernetes_section_name_the_line(section: str, expected: 
     with pytest.raises(SpecError) as caught:
         plan(f"{ONE_GROUP}kubernetes: {section}\n")
     assert any(text.startswith("cluster.yaml:10: kubernetes") and expected in text for text in caught.value.details)
+
+
+@pytest.mark.parametrize("name", [name for name in SPECIFICATIONS if name != "options"])
+def test_the_doctor_finds_nothing_in_the_manifests(name: str, tmp_path: Path) -> None:
+    write_folder(tmp_path, kubernetes_files(plan(SPECIFICATIONS[name].replace("5.3.2", "5.5.1"))), force=False)
+    diagnosis = examine_paths([tmp_path])
+    assert diagnosis.brokers >= 3
+    assert {finding.check.name for finding in diagnosis.findings} == set()

@@ -36,6 +36,12 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
+      # scripts/kubernetes needs cgroup v1. The runners have cgroup v2, and come with kind and kubectl.
+      - if: matrix.stage == 'kubernetes'
+        run: |
+          sudo sysctl fs.inotify.max_user_instances=1024 fs.inotify.max_user_watches=524288
+          kind create cluster --config tests/k8s/kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 5m
+          echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >>"$GITHUB_ENV"
       # Some stages create network namespaces, which needs root.
       - run: sudo -E scripts/test --install-engine ${{ inputs.all && '--all' || '' }} "$STAGE"
       # The files belong to root, and upload-artifact rejects some characters in file names.

@@ -9,8 +9,8 @@ processes_cache() {
 }
 
 # list_resources: prints everything that rmqkit or its tests create outside this checkout, one per line: containers,
-# networks, volumes, namespaces, folders, mounts and processes. Fails if Docker does not answer, because an empty list
-# would look like a clean machine.
+# networks, volumes, namespaces, folders, mounts, cgroups and processes. Fails if Docker does not answer, because an
+# empty list would look like a clean machine.
 list_resources() {
     local filter program
     for filter in ${HAVE_DOCKER:+label=rmqkit.run name=rmqkit}; do
@@ -22,17 +22,21 @@ list_resources() {
     find "${TMPDIR:-/tmp}" -maxdepth 1 -name 'rmqkit-*' ! -name 'rmqkit-engine.*' -printf 'folder %p\n'
     find "$(processes_cache)/v1/runs" -mindepth 1 -maxdepth 1 -printf 'run %p\n' 2>/dev/null || true
     awk '$2 ~ /rmqkit/ { print "mount", $2 }' /proc/self/mounts
+    # The namespaces and mounts of scripts/kubernetes have no names on the host. They last as long as these processes.
+    find /sys/fs/cgroup -maxdepth 2 -name 'rmqkit-*' -printf 'cgroup %p\n' 2>/dev/null || true
+    grep -so ':pids:/rmqkit-[^/]*' /proc/[0-9]*/cgroup | sed -E 's|/proc/([0-9]+).*/|process \1 in |' || true
     for program in $(grep -als "^$VENV/" /proc/[0-9]*/cmdline || true); do
         echo "process ${program//[^0-9]/} $(tr '\0' ' ' <"$program")"
     done
 }
 
 # Drops resources whose owner is still running (the name contains the owner's pid). Our tests have exited by now, so these
-# belong to another run on this machine.
+# belong to another run on this machine. The exception is the Kubernetes that this script owns.
 drop_other_runs() {
     local line
     while IFS= read -r line; do
-        [[ $line =~ rmqkit-([a-z]+-)?([0-9]+)[@-] && -d /proc/${BASH_REMATCH[2]} ]] || printf '%s\n' "$line"
+        [[ $line != *rmqkit-kubernetes-$$-* && $line =~ rmqkit-([a-z]+-)?([0-9]+)[@-] && -d /proc/${BASH_REMATCH[2]} ]] ||
+            printf '%s\n' "$line"
     done
 }
 

@@ -48,6 +48,19 @@ case "$*" in
 esac
 """
 
+# A stub for scripts/kubernetes. The check of KUBECONFIG is the real one.
+KUBERNETES = f"""#!/bin/bash
+[ "$1" != check ] || exec "{ROOT}/scripts/kubernetes" check
+echo "kubernetes $1" >>"$NOTES"
+case $1 in
+    up)
+        [ -z "$UP_LINGER" ] || exec {sys.executable} -c "$UP_LINGER"
+        [ -z "$UP_CODE" ] || exit "$UP_CODE"
+        echo "export RMQKIT_KUBERNETES=$(mktemp -d -t "rmqkit-kubernetes-$3-XXX")" ;;
+    down) [ "$LEFT" = kubernetes ] || rmdir "$RMQKIT_KUBERNETES" ;;
+esac
+"""
+
 STUBS = {
     "python3": PYTHON,
     "rmqkit": f"""#!/bin/bash
@@ -79,6 +92,7 @@ esac
     "javac": "#!/bin/sh\n",
     "mvn": "#!/bin/sh\n",
     "go": "#!/bin/sh\n",
+    "kubectl": '#!/bin/sh\necho "$CONTEXT"\n',
     "ruff": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
     "shellcheck": "#!/bin/sh\n",
@@ -128,6 +142,7 @@ class Machine:
             "drill",
             "lib/setup.sh",
             "lib/build",
+            "lib/kubernetes.sh",
             "lib/leftovers.sh",
             "lib/engine.sh",
             "lib/debian.sh",
@@ -138,6 +153,7 @@ class Machine:
         (self.root / "requirements-dev.txt").touch()
         for name, text in STUBS.items():
             self.program(self.stubs / name, text)
+        self.program(self.root / "scripts/kubernetes", KUBERNETES)
         self.program(
             self.root / "scripts/make-base-image", '#!/bin/sh\necho make-base-image >>"$NOTES"\nexit ${MAKE_CODE:-0}\n'
         )

@@ -325,6 +325,45 @@ def test_resources_of_other_runs_are_not_leftovers(machine: Machine) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.fixture
+def as_root(machine: Machine) -> Machine:
+    machine.program(machine.stubs / "id", "#!/bin/sh\necho 0\n")
+    return machine.ready()
+
+
+OWN_KUBERNETES = ["kubernetes up", "pytest", "kubernetes down"]
+
+
+@pytest.mark.parametrize(
+    ("env", "steps", "code", "text"),
+    [
+        ({"CONTEXT": "kind-kind"}, OWN_KUBERNETES, 0, "start of Kubernetes"),
+        ({"KUBECONFIG": "x", "CONTEXT": "production"}, OWN_KUBERNETES, 0, "ignoring KUBECONFIG"),
+        ({"KUBECONFIG": "x", "CONTEXT": "rmqkit-test"}, OWN_KUBERNETES, 0, "ignoring KUBECONFIG"),
+        ({"KUBECONFIG": "x", "CONTEXT": "rmqkit-test", "RMQKIT_KUBERNETES": "/"}, ["pytest"], 0, "using the context"),
+        ({"KUBECONFIG": "x", "CONTEXT": "kind-kind"}, ["pytest"], 0, "using the context kind-kind"),
+        ({"UP_CODE": "4"}, ["kubernetes up"], 1, "failed: start of Kubernetes"),
+        ({"LEFT": "kubernetes"}, OWN_KUBERNETES, 1, "failed: nothing is left behind"),
+    ],
+    ids=["no KUBECONFIG", "everyday cluster", "only the name", "running instance", "kind", "failed start", "left over"],
+)
+def test_the_stage_kubernetes_uses_only_a_cluster_for_tests(
+    as_root: Machine, env: dict[str, str], steps: list[str], code: int, text: str
+) -> None:
+    done = as_root.script("test", "kubernetes", **env)
+    assert ([note for note in as_root.notes if note in OWN_KUBERNETES], done.returncode) == (steps, code)
+    assert text in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("lingers", "removal"), [("LINGER", ["kubernetes down"]), ("UP_LINGER", [])])
+def test_an_interrupted_stage_removes_its_kubernetes(as_root: Machine, lingers: str, removal: list[str]) -> None:
+    script = str(as_root.root / "scripts/test")
+    code, output = signalled(as_root, script, "kubernetes", number=signal.SIGINT, deaf=False, lingers=lingers)
+    assert code == 130, output
+    assert as_root.notes[as_root.notes.index("running") :] == ["running", "cleaned up", *removal, "engine stopped"]
+    assert output.splitlines()[-1].endswith(" passed, 1 failed")
+
+
 def test_the_tests_of_the_other_stages_can_be_imported() -> None:
     folders = [folder for folder in TESTS.iterdir() if folder.name != "unit" and any(folder.glob("test_*.py"))]
     command = [sys.executable, "-m", "pytest", "--collect-only", "--all", *folders]

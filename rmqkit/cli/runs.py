@@ -44,11 +44,11 @@ class RunningCluster(NamespaceFaultOptions):
         return self.attach(allow_faults=self.allow_faults, settings=plan.settings(), say=say)
 
 
-def drill(*, plan: RunPlan, cluster: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:
+def drill(*, plan: RunPlan, running: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:
     """Sends messages, kills the leader, restarts it, and reads every replica.
     Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    return _run_plan(plan, None, cluster, output, verbose=verbose)
+    return _run_plan(plan, None, running, output, verbose=verbose)
 
 
 def chaos(
@@ -58,7 +58,7 @@ def chaos(
         Path | None, typer.Option(help="JSON file with faults to inject instead of random ones")
     ] = None,
     plan: RunPlan,
-    cluster: RunningCluster,
+    running: RunningCluster,
     output: OutputOptions,
     verbose: Verbose = False,
 ) -> int:
@@ -70,7 +70,7 @@ def chaos(
             "--scope, --seed, --duration and --faults cannot be used with --schedule", hint="leave them out"
         )
     faults = random if schedule is None else read_schedule(schedule)
-    return _run_plan(plan, faults, cluster, output, schedule=schedule, verbose=verbose)
+    return _run_plan(plan, faults, running, output, schedule=schedule, verbose=verbose)
 
 
 def rehearse(

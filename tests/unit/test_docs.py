@@ -346,7 +346,7 @@ def test_code_blocks_are_closed_and_their_python_and_settings_parse(document: Pa
         if language == "python":
             compile(body, str(document), "exec")
         if language in ("yaml", "yml"):
-            yaml.safe_load(body)
+            list(yaml.safe_load_all(body))
 
 
 def test_the_readme_example_matches_the_tested_one() -> None:

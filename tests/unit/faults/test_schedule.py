@@ -62,7 +62,9 @@ def test_new_faults_come_after_those_that_seeds_depend_on() -> None:
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
     classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
     bases = {faults.Fault, faults.PeerFault, faults.MessageFault}
-    assert classes - bases == {*EVERY, *faults.MESSAGE_FAULTS.values()}, "each fault needs a kind and an export"
+    assert classes - bases == set(map(faults.schedule.parse_kind, faults.schedule.NAMES)), (
+        "each fault needs a kind and an export"
+    )
 
 
 def test_a_schedule_fits_into_its_duration() -> None:

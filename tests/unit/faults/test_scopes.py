@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
 from rmqkit.faults import Fault, Isolate, Kill, Ring, Schedule, Step
@@ -26,7 +28,7 @@ def cluster() -> Any:
     """Two groups, each led by n0, and two NameServers."""
     spec = ClusterSpec.local(base_port=20000, groups=2, nameservers=2)
     peer_set = from_spec(spec)
-    return SimpleNamespace(
+    cluster = SimpleNamespace(
         spec=spec,
         name="t",
         peer_set=peer_set,
@@ -36,7 +38,11 @@ def cluster() -> Any:
         require_control=lambda *_: None,
         state=lambda _: SimpleNamespace(running=True, paused=False),
         excluded_by_faults=[],
+        obstacle=lambda *_: "",
+        backend=None,
     )
+    cluster.host_of = partial(Cluster.host_of, cluster)
+    return cluster
 
 
 def hit(cluster: Any, fault: Fault) -> str:

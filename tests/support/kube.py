@@ -101,11 +101,13 @@ def power_cut(node: str) -> Iterator[None]:
             label=f"{node} to boot",
             timeout_s=180,
             interval_s=1,
+            tolerate=(AssertionError,),  # a deleted node has to register again
         )
 
 
 def _heartbeat(node: str) -> str:
-    return str(get("-n", "kube-node-lease", "lease", node)["spec"]["renewTime"])
+    """Return when the node last renewed its lease; "" if it was deleted."""
+    return kubectl("get", "-n", "kube-node-lease", "lease", node, "--ignore-not-found", "-o=jsonpath={.spec.renewTime}")
 
 
 def kubeconfig_for(namespace: str, account: str, *, folder: Path) -> Path:

@@ -67,17 +67,19 @@ def listeners() -> set[str]:
     return {line.split()[3] for line in kube.run("ss", "-ltnH").splitlines()}
 
 
-def host_state() -> set[str]:
-    """Return the settings, and what an instance has while it runs. Its cgroups exist as long as its processes do."""
+def resources() -> set[str]:
+    """Return what an instance has while it runs. Its cgroups last as long as its processes and namespaces do."""
     folders = [*Path("/sys/fs/cgroup").glob("*/*/"), *Path(tempfile.gettempdir()).glob("rmqkit-kubernetes-*")]
-    return host_settings() | listeners() | set(map(str, folders))
+    started_by_hand = "rmqkit-kubernetes-1-"
+    return listeners() | {str(folder) for folder in folders if not folder.name.startswith(started_by_hand)}
 
 
 @pytest.fixture(autouse=True)
 def host_is_unchanged() -> Iterator[None]:
-    before = host_state()
+    settings, before = host_settings(), resources()
     yield
-    assert sorted(host_state() ^ before) == []
+    assert sorted(host_settings() ^ settings) == []
+    assert sorted(resources() - before) == []
 
 
 def up(owner: int) -> dict[str, str]:

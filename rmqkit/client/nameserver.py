@@ -18,7 +18,14 @@ from rmqkit.errors import (
     WireError,
     error_summary,
 )
-from rmqkit.protocol.bodies import ClusterInfo, TopicRoute, parse_cluster_info, parse_route, parse_topic_list
+from rmqkit.protocol.bodies import (
+    ClusterInfo,
+    TopicRoute,
+    parse_cluster_info,
+    parse_properties,
+    parse_route,
+    parse_topic_list,
+)
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.transport.pool import Requester
 
@@ -48,6 +55,10 @@ class NameServerClient(ServerClient):
                 "it is registered at the moment",
             )
         return parse_route(answer.body)
+
+    def config(self) -> Mapping[str, str]:
+        """Return the NameServer's live configuration."""
+        return parse_properties(self._request(RequestCode.GET_NAMESRV_CONFIG).body.decode(errors="replace"))
 
     def topics(self) -> tuple[str, ...]:
         """Return the names of all topics, including system topics."""

@@ -52,7 +52,7 @@ def intercept(
     if cluster.security.tls is not None:
         hint = "use a cluster without TLS for message faults"
         if cluster.security.tunnel is not None:
-            hint += "; without them, other clients than rmqkit's own can use TLS from a Job inside the cluster"
+            hint += "; without them, your client can use TLS from a Job inside the cluster"
         raise NotSupportedError("the interceptor cannot read TLS", hint=hint)
     if not check_advertise(advertise).is_loopback:
         info = cluster.build_info()

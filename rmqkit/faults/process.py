@@ -28,6 +28,9 @@ class ProcessFault(PeerFault):
 
     scopes: ClassVar[tuple[str, ...]] = ("group", "groups", "host")
 
+    def candidates(self, cluster: Cluster) -> Sequence[str]:
+        return [*PeerFault.candidates(self, cluster), *self.nameservers(cluster)]
+
     def processes(self, cluster: Cluster, targets: Sequence[Peer]) -> list[Peer | str]:
         """Return the targets, and the NameServers of their host if that is hit."""
         return [*targets, *self.nameservers(cluster)]

@@ -18,6 +18,7 @@ for process in /proc/[0-9]*; do
     set -- $stat
     jvm=$1@${22} state=$3
 done
+[ -z "$jvm" ] || kill -0 "${jvm%@*}" || exit # it may belong to another user
 # Print first: this script may end together with the JVM.
 echo "${jvm:-none} $state"
 [ -z "$jvm" ] || [ "$jvm" = "$except" ] || kill "-$signal" "${jvm%@*}"

@@ -41,6 +41,10 @@ spec:
   template:
     metadata: {labels: {component: broker}}
     spec:
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {component: broker}}}
       securityContext: {fsGroup: 3000}
       containers:
         - name: log-shipper
@@ -61,7 +65,7 @@ spec:
             - {name: RMQ_CONF_dLegerGroup, value: broker-a}
             - name: RMQ_CONF_dLegerPeers
               value: n0-mq-broker-0.mq-headless:40911;n1-mq-broker-1.mq-headless:40911;n2-mq-broker-2.mq-headless:40911
-          ports: [{name: main, containerPort: 10911}]
+          ports: [{name: main, containerPort: 10911}, {name: con-nameserver, containerPort: 10909}]
           readinessProbe: {tcpSocket: {port: main}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /var/lib/rocketmq}]
   volumeClaimTemplates:

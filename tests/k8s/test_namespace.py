@@ -186,10 +186,10 @@ class TestOwnManifests:
             cluster.kill(cluster.leader())
 
         kill = "rmqkit kill-leader --namespace orders --allow-faults"
-        assert f"you may not get pods in namespace {user.namespace} of context" in reader.shell(kill, code=4)
-        assert "you may not get pods/portforward" in user.with_role("lister", rules=1).shell(LOOK, code=4)
+        assert f"you lack permission to get pods in namespace {user.namespace} of context" in reader.shell(kill, code=4)
+        assert "you lack permission to get pods/portforward" in user.with_role("lister", rules=1).shell(LOOK, code=4)
         with user.attach() as cluster:
-            assert "you may not create pods/eviction" in Drain().unsupported_reason(cluster)
+            assert "you lack permission to create pods/eviction" in Drain().unsupported_reason(cluster)
             assert {node: len(pods) for node, pods in hosts_of(cluster).items()} == dict.fromkeys(kube.nodes(), 2)
 
         label = "kubectl -n orders label pod raftnode00n1-0 --overwrite rmqkit.environment="
@@ -278,6 +278,14 @@ class TestOwnManifests:
         assert drainer.leftovers() == []
 
     @pytest.mark.long
+    def test_a_run_that_lost_its_lease_injects_nothing(self, user: User) -> None:
+        with user.attach() as cluster:
+            user.admin.shell("kubectl -n orders delete lease rmqkit")
+            with pytest.raises(FaultError, match="another command has undone"), inject(cluster, Pause()):
+                pass
+            assert user.leftovers() == []
+
+    @pytest.mark.long
     def test_a_broker_that_keeps_dying_gets_a_new_pod_and_keeps_its_logs(self, user: User) -> None:
         before = pod_ids(user.namespace)
         with user.attach() as cluster:
@@ -301,7 +309,13 @@ def test_the_brokers_of_a_chart_get_the_faults_that_their_pods_allow(tmp_path: P
         assert "is not labelled as staging" in user.shell("rmqkit drill --namespace orders --allow-faults", code=2)
         user.admin.shell(LABEL)
         with user.attach() as cluster:
-            for fault, reason in ((NameServerKill(), "is PID 1"), (DeletePod(), "under another address")):
+            node = cluster.host_of(cluster.nameserver_services[0])
+            refusals = {
+                NameServerKill(): "is PID 1",
+                Kill(f"host:{node}"): "is PID 1",
+                DeletePod(): "different address",
+            }
+            for fault, reason in refusals.items():
                 with pytest.raises(FaultError, match=reason), inject(cluster, fault):
                     pass
         assert_survives(user, Kill())

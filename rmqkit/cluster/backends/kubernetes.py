@@ -8,24 +8,26 @@ import json
 import os
 import re
 import select
+import shlex
 import socket
-import tarfile
+import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, wait
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from http import HTTPStatus
 from pathlib import Path, PurePosixPath
-from typing import IO, Any, ClassVar, Final, TypeVar
-from urllib.parse import quote, urlencode
+from typing import IO, Any, ClassVar, Final, NamedTuple
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from cachetools.func import ttl_cache
 
 from rmqkit.client.access import access_of
 from rmqkit.client.broker import BrokerClient
+from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
@@ -49,12 +51,11 @@ from rmqkit.resources import program
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.broker_conf import DATA_DIR
-from rmqkit.spec.layout import LABEL_ENVIRONMENT
+from rmqkit.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST
 from rmqkit.transport.connect import ClientSecurity, dial, parse_address
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
-T = TypeVar("T")
 Object = dict[str, Any]
 """A Kubernetes object as JSON."""
 
@@ -64,9 +65,12 @@ _ROLE_HINT: Final = "docs/kubernetes.md#permissions has the Role that rmqkit nee
 # ---- the API server --------------------------------------------------------------------------------------------------
 
 _METHODS: Final = {"get": "GET", "list": "GET", "create": "POST", "patch": "PATCH", "delete": "DELETE"}
+_PATCH_TYPE: Final = "application/merge-patch+json"
 
 
 class _ApiError(EngineError):
+    """``status`` is that of HTTP: 0 without an answer, and 200 if a command failed in a pod."""
+
     def __init__(self, what: str, *, status: int = 0, hint: str = "") -> None:
         super().__init__(what, hint=hint)
         self.status = status
@@ -75,7 +79,7 @@ class _ApiError(EngineError):
 class _Api:
     """Requests for one namespace, in the terms of RBAC: a verb, and a resource such as ``pods/log``.
 
-    The official client provides the credentials and the connections. Its generated methods are not used, because their
+    The official client provides the settings and the credentials. Its generated methods are not used, because their
     streams are not thread-safe, have no time limit, and swallow Ctrl-C.
     """
 
@@ -100,30 +104,47 @@ class _Api:
             else:
                 config.load_kube_config(files, context, self._config, persist_config=False)
                 context = context or config.list_kube_config_contexts(files)[1]["name"]
+            self._http = client.ApiClient(self._config).rest_client.pool_manager
         except Exception as error:  # noqa: BLE001 - the client raises whatever a damaged file causes
             source = "the service account of this pod" if self.is_inside else f"the kubeconfig {files}"
-            reason = error if isinstance(error, config.ConfigException | OSError) else "it is not valid"
-            raise MachineError(f"{source} cannot be used: {reason}", hint="see `kubectl config get-contexts`") from None
+            is_safe = isinstance(error, config.ConfigException | OSError | ImportError)  # others may quote a secret
+            what = f"{source} cannot be used: {error if is_safe else 'it is not valid'}"
+            raise MachineError(what, hint="see `kubectl config get-contexts`") from None
         self.place = f"namespace {namespace} of context {context or 'in-cluster'}"
+        self.kubectl = shlex.join(["kubectl", *(["--context", context] if context else [])])
+        """The beginning of a command in a hint."""
         self.server = self._config.host.rstrip("/")
-        self._http = client.ApiClient(self._config).rest_client.pool_manager
+        self._headers = ttl_cache(ttl=30.0)(self._authorization)
 
     def close(self) -> None:
         self._http.clear()
 
     def call(self, verb: str, resource: str, name: str = "", body: object = None, **query: object) -> Any:
         """Return the answer as JSON, or else as text. Raises EngineError."""
-        from urllib3.exceptions import HTTPError  # noqa: PLC0415 - it comes with the extra
+        import urllib3  # noqa: PLC0415 - it comes with the extra
 
-        headers = self._headers() | {"content-type": f"application/{'merge-patch+' if verb == 'patch' else ''}json"}
-        url, data = self._url(resource, name, query), None if body is None else json.dumps(body)
+        busy = (429, 500, 502, 503, 504)
         try:
             answer = self._http.request(
-                _METHODS[verb], url, body=data, headers=headers, timeout=_TIMEOUT_S, retries=False
+                _METHODS[verb],
+                self._url(resource, name, query),
+                body=None if body is None else json.dumps(body),
+                headers=self._headers() | {"content-type": _PATCH_TYPE if verb == "patch" else "application/json"},
+                timeout=urllib3.Timeout(connect=5.0, read=_TIMEOUT_S),
+                retries=urllib3.Retry(
+                    3,
+                    read=1,
+                    allowed_methods=("GET", "PATCH"),
+                    status_forcelist=busy,
+                    backoff_factor=0.5,
+                    raise_on_status=False,
+                ),
+                redirect=False,
             )
-        except HTTPError as error:
-            what = f"the API server {self.server} does not answer: {error.__cause__ or error}"
-            raise _ApiError(what, hint="check the connection with `kubectl cluster-info`") from error
+        except urllib3.exceptions.HTTPError as error:
+            cause = getattr(error, "reason", error)
+            what = f"the API server {self.server} does not answer: {cause.__cause__ or cause}"
+            raise _ApiError(what, hint=f"check the connection with `{self.kubectl} cluster-info`") from error
         if answer.status >= HTTPStatus.MULTIPLE_CHOICES:
             raise self._error(verb, resource, answer.status, answer.data)
         is_json = "json" in answer.headers.get("content-type", "")
@@ -147,42 +168,48 @@ class _Api:
 
     @contextmanager
     def stream(self, resource: str, pod: str, **query: object) -> Iterator[Any]:
-        """Open a WebSocket. The first byte of each message is its channel. Connecting has no time limit."""
-        from kubernetes.stream.ws_client import create_websocket  # noqa: PLC0415
-        from websocket import WebSocketBadStatusException, WebSocketException  # noqa: PLC0415
+        """Open a WebSocket. The first byte of each message is its channel."""
+        import websocket  # noqa: PLC0415 - it comes with the extra
 
-        headers = self._headers() | {"sec-websocket-protocol": "v4.channel.k8s.io"}
+        config, proxy = self._config, urlsplit(self._config.proxy or "")
+        tls = {"ca_certs": config.ssl_ca_cert, "certfile": config.cert_file, "keyfile": config.key_file}
+        tls["server_hostname"] = config.tls_server_name
+        tls["cert_reqs"] = ssl.CERT_REQUIRED if config.verify_ssl else ssl.CERT_NONE
         try:
-            stream = create_websocket(self._config, self._url(resource, pod, query).replace("http", "ws", 1), headers)
+            stream: Any = websocket.create_connection(
+                self._url(resource, pod, query).replace("http", "ws", 1),
+                _TIMEOUT_S,
+                header=self._headers(),
+                subprotocols=["v4.channel.k8s.io"],
+                sslopt=tls,
+                redirect_limit=0,
+                http_proxy_host=proxy.hostname,
+                http_proxy_port=proxy.port,
+                http_proxy_auth=proxy.username and (unquote(proxy.username), unquote(proxy.password or "")),
+            )
             try:
-                stream.settimeout(_TIMEOUT_S)
                 yield stream
             finally:
                 stream.shutdown()
-        except WebSocketBadStatusException as error:
+        except websocket.WebSocketBadStatusException as error:
             raise self._error("get and create", resource, error.status_code, error.resp_body or b"") from error
-        except (WebSocketException, OSError) as error:
+        except (websocket.WebSocketException, OSError) as error:
             raise _ApiError(f"the connection to pod {pod} failed: {error}") from error
 
-    def execute(self, pod: str, container: str, *command: str) -> bytes:
-        """Return the output of a command. Raises EngineError if there is none."""
+    def execute(self, process_id: str, *command: str) -> bytes:
+        """Run a command in a container, and return its output. Raises EngineError if there is none."""
+        pod, _, container = process_id.partition("/")
+        _, output, errors, status = channels = [bytearray() for _ in range(4)]
+        with self.stream("pods/exec", pod, container=container, command=command, stdout=1, stderr=1) as stream:
+            while not status and (message := stream.recv()):
+                channels[message[0]].extend(message[1:])
+        if not output:
+            raise _ApiError(f"a command failed in pod {pod}: {_message(errors or status)}", status=HTTPStatus.OK)
+        return bytes(output)
 
-        def run() -> bytes:
-            channels = [bytearray() for _ in range(4)]  # stdin, stdout, stderr, status
-            with self.stream("pods/exec", pod, container=container, command=command, stdout=1, stderr=1) as stream:
-                while not channels[3] and (message := stream.recv()):
-                    channels[message[0]] += message[1:]
-            if not channels[1]:
-                raise _ApiError(f"a command failed in pod {pod}: {_message(channels[2] or channels[3])}")
-            return bytes(channels[1])
-
-        try:
-            return _in_background(run).result(_TIMEOUT_S)
-        except TimeoutError:
-            raise _ApiError(f"pod {pod} did not answer within {_TIMEOUT_S:g} s", hint="is its node down?") from None
-
-    def _headers(self) -> dict[str, str]:
-        return {item["key"]: item["value"] for item in self._config.auth_settings().values()}  # renews a token
+    def _authorization(self) -> dict[str, str]:
+        """Return the header with the token. This may run a credential plugin."""
+        return {item["key"]: " ".join(item["value"].split()) for item in self._config.auth_settings().values()}
 
     def _url(self, resource: str, name: str, query: Mapping[str, object]) -> str:
         kind, _, part = resource.partition("/")
@@ -197,12 +224,13 @@ class _Api:
 
     def _error(self, verb: str, resource: str, status: int, body: bytes) -> _ApiError:
         message = _message(body) or f"HTTP {status}"
-        if status == HTTPStatus.UNAUTHORIZED:
-            return _ApiError(f"{self.server} does not accept your credentials", status=status, hint="log in again")
+        if status == HTTPStatus.UNAUTHORIZED or "system:anonymous" in message:
+            hint = f"log in again; `{self.kubectl} auth whoami` shows whether a credential plugin fails"
+            return _ApiError(f"{self.server} does not accept your credentials", hint=hint)
         # Quotas and admission policies use this status, too.
         if status == HTTPStatus.FORBIDDEN and (not body or " cannot " in message):
             where = "" if resource == "nodes" else f" in {self.place}"
-            return _ApiError(f"you may not {verb} {resource}{where}", status=status, hint=_ROLE_HINT)
+            return _ApiError(f"you lack permission to {verb} {resource}{where}", status=status, hint=_ROLE_HINT)
         return _ApiError(f"could not {verb} {resource} in {self.place}: {message}", status=status)
 
 
@@ -221,24 +249,17 @@ def _ignoring(*statuses: int) -> Iterator[None]:
             raise
 
 
-def _in_background(function: Callable[[], T]) -> Future[T]:
-    """Call a function in a thread that does not delay the end of the program, as that of an executor would."""
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except Exception as error:  # noqa: BLE001 - the future raises it
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="rmqkit-kubernetes", daemon=True).start()
-    return future
+def _in_background(function: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=function, args=arguments, name="rmqkit-kubernetes", daemon=True)
+    thread.start()
+    return thread
 
 
 # ---- addresses -------------------------------------------------------------------------------------------------------
 
 _NAMESERVER: Final = re.compile(r"name-?(srv|serv)")
 _NAMESERVER_PORT: Final = 9876
+_BINARY, _CLOSE = 2, 8  # opcodes of RFC 6455
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,18 +295,23 @@ class Inventory:
         return list({_name(pod): (pod, port) for pod, port in found}.values())
 
     def nameservers(self) -> list[str]:
-        """Return the most stable address of each NameServer. They are recognized by their names or their port."""
-        addresses = []
-        for pod in self.pods:
-            ports = [n for key, n in _ports(pod).items() if n == _NAMESERVER_PORT or _NAMESERVER.search(key)]
-            if not ports and not any(_NAMESERVER.search(item["name"]) for item in pod["spec"]["containers"]):
-                continue
-            port = (*ports, *_ports(pod).values(), _NAMESERVER_PORT)[0]
-            hosts = [f"{name}.{self.namespace}.svc" for name in (*map(_name, self.services), _dns_name(pod)) if name]
-            hosts.insert(0 if pod["spec"].get("hostNetwork") else len(hosts), pod["status"].get("podIP", ""))
-            options = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host in hosts if host)
-            addresses += [address for address in options if self.resolve(address) == [(pod, port)]][:1]
-        return addresses
+        """Return the most stable address of each NameServer: the pods with port 9876, or else by container name."""
+        found = [(pod, _NAMESERVER_PORT) for pod in self.pods if _NAMESERVER_PORT in _ports(pod).values()] or [
+            (pod, container["ports"][0]["containerPort"] if container.get("ports") else _NAMESERVER_PORT)
+            for pod in self.pods
+            for container in pod["spec"]["containers"]
+            if _NAMESERVER.search(container["name"])
+        ]
+        return [address for pod, port in found if (address := self._own_address(pod, port))]
+
+    def _own_address(self, pod: Object, port: int) -> str:
+        names = [f"{name}.{self.namespace}.svc" for name in (*map(_name, self.services), _dns_name(pod)) if name]
+        ip = pod["status"].get("podIP", "")
+        for host in [ip] if pod["spec"].get("hostNetwork") else [*names, ip]:
+            address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            if host and self.resolve(address) == [(pod, port)]:
+                return address
+        return ""
 
     def _selected(self, service: Object) -> list[Object]:
         selector = service["spec"].get("selector")
@@ -328,7 +354,8 @@ class _PortForwarding:
         until, reason = self._failures.get(address, (0.0, ""))
         if time.monotonic() >= until:
             if (attempt := self._late.pop(address, None)) is None:
-                _in_background(partial(self._forward, address, attempt := Future()))
+                attempt = Future()
+                _in_background(self._forward, address, attempt)
             try:
                 return attempt.result(timeout_s)
             except RmqkitError as error:
@@ -337,7 +364,8 @@ class _PortForwarding:
                 reason = "no answer to the connection request"
                 if self._late.setdefault(address, attempt) is not attempt:
                     attempt.add_done_callback(_discard)
-        what, hint = f"cannot connect to {address} ({reason})", f"see `kubectl -n {self._api.namespace} get pods`"
+        what = f"cannot connect to {address} ({reason})"
+        hint = f"see `{self._api.kubectl} -n {self._api.namespace} get pods`"
         raise ConnectFailedError(what, address=address, request_sent=False, reason=reason, hint=hint)
 
     def close(self) -> None:
@@ -397,8 +425,6 @@ def _relay(local: socket.socket, stream: Any) -> None:
                 poll.unregister(stream.sock)
 
 
-_BINARY, _CLOSE = 2, 8  # opcodes of RFC 6455
-
 # ---- the lease -------------------------------------------------------------------------------------------------------
 
 
@@ -410,8 +436,8 @@ class _Lease:
     RENEW_S: Final = 2.0
     DURATION_S: Final = 20
 
-    def __init__(self, api: _Api) -> None:
-        self._api = api
+    def __init__(self, api: _Api, say: Callable[[str], None]) -> None:
+        self._api, self._say = api, say
         self._lock = threading.Lock()
         self._released = threading.Event()
         self._holder = ""
@@ -452,14 +478,19 @@ class _Lease:
         self.entries.discard(entry)
         self.renew()
 
+    def check(self) -> Object:
+        """Return the lease. Raises ReadOnlyClusterError or FaultError unless this process holds it."""
+        if not self._holder:
+            raise ReadOnlyClusterError(f"faults are not allowed in {self._api.place}")
+        lease = self._api.find("leases", self.NAME)
+        if lease.get("spec", {}).get("holderIdentity") != self._holder:
+            hint = "this happens if a run is suspended or loses its connection; start it again"
+            raise FaultError(f"another command has undone the faults of this run in {self._api.place}", hint=hint)
+        return lease
+
     def renew(self) -> Object:
         with self._lock:
-            if not self._holder:
-                raise ReadOnlyClusterError(f"faults are not allowed in {self._api.place}")
-            lease = self._api.find("leases", self.NAME)
-            if lease.get("spec", {}).get("holderIdentity") != self._holder:
-                hint = "this happens if a run is suspended or loses its connection; start it again"
-                raise FaultError(f"another command has undone the faults of this run in {self._api.place}", hint=hint)
+            lease = self.check()
             notes = {self.UNDO: " ".join(sorted(self.entries)), "rmqkit.renewal": str(time.monotonic_ns())}
             metadata = {"resourceVersion": lease["metadata"]["resourceVersion"], "annotations": notes}
             return dict(self._api.call("patch", "leases", self.NAME, {"metadata": metadata}))
@@ -467,14 +498,13 @@ class _Lease:
     def release(self) -> None:
         """Delete the lease. If something is left to undo, it stays for the next command."""
         self._released.set()
-        try:
+        with suppress(RmqkitError):  # the next command finds the lease abandoned
             uid = self.renew()["metadata"]["uid"]
             if self.entries:
                 self._api.call("patch", "leases", self.NAME, {"spec": {"holderIdentity": None}})
             else:
                 self._api.call("delete", "leases", self.NAME, {"preconditions": {"uid": uid}})
-        finally:
-            self._holder = ""
+        self._holder = ""
 
     def _keep_renewing(self) -> None:
         while not self._released.wait(self.RENEW_S):
@@ -486,23 +516,35 @@ class _Lease:
         pid, _, host = lease["spec"].get("holderIdentity", "").partition(" ")
         if host in ("", Owner.current().host):
             return bool(host) and Owner(pid, host).alive
-        with suppress(WaitTimeoutError):
-            return wait_until(
-                lambda: self._api.find("leases", self.NAME) != lease or Pending("unchanged"),
-                label="the lease is renewed",
-                timeout_s=self.DURATION_S,
-                interval_s=0.5,
-            )
-        return False
+        self._say(f"checking whether another run is still injecting faults; this takes up to {self.DURATION_S} s")
+        return _becomes_true(lambda: self._api.find("leases", self.NAME) != lease, timeout_s=self.DURATION_S)
+
+
+def _becomes_true(condition: Callable[[], object], *, timeout_s: float = _TIMEOUT_S) -> bool:
+    with suppress(WaitTimeoutError):
+        return bool(wait_until(lambda: condition() or Pending("no"), label="", timeout_s=timeout_s, interval_s=0.2))
+    return False
 
 
 # ---- the backend -----------------------------------------------------------------------------------------------------
 
 _CORDONED_FOR: Final = "rmqkit.cordoned-for"
+_PERMISSIONS: Final = {
+    "delete": [("delete", "pods")],
+    "drain": [("create", "pods/eviction"), ("get", "nodes"), ("patch", "nodes")],
+}
 _MAX_BACK_OFF_S: Final = 300.0
-_PACK_LOGS: Final = (
-    f'cd {DATA_DIR}/logs || cd "$HOME/logs" || exit; find . -name "*.log" -size -32768k | tar -czf - -T -'
+_TAIL_LOGS: Final = (
+    f'cd {DATA_DIR}/logs || cd "$HOME/logs" || exit; for file in *.log */*.log; do '
+    r"""[ -s "$file" ] && printf '\0%s\n' "$file" && tail -c 2000000 "$file" | tr -d '\0'; done"""
 )
+
+
+class Obstacles(NamedTuple):
+    """Why a container must not be restarted, and why its pod must not be replaced; "" if it may."""
+
+    restart: str = ""
+    replacement: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -511,7 +553,7 @@ class _Hold:
 
     jvm: str
     ending: threading.Event
-    watcher: Future[None]
+    watcher: threading.Thread
 
 
 class KubernetesBackend(Backend):
@@ -532,12 +574,11 @@ class KubernetesBackend(Backend):
         self._inventory = ttl_cache(ttl=2.0)(self._list)
         self._signal_obstacle = cache(self._find_signal_obstacle)
         self._forwarding = _PortForwarding(self._api, self._inventory)
-        self._lease = _Lease(self._api)
+        self._lease = _Lease(self._api, self._say)
         self._holds: dict[str, _Hold] = {}
-        self._removed: dict[str, str] = {}
+        self._removed: set[str] = set()
         """The uid of each pod that was deleted or evicted."""
-        self._obstacles: dict[str, tuple[str, str]] = {}
-        """For each process, why its container must not be restarted, and why its pod must not be replaced."""
+        self._obstacles: dict[str, Obstacles] = {}
         say(f"Kubernetes: {self._api.place} ({self._api.server})")
 
     def close(self) -> None:
@@ -565,7 +606,7 @@ class KubernetesBackend(Backend):
         if not addresses:
             raise NotFoundError(
                 f"no NameServer was found among the {len(inventory.pods)} pods in {self._api.place}",
-                hint="check the namespace and the selector; a NameServer has port 9876, or is named namesrv",
+                hint="check the namespace and the selector; a NameServer has port 9876, or a container named namesrv",
             )
         key = "app.kubernetes.io/instance"
         instances = sorted({_labels(inventory.resolve(address)[0][0]).get(key, "") for address in addresses})
@@ -574,39 +615,46 @@ class KubernetesBackend(Backend):
             raise NotFoundError(what, hint=f"choose one: --selector {key}={instances[-1]} (--rmq-selector)")
         return addresses
 
-    def adopt(self, address: str, *, store: str = "") -> str:
-        """Return the id of the process at an address; "" unless it leads to exactly one pod.
+    def adopt(self, address: str, *, stores: Sequence[str] = ()) -> str:
+        """Return the id of the process at an address; "" unless it leads to exactly one container.
 
-        ``store`` is the folder of a broker's messages.
+        ``stores`` are the folders whose data must not be lost.
         """
         if len(found := self._inventory().resolve(address)) != 1:
             return ""
         pod, port = found[0]
         containers = pod["spec"]["containers"]
-        owners = (item for item in containers if any(port == each["containerPort"] for each in item.get("ports", ())))
-        container = next(owners, containers[0])
-        process_id = f"{_name(pod)}/{container['name']}"
-        self._obstacles[process_id] = find_obstacles(pod, container, address=address, store=store)
+        containers = (
+            [item for item in containers if any(port == each["containerPort"] for each in item.get("ports", ()))]
+            or [item for item in containers if "broker" in item["name"] or _NAMESERVER.search(item["name"])]
+            or containers
+        )
+        if len(containers) != 1:
+            return ""
+        process_id = f"{_name(pod)}/{containers[0]['name']}"
+        self._obstacles[process_id] = find_obstacles(pod, containers[0], address=address, stores=stores)
         return process_id
 
-    def check_consent(self) -> None:
-        """Raise ReadOnlyClusterError unless every adopted pod, or else the namespace, is labelled as staging."""
-        for process_id in self._obstacles:
-            environment = _labels(self._api.call("get", "pods", _pod_of(process_id))).get(LABEL_ENVIRONMENT)
-            namespace = self._api.namespace
-            environment = environment or _labels(self._api.call("get", "namespaces", namespace)).get(LABEL_ENVIRONMENT)
+    def check_consent(self, addresses: Iterable[str]) -> None:
+        """Raise ReadOnlyClusterError unless the pod at each address, or else the namespace, is labelled as staging."""
+        namespace, place, label = self._api.namespace, self._api.place, f"{LABEL_ENVIRONMENT}=staging"
+        for address in addresses:
+            if len(found := self._inventory().resolve(address)) != 1:
+                what = f"the server at {address} is not one of the pods in {place}, so the cluster is read-only"
+                raise ReadOnlyClusterError(what, hint="the namespace and the selector must cover the whole cluster")
+            pod = found[0][0]
+            labelled = pod if LABEL_ENVIRONMENT in _labels(pod) else self._api.call("get", "namespaces", namespace)
+            environment = _labels(labelled).get(LABEL_ENVIRONMENT)
+            if environment is None:
+                hint = f"if tests may break this cluster: {self._api.kubectl} label namespace {namespace} {label}"
+                raise ReadOnlyClusterError(f"{place} is not labelled as staging, so it is read-only", hint=hint)
             if environment != "staging":
-                label = f"{LABEL_ENVIRONMENT}=staging"
-                raise ReadOnlyClusterError(
-                    f"pod {_pod_of(process_id)} in {self._api.place} is "
-                    f"{f'labelled as {environment}' if environment else 'not labelled as staging'}, so it is read-only",
-                    hint=f"faults need the label {label}; rmqkit's manifests take it from `environment`"
-                    if environment
-                    else f"if tests may break this cluster: kubectl label namespace {namespace} {label}",
-                )
+                what = f"pod {_name(pod)} in {place} is labelled as {environment}, so it is read-only"
+                raise ReadOnlyClusterError(what, hint=f"use a cluster that has the label {label}")
 
     def allow_faults(self) -> None:
         """Reserve the namespace for the faults of this process. Raises FaultError if another run is using it."""
+        self._api.require("get", "pods")  # without it, a fault could be injected, but not checked
         self._lease.acquire(only_if_abandoned=False)
         self._undo(announce=True)
 
@@ -620,21 +668,22 @@ class KubernetesBackend(Backend):
             except RmqkitError as error:
                 self._say(f"warning: {error}")
             self._lease.release()
-            self._lease = _Lease(self._api)
+            self._lease = _Lease(self._api, self._say)
 
     def _undo(self, *, announce: bool = False) -> None:
         errors = []
         for entry in sorted(self._lease.entries):
             change, _, name = entry.partition("/")
+            undo = self.uncordon if change == "cordoned" else self.unpause
             try:
-                self.uncordon(name) if change == "cordoned" else self.unpause(name)
-            except EngineError as error:
+                undo(name)
+            except RmqkitError as error:
                 errors.append(f"{name} may still be {change}: {error.what}")
             else:
                 if announce:
                     self._say(f"reverted a fault that a killed run had left: {name} was {change}")
         if errors:
-            hint = f"to try again: rmqkit status --namespace {self._api.namespace}"
+            hint = "the next command for this namespace, such as `rmqkit status`, tries again"
             raise FaultError(f"a fault in {self._api.place} could not be undone", details=errors, hint=hint)
 
     def _list(self) -> Inventory:
@@ -648,19 +697,18 @@ class KubernetesBackend(Backend):
         return "this cluster runs on Kubernetes: rmqkit can only signal its processes and remove their pods"
 
     def obstacle(self, action: str, process_id: str) -> str:
-        restart, replacement = self._obstacles[process_id]
+        obstacles = self._obstacles[process_id]
         try:
-            if action == "delete":
-                self._api.require("delete", "pods")
-            elif action == "drain":
-                for verb, resource in (("create", "pods/eviction"), ("get", "nodes"), ("patch", "nodes")):
-                    self._api.require(verb, resource)
-            else:
-                is_init = self._signal_obstacle(process_id)
-                return (action != "pause" and restart) or (is_init if action != "stop" else "")
-        except EngineError as error:
+            for verb, resource in _PERMISSIONS.get(action, ()):
+                self._api.require(verb, resource)
+            if action in _PERMISSIONS:
+                return obstacles.replacement
+            pid_1 = self._signal_obstacle(process_id)
+        except _ApiError as error:
+            if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.OK):  # a lost connection is not a reason
+                raise
             return "; ".join(filter(None, (error.what, error.hint)))
-        return replacement
+        return {"kill": obstacles.restart or pid_1, "stop": obstacles.restart, "pause": pid_1}[action]
 
     def _find_signal_obstacle(self, process_id: str) -> str:
         if not (jvm := self._signal(process_id, "0")[0]):
@@ -701,16 +749,17 @@ class KubernetesBackend(Backend):
             raise EngineError(f"no JVM runs in {process_id}")
         if process_id not in self._holds:
             ending = threading.Event()
-            self._holds[process_id] = _Hold(jvm, ending, _in_background(lambda: self._hold(process_id, jvm, ending)))
+            self._holds[process_id] = _Hold(jvm, ending, _in_background(self._hold, process_id, jvm, ending))
         if signal == "SIGKILL":
             self._verify(signal, process_id, lambda state: not state.running)
 
     def _hold(self, process_id: str, old_jvm: str, ending: threading.Event) -> None:
         """Freeze every JVM that replaces the old one. It takes seconds to open its ports."""
         is_frozen = False
-        while not ending.wait(2.0 if is_frozen else 0.2):
+        while not self._signal_obstacle(process_id) and not ending.wait(2.0 if is_frozen else 0.2):
             is_frozen = False
-            with suppress(EngineError):  # the container is not running yet
+            with suppress(RmqkitError):  # the container is not running yet, or another command has undone the fault
+                self._lease.check()
                 is_frozen = self._signal(process_id, "STOP", old_jvm)[1]
 
     def start(self, process_id: str) -> None:
@@ -718,14 +767,16 @@ class KubernetesBackend(Backend):
         if f"frozen/{process_id}" not in self._lease.entries:
             return
         self.unpause(process_id)
-        with suppress(EngineError):
-            self._verify("a restart", process_id, lambda state: state.running, timeout_s=4.0)
+        if _becomes_true(lambda: self.state(process_id).running, timeout_s=4.0):
             return
-        if self.obstacle("delete", process_id):
-            self._say(f"waiting until Kubernetes restarts {process_id}; this may take five minutes")
-            self.restart_delay_s = _MAX_BACK_OFF_S
-        else:
+        status = self._container_status(process_id)
+        is_delayed = status.get("restartCount") and "running" not in status["state"]
+        if is_delayed and not self.obstacle("delete", process_id):
+            self._say(f"deleting pod {_pod_of(process_id)}, because Kubernetes delays the restart of its container")
             self.delete_pod(process_id)
+        else:
+            self._say(f"waiting until Kubernetes restarts {process_id}")
+            self.restart_delay_s = _MAX_BACK_OFF_S
 
     def pause(self, process_id: str) -> None:
         self._begin("pause", process_id)
@@ -743,11 +794,11 @@ class KubernetesBackend(Backend):
 
         if hold := self._holds.pop(process_id, None):
             hold.ending.set()
-            wait([hold.watcher])
+            hold.watcher.join()
         try:
             wait_until(resume, label="it is resumed", timeout_s=_TIMEOUT_S, interval_s=0.2, tolerate=(EngineError,))
         except WaitTimeoutError as error:
-            raise EngineError(f"{process_id} could not be resumed: {error.last_seen}") from error
+            raise FaultError(f"{process_id} could not be resumed: {error.last_seen}") from error
         self._lease.remove(f"frozen/{process_id}")
 
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
@@ -762,11 +813,9 @@ class KubernetesBackend(Backend):
         return lines[-tail:] if tail else lines
 
     def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
-        packed = self._api.execute(*process_id.split("/"), "sh", "-c", _PACK_LOGS)
-        with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-            for member in archive:
-                if member.isfile() and (source := archive.extractfile(member)):
-                    yield PurePosixPath(member.name).name, source
+        for part in self._api.execute(process_id, "sh", "-c", _TAIL_LOGS).split(b"\0")[1:]:
+            name, _, content = part.partition(b"\n")
+            yield PurePosixPath(name.decode(errors="replace")).name, io.BytesIO(content)
 
     def _begin(self, action: str, process_id: str) -> None:
         if reason := self.obstacle(action, process_id):
@@ -775,19 +824,14 @@ class KubernetesBackend(Backend):
 
     def _signal(self, process_id: str, signal: str, spared_jvm: str = "") -> tuple[str, bool]:
         """Signal the JVM of a container. Returns its identity, or "" if there is none, and whether it was frozen."""
-        pod, _, container = process_id.partition("/")
-        output = self._api.execute(pod, container, "sh", "-c", program("signal-jvm.sh"), "sh", signal, spared_jvm)
+        output = self._api.execute(process_id, "sh", "-c", program("signal-jvm.sh"), "sh", signal, spared_jvm)
         jvm, _, state = output.decode(errors="replace").strip().partition(" ")
         return "" if jvm == "none" else jvm, state == "T"
 
-    def _verify(
-        self, cause: str, process_id: str, check: Callable[[ProcessState], bool], *, timeout_s: float = _TIMEOUT_S
-    ) -> None:
-        try:
-            wait_until(lambda: check(self.state(process_id)) or Pending(""), label=cause, timeout_s=timeout_s)
-        except WaitTimeoutError as error:
-            hint = "check that commands in the container run as the user of its JVM"
-            raise EngineError(f"{cause} had no effect on {process_id} within {timeout_s:g} s", hint=hint) from error
+    def _verify(self, signal: str, process_id: str, check: Callable[[ProcessState], bool]) -> None:
+        if not _becomes_true(lambda: check(self.state(process_id))):
+            what = f"{signal} had no effect on {process_id} within {_TIMEOUT_S:g} s"
+            raise EngineError(what, hint="the JVM may be waiting for its disk, or its node may be down")
 
     def _container_status(self, process_id: str) -> Object:
         pod, _, container = process_id.partition("/")
@@ -798,32 +842,32 @@ class KubernetesBackend(Backend):
 
     def delete_pod(self, process_id: str) -> None:
         """Delete a pod with its grace period, and return at once."""
-        self._lease.renew()
-        self._removed[process_id] = self._api.call("delete", "pods", _pod_of(process_id))["metadata"]["uid"]
+        self._lease.check()
+        self._removed.add(self._api.call("delete", "pods", _pod_of(process_id))["metadata"]["uid"])
 
     def evict_pod(self, process_id: str, *, timeout_s: float) -> None:
         """Evict a pod. Raises FaultError if its disruption budget does not allow that within ``timeout_s``."""
         pod = _pod_of(process_id)
 
         def evict() -> bool | Pending:
-            self._lease.renew()
+            self._lease.check()
             with _ignoring(HTTPStatus.TOO_MANY_REQUESTS):
                 eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
                 return bool(self._api.call("create", "pods/eviction", pod, eviction))
             return Pending("it is not allowed")
 
-        self._removed[process_id] = self._api.call("get", "pods", pod)["metadata"]["uid"]
+        self._removed.add(self._api.call("get", "pods", pod)["metadata"]["uid"])
         try:
             wait_until(evict, label=f"{pod} is evicted", timeout_s=timeout_s, interval_s=1.0)
         except WaitTimeoutError as error:
             what = f"the disruption budget did not allow the eviction of pod {pod} within {timeout_s:g} s"
-            raise FaultError(what, hint=f"see `kubectl -n {self._api.namespace} get pdb,pods`") from error
+            raise FaultError(what, hint=f"see `{self._api.kubectl} -n {self._api.namespace} get pdb,pods`") from error
 
     def wait_removed(self, *, timeout_s: float) -> None:
         """Wait until the pods that were deleted or evicted are gone. Raises WaitTimeoutError."""
 
         def probe() -> bool | Pending:
-            left = [_name(pod) for pod in self._list().pods if pod["metadata"]["uid"] in self._removed.values()]
+            left = [_name(pod) for pod in self._list().pods if pod["metadata"]["uid"] in self._removed]
             return Pending(f"still there: {', '.join(left)}") if left else True
 
         wait_until(probe, label="the old pods are gone", timeout_s=timeout_s, interval_s=0.5)
@@ -850,24 +894,26 @@ def _pod_of(process_id: str) -> str:
     return process_id.partition("/")[0]
 
 
-def find_obstacles(pod: Object, container: Object, *, address: str, store: str) -> tuple[str, str]:
-    """Return why a container must not be restarted, and why its pod must not be replaced; "" if it may."""
+def find_obstacles(pod: Object, container: Object, *, address: str, stores: Sequence[str]) -> Obstacles:
+    """Check that a process would come back at its address, and with the data in the folders ``stores``."""
     name, spec = f"pod {_name(pod)}", pod["spec"]
-    mounts = [item for item in container.get("volumeMounts", ()) if Path(store).is_relative_to(item["mountPath"])]
-    mount: Object = max(mounts, key=lambda item: len(item["mountPath"]), default={})
-    volume: Object = next((item for item in spec.get("volumes", ()) if item["name"] == mount.get("name")), {})
-    if store and not volume:
-        return (f"{name} would lose its data, because {store} is not on a volume",) * 2
-    if spec["restartPolicy"] != "Always":
-        return (f"{name} would stay down, because its restartPolicy is {spec['restartPolicy']}",) * 2
-    is_pinned = "hostPath" in volume and "nodeSelector" in spec
-    if store and "persistentVolumeClaim" not in volume and not is_pinned:
-        return "", f"{name} would lose its data, because {store} is not on a persistent volume"
+    is_pinned = bool(spec.get("nodeSelector", {}).keys() & {"kubernetes.io/hostname", LABEL_HOST})
+    restart = replacement = ""
+    if parse_address(address)[0] == pod["status"].get("podIP") and not (spec.get("hostNetwork") and is_pinned):
+        replacement = f"{name} would come back at a different address; set brokerIP1 to its DNS name"
     if not any(owner["kind"] == "StatefulSet" for owner in pod["metadata"].get("ownerReferences", ())):
-        return "", f"{name} would not come back under its name, because it does not belong to a StatefulSet"
-    if parse_address(address)[0] == pod["status"].get("podIP") and not spec.get("hostNetwork"):
-        return "", f"{name} would come back under another address; set brokerIP1 to its DNS name"
-    return "", ""
+        replacement = f"{name} would not come back under its name, because it does not belong to a StatefulSet"
+    if spec["restartPolicy"] != "Always":
+        restart = f"{name} would stay down, because its restartPolicy is {spec['restartPolicy']}"
+    for store in stores:
+        mounts = [item for item in container.get("volumeMounts", ()) if Path(store).is_relative_to(item["mountPath"])]
+        mount: Object = max(mounts, key=lambda item: len(item["mountPath"]), default={})
+        volume: Object = next((item for item in spec.get("volumes", ()) if item["name"] == mount.get("name")), {})
+        if not volume:
+            restart = f"{name} would lose its data, because {store} is not on a volume"
+        elif "persistentVolumeClaim" not in volume and not ("hostPath" in volume and is_pinned):
+            replacement = f"{name} would lose its data, because {store} is not on a persistent volume"
+    return Obstacles(restart, restart or replacement)
 
 
 # ---- attaching -------------------------------------------------------------------------------------------------------
@@ -903,17 +949,18 @@ def attach_namespace(
         backend.undo_abandoned()
         nameservers = backend.nameservers()
         pool = stack.enter_context(ChannelPool(security=backend.access(settings)))
-        process_ids = [backend.adopt(address) for address in nameservers]
         if allow_faults:
-            backend.check_consent()  # before the lease is written; the brokers are not known yet
+            backend.check_consent(nameservers)  # before the lease is written
             backend.allow_faults()
-            peer_set, stores = _wait_for_brokers(pool, nameservers, timeout_s=settings.timeout_s)
+            peer_set, stores = _wait_for_servers(pool, nameservers, timeout_s=settings.timeout_s)
+            backend.check_consent(stores)
         else:
             peer_set, stores = discover(pool, nameservers), {}
+        process_ids = [backend.adopt(address, stores=stores.get(address, ())) for address in nameservers]
         peers = []
         for peer in peer_set.peers:
             address = peer.address or peer.leadership_address
-            process_ids.append(process_id := backend.adopt(address, store=stores.get(address, "")))
+            process_ids.append(process_id := backend.adopt(address, stores=stores.get(address, ())))
             peers.append(replace(peer, service=process_id.replace("/", ".")))
         cluster = Cluster(
             peer_set=replace(peer_set, peers=tuple(peers)),
@@ -930,24 +977,33 @@ def attach_namespace(
             relay = partial(intercept, copy.copy(cluster), stable_address=False, say=say)
             cluster.forward = cache(lambda: stack.enter_context(relay()).namesrv_addr)
         if allow_faults:
-            backend.check_consent()
             cluster.wait_ready()
         yield cluster
         cluster.wait_recovered()
 
 
-def _wait_for_brokers(
+def _wait_for_servers(
     pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float
-) -> tuple[PeerSet, dict[str, str]]:
-    """Wait until every broker answers. Returns them, and the folder of the store at each address."""
+) -> tuple[PeerSet, dict[str, list[str]]]:
+    """Wait until every broker and NameServer answers. Returns the brokers, and the stores at each address."""
 
-    def probe() -> tuple[PeerSet, dict[str, str]] | Pending:
+    def probe() -> tuple[PeerSet, dict[str, list[str]]] | Pending:
         peer_set, stores = discover(pool, nameservers), {}
         for peer in peer_set.peers:
             if peer.address is None:
                 return Pending(f"{peer.group}/{peer.id} is not registered, or does not answer")
-            stores[peer.address] = BrokerClient(pool, peer.address).config()["storePathRootDir"]
+            config = BrokerClient(pool, peer.address).config()
+            log = "storePathDLedgerCommitLog" if peer_set.replication.has_raft else "storePathCommitLog"
+            stores[peer.address] = [config[key] for key in ("storePathRootDir", log) if config.get(key)]
+        for address in nameservers:
+            nameserver = NameServerClient(pool, address)
+            for broker in nameserver.cluster_info().brokers.values():
+                if silent := set(broker.addresses.values()) - stores.keys():
+                    return Pending(f"{min(silent)} is registered, but does not answer")
+            if (config := nameserver.config()).get("enableControllerInNamesrv") == "true":
+                home = PurePosixPath(config["kvConfigPath"]).parent.parent
+                stores[address] = [config.get("controllerStorePath") or f"{home}/DLedgerController"]
         return peer_set, stores
 
     tolerate = (ClusterError, TransportError)
-    return wait_until(probe, label="every broker answers", timeout_s=timeout_s, interval_s=1.0, tolerate=tolerate)
+    return wait_until(probe, label="every server answers", timeout_s=timeout_s, interval_s=1.0, tolerate=tolerate)

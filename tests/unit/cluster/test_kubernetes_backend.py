@@ -75,7 +75,7 @@ def test_each_nameserver_gets_an_address_of_its_own() -> None:
     ("mounts", "host", "may_restart", "reason"),
     [
         ({"/data": "persistentVolumeClaim"}, "broker-0.peers", True, ""),
-        ({"/data": "persistentVolumeClaim"}, "10.1.0.1", True, "another address"),
+        ({"/data": "persistentVolumeClaim"}, "10.1.0.1", True, "different address"),
         ({"/data": "persistentVolumeClaim", "/data/store": "emptyDir"}, "broker-0.peers", True, "persistent volume"),
         ({"/data": "hostPath"}, "broker-0.peers", True, "persistent volume"),
         ({"/data/sto": "persistentVolumeClaim"}, "broker-0.peers", False, "not on a volume"),
@@ -83,8 +83,9 @@ def test_each_nameserver_gets_an_address_of_its_own() -> None:
 )
 def test_no_fault_may_delete_a_store(mounts: dict[str, str], host: str, may_restart: bool, reason: str) -> None:
     broker = pod("broker-0", "10.1.0.1", 10911, volumes=[{"name": path, kind: {}} for path, kind in mounts.items()])
+    broker["spec"]["nodeSelector"] = {"kubernetes.io/os": "linux"}  # this does not keep it on its node
     container = {"volumeMounts": [{"name": path, "mountPath": path} for path in mounts]}
-    restart, replacement = find_obstacles(broker, container, address=f"{host}:10911", store="/data/store")
+    restart, replacement = find_obstacles(broker, container, address=f"{host}:10911", stores=["/data/store"])
     assert (not restart) == may_restart
     assert reason in replacement if reason else not replacement
 
@@ -116,7 +117,7 @@ users: [{name: u, user: {token: SECRET}}]
 @pytest.mark.parametrize(
     ("text", "context", "expected"),
     [
-        (KUBECONFIG, None, "the API server https://127.0.0.1:1 does not answer"),
+        (KUBECONFIG.replace("SECRET", r'"SECRET\n"'), None, "the API server https://127.0.0.1:1 does not answer"),
         (KUBECONFIG, "other", "cannot be used: .*other"),
         (KUBECONFIG.replace("SECRET}", "SECRET"), None, "cannot be used"),
     ],

@@ -10,6 +10,8 @@ from typing import Any
 from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.ports import FIRST_PORT
 from rmqkit.cluster.start import print_to_stderr, start_cluster
 from rmqkit.drivers import GRPC
 from rmqkit.errors import UsageError
@@ -21,6 +23,7 @@ from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys, reject_cluster_options
 from rmqkit.runs.plan import Faults, OnProgress, RandomFaults, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.versions import DLEDGER_BRANCH, release
 from rmqkit.timing import FAST, STOCK
 
@@ -74,6 +77,8 @@ def new_cluster(
     else:
         planned = [kind() for kind in faults.kinds()] if faults else []
     plan.check_faults(planned)
+    if plan.group:  # an unknown one is refused before a build and a start
+        from_spec(ClusterSpec.local(base_port=FIRST_PORT, groups=plan.groups)).of(plan.group)
     # The timer wheel takes a fifth of the CPU time of a 5.x broker.
     defaults = {"timerWheelEnable": "false"} if settings.timing == FAST and not timer_wheel else {}
     # Any other branch counts as the newest version, until its brokers report theirs.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -109,6 +110,14 @@ class User:
                 process.kill()
 
 
+def use_credential_plugin(kubeconfig: Path) -> None:
+    """Let a program supply the token, as the kubeconfigs of managed clusters do."""
+    config, version = yaml.safe_load(kubeconfig.read_text()), {"apiVersion": "client.authentication.k8s.io/v1"}
+    answer = json.dumps({**version, "kind": "ExecCredential", "status": config["users"][0]["user"]})
+    config["users"][0]["user"] = {"exec": {**version, "command": "echo", "args": [answer]}}
+    kubeconfig.write_text(yaml.safe_dump(config))
+
+
 def eventually(label: str, condition: Callable[[], object]) -> None:
     wait_until(lambda: condition() or Pending("not yet"), label=label, timeout_s=180, interval_s=2)
 
@@ -177,6 +186,7 @@ class TestOwnManifests:
     @pytest.mark.long
     def test_faults_need_consent_and_permissions(self, user: User) -> None:
         reader = user.with_role("reader", rules=3)
+        use_credential_plugin(Path(reader.kubeconfig))
         user.shell("rmqkit status --namespace orders --wait")
         output = reader.shell(LOOK)
         assert "all agree" in output
@@ -258,7 +268,7 @@ class TestOwnManifests:
         with user.chaos("pause", until="pod") as chaos:
             # With another host name, they can only tell from the lease that the run is alive.
             for prefix in ("", "unshare -ru sh -c 'hostname other; exec \"$@\"' sh "):
-                assert "another run is" in user.shell(f"{prefix}rmqkit drill --namespace orders --allow-faults", code=1)
+                assert "another run is" in user.shell(f"{prefix}rmqkit drill --namespace orders --allow-faults", code=5)
                 user.shell(f"{prefix}rmqkit status --namespace orders", code=1)
             assert user.leftovers() == ["lease", "pod"]
             chaos.send_signal(signal.SIGINT)

@@ -368,6 +368,7 @@ def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
         ("drill --cluster r --timing fast", "--timing is for a new cluster"),
         ("drill --namespace n --timing fast", "--timing is for a new cluster, but --namespace"),
         ("run --namespace n --version 4.9.8 -- true", "--version is for a new cluster, but --namespace"),
+        ("drill --group nobody", "there is no group 'nobody'"),
         ("chaos --namespace n", "add --allow-faults"),
         ("kill-leader --namespace n", "add --allow-faults"),
         ("run --namespace n --faults kill -- true", "add --allow-faults"),

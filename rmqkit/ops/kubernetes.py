@@ -26,6 +26,7 @@ BROKER_OVERHEAD_MB: Final = 512
 """Memory of a broker's JVM besides heap and direct memory: classes, compiled code, stacks of some 300 threads."""
 NAMESERVER_OVERHEAD_MB: Final = 256
 NAMESERVER_MILLICORES: Final = 250
+PROXY_MILLICORES: Final = 1000
 PROXY_PORT: Final = 8081
 TCP_TIMEOUT_MS: Final = 10_000
 """After a node's crash, nothing resets the connections to its pods: see ``images/rocketmq/TcpTimeout.java``."""
@@ -132,7 +133,7 @@ def _proxy(plan: DeploymentPlan) -> Workload:
         ports={"grpc": PROXY_PORT},
         memory_mb=broker.memory_mb,
         limit_mb=broker.limit_mb,
-        millicores=NAMESERVER_MILLICORES,
+        millicores=min(broker.millicores, PROXY_MILLICORES),
         members=_nameserver(plan, plan.spec.nameservers[0]).members,
     )
 
@@ -186,7 +187,7 @@ AbstractSendMessageProcessor)."""
 WHY_PROXY_WAITS: Final = "A proxy exits if no group has a leader yet."
 WHY_NO_PULL: Final = "No public registry has this image: load it on the nodes, or set `image:` in the specification."
 WHY_READINESS_PROBE: Final = """\
-The program is in probe.yaml. There is no liveness probe: a process that exits is restarted anyway, and one that is
+The program is in configmap.yaml. There is no liveness probe: a process that exits is restarted anyway, and one that is
 checking a large store after a crash must not be interrupted."""
 WHY_RESERVED_PORTS: Final = "Otherwise, an outgoing connection can take a port before the process listens on it."
 WHY_SHARED_PROCESSES: Final = "Otherwise Java is process 1, which ignores SIGKILL and SIGSTOP from inside the pod."
@@ -208,7 +209,7 @@ def kubernetes_files(plan: DeploymentPlan) -> dict[str, str]:
     for group in plan.spec.groups:
         groups[f"group-{_dns_name(group.name)}"] = [_broker(plan, group, peer) for peer in group.peers]
     texts = {name: _manifest(plan, name, workloads) for name, workloads in groups.items()}
-    texts["probe"] = _probe_manifest(plan)
+    texts["configmap"] = _probe_manifest(plan)  # kubectl applies files in the order of their names
     if plan.deployment.kubernetes.proxies:
         texts["proxies"] = _proxy_manifest(plan)
     header = f"# {plan.deployment.name} ({plan.deployment.environment}). {HEADER}\n"

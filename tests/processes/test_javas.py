@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from rmqkit.cluster.backends.distribution import compile_listen_on
 from rmqkit.cluster.backends.java import LISTEN_ON, LISTEN_ON_OPENS, MAIN_CLASSES, jvm_options, pick_java, required_java
 from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.resources import images_dir
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 
@@ -60,3 +62,35 @@ def test_every_suitable_java_listens_only_on_the_given_address(machine: ProcessB
         argv = [str(java.executable), *opens, "-cp", paths, LISTEN_ON, "127.0.0.1", "Servers"]
         done = subprocess.run(argv, capture_output=True, text=True, check=False)
         assert done.stdout.split() == ["127.0.0.1", "127.0.0.2", "127.0.0.1", "127.0.0.1"], f"{java}: {done.stderr}"
+
+
+WRITER = """
+import java.nio.channels.*;
+
+public class Writer {
+    public static void main(String[] arguments) throws Exception {
+        Selector.open().close();
+        ByteChannel peer = SocketChannel.open(new java.net.InetSocketAddress("127.0.0.1", Integer.getInteger("port")));
+        peer.write(java.nio.ByteBuffer.allocate(64 << 20));
+        peer.write(java.nio.ByteBuffer.allocate(1));
+    }
+}
+"""
+
+
+def test_every_suitable_java_gives_up_a_connection_that_takes_no_data(machine: ProcessBackend, tmp_path: Path) -> None:
+    required = required_java("4.9.8")
+    (tmp_path / "logs").mkdir()
+    (tmp_path / "Writer.java").write_text(WRITER)
+    javac = pick_java(machine.javas, required, build=True).home / "bin" / "javac"
+    options = ["-XDignore.symbol.file", "-source", "8", "-target", "8", "-d", "."]
+    subprocess.run(
+        [javac, *options, "Writer.java", images_dir() / "rocketmq/TcpTimeout.java"], cwd=tmp_path, check=True
+    )
+    timeout = ["-Djava.nio.channels.spi.SelectorProvider=TcpTimeout", "-Drmqkit.tcpTimeoutMs=500"]
+    for java in (java for java in machine.javas if not required.unsupported_reason(java)):
+        chosen = jvm_options("broker", major=java.major, heap=512, data=tmp_path, home=tmp_path)
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            argv = [str(java.executable), *chosen, *timeout, f"-Dport={server.getsockname()[1]}", "-cp", ".", "Writer"]
+            done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
+        assert "timed out" in done.stderr, f"{java}: {done.stderr}"

@@ -198,7 +198,7 @@ def test_replicas_are_on_different_nodes_and_evicted_one_at_a_time() -> None:
         (CONTROLLER, "replicas: 3", "a, b, c", (2, 2)),
         (CONTROLLER, "config: {minInSyncReplicas: 3}", "a, b, c", (3, 2)),
     ],
-    ids=lambda value: {ONE_GROUP: "dledger", CONTROLLER: "controller"}.get(value),
+    ids={ONE_GROUP: "dledger", CONTROLLER: "controller"}.get,
 )
 def test_budgets_keep_the_pods_that_the_cluster_needs(
     base: str, group: str, nameservers: str, expected: tuple[int, int]

@@ -210,7 +210,7 @@ def test_a_line_counts_once_for_each_broker_even_if_several_bugs_look_for_it(mon
     monkeypatch.setattr(cluster, "build_info", lambda: None)
     monkeypatch.setattr(cluster.backend, "log_files", lambda _: [("broker.log", BytesIO(line.encode()))], raising=False)
     run = read_circumstances(cluster, History())
-    assert run.logged == run.logged_by_group[cluster.peers[0].group] == {line: 3}
+    assert run.logged == run.logged_by_group[cluster.peers[0].group] == {line: 3, "[ChangeRoleToLeader]": 3}
 
 
 def test_signatures_name_only_things_that_exist() -> None:

@@ -62,7 +62,7 @@ def undeclared_imports(source: str, declared: Iterable[Requirement], providers: 
 
 @pytest.mark.parametrize("python", PYTHONS)
 def test_the_lock_file_satisfies_every_requirement(python: str) -> None:
-    assert not not_locked(requirements("report", "embedded", "dev"), LOCK, python), "run scripts/lock"
+    assert not not_locked(requirements("report", "kubernetes", "embedded", "dev"), LOCK, python), "run scripts/lock"
 
 
 @pytest.mark.parametrize("lock", ["", "typer==0.12.5", "typer==0.20.0 ; python_full_version >= '3.12'"])
@@ -83,7 +83,8 @@ def test_every_requirement_has_a_lower_bound() -> None:
 def test_every_import_of_the_package_is_declared() -> None:
     providers, found = dict(packages_distributions()), {}
     for path in (ROOT / "rmqkit").rglob("*.py"):
-        declared = requirements("report") if path.is_relative_to(ROOT / "rmqkit" / "report") else requirements()
+        extras = {"report": "report/", "kubernetes": "cluster/backends/kubernetes.py"}
+        declared = requirements(*(name for name, part in extras.items() if path.is_relative_to(ROOT / "rmqkit" / part)))
         found[path] = undeclared_imports(path.read_text(encoding="utf-8"), declared, providers)
     assert found
     assert not {path: modules for path, modules in found.items() if modules}

@@ -139,8 +139,8 @@ class TlsSpec:
             options.append("-Dtls.enable=true")
             if self.certificate and self.ca:
                 options += ["-Dtls.client.authServer=true", f"-Dtls.client.trustCertPath={CA_PATH}"]
-            if self.client_auth:
-                options += [f"-Dtls.client.certPath={CERTIFICATE_PATH}", f"-Dtls.client.keyPath={KEY_PATH}"]
+        if self.client_auth:  # for NameServers, too: their controllers connect to each other
+            options += [f"-Dtls.client.certPath={CERTIFICATE_PATH}", f"-Dtls.client.keyPath={KEY_PATH}"]
         return " ".join(options)
 
     def files(self) -> dict[str, str]:

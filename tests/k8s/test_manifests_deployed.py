@@ -44,6 +44,7 @@ QUIET_BROKERS = {
     },
 }
 BROKERS = [f"raftnode00n{number}-0" for number in range(3)]
+CLIENT_TLS = "tls.client.trustCertPath=ca.pem\ntls.client.certPath=server.pem\ntls.client.keyPath=server.key\n"
 REJOINS_WITHIN_S = 60
 """Without RMQ_TCP_TIMEOUT_MS, Netty closes the leader's old connection after 120 s at the earliest."""
 
@@ -261,7 +262,9 @@ class TestDLedger(EitherMode):
         site.shell(REMOVE)
         site.kubectl("wait", "pods", "--all", "--for=delete", "--timeout=1m")
         site.shell(APPLY)
-        site.rmqkit("load", "consume", "--duration=5")  # fails if it receives nothing
+        site.followers()
+        site.rmqkit("create-topic", "TopicTest")  # an earlier test may have hit the leader before others had the topic
+        site.rmqkit("load", "consume", "--count=1", "--duration=30")  # fails if it receives nothing
 
 
 class TestControllerModeWithTls(EitherMode):
@@ -269,8 +272,9 @@ class TestControllerModeWithTls(EitherMode):
     @classmethod
     def site(cls, empty: Site) -> Site:
         empty.shell(CERTIFY)
-        (empty.folder / "client.properties").write_text("tls.client.trustCertPath=ca.pem\n")
-        empty.deploy(**CONTROLLER | {"kubernetes": {}}, brokers=QUIET_BROKERS, tls=TLS["tls"] | {"mode": "enforcing"})
+        (empty.folder / "client.properties").write_text(CLIENT_TLS)
+        tls = TLS["tls"] | {"mode": "enforcing", "client_auth": True}
+        empty.deploy(**CONTROLLER | {"kubernetes": {}}, brokers=QUIET_BROKERS, tls=tls)
         empty.send()
         return empty
 
@@ -338,10 +342,7 @@ class TestTwoGroupsWithAccountsAndTls:
         account = {"accessKey": "operator", "secretKey": "the-secret", "admin": True}
         accounts = {"globalWhiteRemoteAddresses": list(nodes.values()), "accounts": [account]}
         (empty.folder / "plain_acl.yml").write_text(yaml.safe_dump(accounts))
-        (empty.folder / "client.properties").write_text(
-            "accessKey=operator\nsecretKey=the-secret\ntls.client.trustCertPath=ca.pem\n"
-            "tls.client.certPath=server.pem\ntls.client.keyPath=server.key\n"
-        )
+        (empty.folder / "client.properties").write_text(f"accessKey=operator\nsecretKey=the-secret\n{CLIENT_TLS}")
         empty.shell(ADD_ACCOUNTS)
         empty.shell(CERTIFY.replace("DNS:*.orders.svc", ",".join(f"IP:{address}" for address in nodes.values())))
         empty.deploy(**ACCOUNTS, groups=2, tls=TLS["tls"] | {"client_auth": True})

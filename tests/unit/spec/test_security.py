@@ -98,7 +98,7 @@ def test_the_compose_file_of_a_local_cluster_contains_no_path_of_a_secret() -> N
         assert "-Dtls.test.mode.enable=false" in options
         assert "-Dtls.server.need.client.auth=require" in options
     assert {"-Dtls.enable=true", "-Dtls.client.authServer=true"} <= set(broker)
-    assert not any("tls.client" in option for option in nameserver)
+    assert "-Dtls.client.certPath=/etc/rocketmq/tls/server.pem" in nameserver  # for its controller
 
 
 def test_secret_files_are_mounted_read_only_and_never_created() -> None:

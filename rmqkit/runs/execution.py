@@ -41,7 +41,7 @@ from rmqkit.cluster.topics import (
     wait_leaders,
     wait_topic_everywhere,
 )
-from rmqkit.errors import NotReadyError, ReplacementError, RmqkitError, WaitTimeoutError, plural
+from rmqkit.errors import NotReadyError, NotSupportedError, ReplacementError, RmqkitError, WaitTimeoutError, plural
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import History
@@ -337,6 +337,10 @@ def _workloads(
     label = f"{leader.address} reports its version"
     runtime = wait_until(leader.runtime_info, label=label, timeout_s=cluster.timeout_s, tolerate=(RmqkitError,))
     config, version = leader.config(), tuple(map(int, re.findall(r"\d+", runtime.version)))
+    has_followers = len(cluster.peers) > len(cluster.peer_set.groups)
+    if cluster.spec is None and version >= (5,) and has_followers and config.get("slaveReadEnable") == "false":
+        what = "a verdict needs to read every replica, but the followers of this cluster refuse reads"
+        raise NotSupportedError(what, hint="set slaveReadEnable=true; `rmqkit kill-leader` needs no reads")
     prefix = f"rmqkit_run_{secrets.token_hex(4)}"
     kinds = supported_workloads(plan.workload, version, config, driver=plan.driver, say=on_progress)
     with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:

@@ -11,7 +11,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,8 +20,11 @@ import kube
 import pytest
 import yaml
 
+from rmqkit import attach_namespace
+from rmqkit.errors import NotSupportedError
 from rmqkit.ops.deployment import load_deployment, read_deployment
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
+from rmqkit.runs.execution import drill_schedule, run_schedule
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
@@ -280,6 +283,15 @@ class TestControllerModeWithTls(EitherMode):
 
     def test_a_drill_from_outside_passes(self, site: Site) -> None:
         site.drill()
+
+    def test_a_drill_does_not_begin_if_slaves_refuse_reads(self, site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setenv("RMQKIT_CLIENT_CONFIG", str(site.folder / "client.properties"))
+        with attach_namespace(site.name, allow_faults=True) as cluster, ExitStack() as stack:
+            for broker in map(cluster.broker, cluster.peers):
+                stack.callback(broker.update_config, {"slaveReadEnable": "true"})
+                broker.update_config({"slaveReadEnable": "false"})
+            with pytest.raises(NotSupportedError, match="slaveReadEnable=true"):
+                run_schedule(cluster, drill_schedule(cluster))
 
     def test_a_slave_outside_the_sync_state_set_is_not_ready(self, site: Site) -> None:
         slave = site.followers()[0]

@@ -17,6 +17,7 @@ from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config, proxy_config
 from rmqkit.spec.compose import escape_dollars, with_tls
 from rmqkit.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, SECRET_NAME
 from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
+from rmqkit.spec.versions import release
 from rmqkit.spec.yaml_text import Commented, Node, yaml_text
 from rmqkit.timing import STOCK
 
@@ -27,6 +28,7 @@ BROKER_OVERHEAD_MB: Final = 512
 NAMESERVER_OVERHEAD_MB: Final = 256
 NAMESERVER_MILLICORES: Final = 250
 PROXY_MILLICORES: Final = 1000
+PROXY_MAX_MB: Final = 2048
 PROXY_PORT: Final = 8081
 TCP_TIMEOUT_MS: Final = 10_000
 """After a node's crash, nothing resets the connections to its pods: see ``images/rocketmq/TcpTimeout.java``."""
@@ -116,12 +118,14 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
 
 
 def _proxy(plan: DeploymentPlan) -> Workload:
-    """Return a proxy. The same messages pass through it, so it gets the memory and the JVM options of a broker."""
+    """Return a proxy. It gets a broker's JVM options, and its memory up to a limit, so that it fits beside one."""
     broker = _broker(plan, *next(iter(plan.spec.all_peers())))
     config = proxy_config(plan.spec, (PROXY_PORT, PROXY_PORT - 1))
     if plan.spec.tls is not None:
         config |= {"tlsTestModeEnable": "false", "tlsCertPath": CERTIFICATE_PATH, "tlsKeyPath": KEY_PATH}
     jvm = {key: value for key, value in broker.environment.items() if not key.startswith(("RMQ_CONF_", "RMQ_TIMING"))}
+    heap, direct = (min(size(broker.host), PROXY_MAX_MB) for size in (plan.broker_heap_mb, plan.broker_direct_mb))
+    jvm |= {"RMQ_HEAP": f"{heap}m", "RMQ_DIRECT": f"{direct}m"}
     return Workload(
         name=layout.ROLE_PROXY,
         role=layout.ROLE_PROXY,
@@ -131,7 +135,7 @@ def _proxy(plan: DeploymentPlan) -> Workload:
         uid=layout.PROXY_UID,
         environment=jvm | {f"RMQ_CONF_{key}": value for key, value in config.items()},
         ports={"grpc": PROXY_PORT},
-        memory_mb=broker.memory_mb,
+        memory_mb=heap + direct + BROKER_OVERHEAD_MB,
         limit_mb=broker.limit_mb,
         millicores=min(broker.millicores, PROXY_MILLICORES),
         members=_nameserver(plan, plan.spec.nameservers[0]).members,
@@ -223,11 +227,15 @@ def namesrv_addr(plan: DeploymentPlan) -> str:
 
 def _check_supported(plan: DeploymentPlan) -> None:
     deployment = plan.deployment
+    tagged = release(plan.spec.image_ref.rpartition(":")[2])
+    if tagged and tagged[0] in (4, 5) and release(deployment.version) not in (None, tagged):
+        what = f"image={deployment.image} does not match version={deployment.version}"
+        raise SpecError(what, hint="change both together: the image decides what runs")
     if deployment.kubernetes.proxies:
         rules.check_since_5(deployment.version, "proxy for gRPC clients")
         if deployment.acl is not None or (deployment.tls is not None and deployment.tls.client_auth):
             raise SpecError(
-                "kubernetes.proxies does not work with acl or tls.client_auth: the proxies would serve everybody",
+                "kubernetes.proxies does not work with acl or tls.client_auth: the proxies would admit any client",
                 hint="remove one of the two settings",
             )
     if not _NAMESPACE.fullmatch(deployment.name):

@@ -196,18 +196,19 @@ class TestOwnManifests:
             cluster.kill(cluster.leader())
 
         kill = "rmqkit kill-leader --namespace orders --allow-faults"
-        assert f"you lack permission to get pods in namespace {user.namespace} of context" in reader.shell(kill, code=4)
+        assert f"you lack permission to get namespace {user.namespace} of context" in reader.shell(kill, code=4)
         assert "you lack permission to get pods/portforward" in user.with_role("lister", rules=1).shell(LOOK, code=4)
         with user.attach() as cluster:
             assert "you lack permission to create pods/eviction" in Drain().unsupported_reason(cluster)
             assert {node: len(pods) for node, pods in hosts_of(cluster).items()} == dict.fromkeys(kube.nodes(), 2)
 
-        label = "kubectl -n orders label pod raftnode00n1-0 --overwrite rmqkit.environment="
-        user.admin.shell(f"{LABEL}{label}production")
-        try:
-            assert "is labelled as production, so it is read-only" in user.shell(kill, code=2)
-        finally:
-            user.admin.shell(f"{label}staging")
+        for item in ("namespace orders", "pod raftnode00n1-0"):
+            label = f"kubectl -n orders label {item} --overwrite rmqkit.environment="
+            user.admin.shell(f"{label}production")
+            try:
+                assert "is labelled as production, so it is read-only" in user.shell(kill, code=2)
+            finally:
+                user.admin.shell(f"{label}staging")
         assert user.leftovers() == []
 
     @pytest.mark.long
@@ -259,6 +260,7 @@ class TestOwnManifests:
     @pytest.mark.long
     def test_a_job_runs_a_drill(self, user: User, job_image: str) -> None:
         user.write("job.yaml", JOB.replace("images.example/rmqkit:1", job_image))
+        user.admin.shell("kubectl label namespace orders pod-security.kubernetes.io/enforce=restricted")
         output = user.admin.shell(RUN_JOB.replace("10m", "3m"))
         assert "of context in-cluster" in output
         assert "PASSED" in output

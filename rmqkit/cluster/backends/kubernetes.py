@@ -22,6 +22,7 @@ from http import HTTPStatus
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, ClassVar, Final, NamedTuple
 from urllib.parse import quote, unquote, urlencode, urlsplit
+from urllib.request import proxy_bypass
 
 from cachetools.func import ttl_cache
 
@@ -104,16 +105,17 @@ class _Api:
             else:
                 config.load_kube_config(files, context, self._config, persist_config=False)
                 context = context or config.list_kube_config_contexts(files)[1]["name"]
-            self._http = client.ApiClient(self._config).rest_client.pool_manager
         except Exception as error:  # noqa: BLE001 - the client raises whatever a damaged file causes
             source = "the service account of this pod" if self.is_inside else f"the kubeconfig {files}"
-            is_safe = isinstance(error, config.ConfigException | OSError | ImportError)  # others may quote a secret
+            is_safe = isinstance(error, config.ConfigException | OSError)  # others may quote a secret
             what = f"{source} cannot be used: {error if is_safe else 'it is not valid'}"
             raise MachineError(what, hint="see `kubectl config get-contexts`") from None
         self.place = f"namespace {namespace} of context {context or 'in-cluster'}"
         self.kubectl = shlex.join(["kubectl", *(["--context", context] if context else [])])
         """The beginning of a command in a hint."""
         self.server = self._config.host.rstrip("/")
+        self._config.proxy = _proxy_for(self.server, self._config.proxy)
+        self._http = client.ApiClient(self._config).rest_client.pool_manager
         self._headers = ttl_cache(ttl=30.0)(self._authorization)
 
     def close(self) -> None:
@@ -184,7 +186,8 @@ class _Api:
                 sslopt=tls,
                 redirect_limit=0,
                 http_proxy_host=proxy.hostname,
-                http_proxy_port=proxy.port,
+                http_proxy_port=proxy.port or 80,
+                http_no_proxy=None if proxy.hostname else ["*"],
                 http_proxy_auth=proxy.username and (unquote(proxy.username), unquote(proxy.password or "")),
             )
             try:
@@ -229,9 +232,20 @@ class _Api:
             return _ApiError(f"{self.server} does not accept your credentials", hint=hint)
         # Quotas and admission policies use this status, too.
         if status == HTTPStatus.FORBIDDEN and (not body or " cannot " in message):
-            where = "" if resource == "nodes" else f" in {self.place}"
-            return _ApiError(f"you lack permission to {verb} {resource}{where}", status=status, hint=_ROLE_HINT)
+            what = {"nodes": "nodes", "namespaces": self.place}.get(resource, f"{resource} in {self.place}")
+            return _ApiError(f"you lack permission to {verb} {what}", status=status, hint=_ROLE_HINT)
         return _ApiError(f"could not {verb} {resource} in {self.place}: {message}", status=status)
+
+
+def _proxy_for(server: str, proxy: str | None) -> str | None:
+    """Return the URL of the proxy as kubectl reads it. Raises MachineError unless WebSockets can use it."""
+    host = urlsplit(server).hostname or ""
+    if not proxy or host in ("127.0.0.1", "localhost", "::1") or proxy_bypass(host):
+        return None
+    scheme, _, address = proxy.rpartition("://")
+    if scheme not in ("", "http"):
+        raise MachineError(f"rmqkit cannot reach {server} through a {scheme}:// proxy", hint="use an http:// proxy")
+    return f"http://{address}"
 
 
 def _message(body: bytes | bytearray) -> str:
@@ -596,7 +610,8 @@ class KubernetesBackend(Backend):
         """Return how to reach the pods: directly from inside the cluster, otherwise through the API server."""
         if self._api.is_inside:
             return access_of(settings)
-        self._api.require("get", "pods/portforward")
+        for verb in ("get", "create"):  # which of them a WebSocket needs depends on the version of Kubernetes
+            self._api.require(verb, "pods/portforward")
         return replace(access_of(settings), tunnel=self._forwarding)
 
     def nameservers(self) -> list[str]:
@@ -636,20 +651,20 @@ class KubernetesBackend(Backend):
         return process_id
 
     def check_consent(self, addresses: Iterable[str]) -> None:
-        """Raise ReadOnlyClusterError unless the pod at each address, or else the namespace, is labelled as staging."""
+        """Raise ReadOnlyClusterError unless each pod or its namespace is labelled as staging, and neither otherwise."""
         namespace, place, label = self._api.namespace, self._api.place, f"{LABEL_ENVIRONMENT}=staging"
+        of_namespace = self._api.call("get", "namespaces", namespace)
         for address in addresses:
             if len(found := self._inventory().resolve(address)) != 1:
                 what = f"the server at {address} is not one of the pods in {place}, so the cluster is read-only"
                 raise ReadOnlyClusterError(what, hint="the namespace and the selector must cover the whole cluster")
             pod = found[0][0]
-            labelled = pod if LABEL_ENVIRONMENT in _labels(pod) else self._api.call("get", "namespaces", namespace)
-            environment = _labels(labelled).get(LABEL_ENVIRONMENT)
-            if environment is None:
+            environments = {_labels(item).get(LABEL_ENVIRONMENT) for item in (pod, of_namespace)} - {None}
+            if not environments:
                 hint = f"if tests may break this cluster: {self._api.kubectl} label namespace {namespace} {label}"
                 raise ReadOnlyClusterError(f"{place} is not labelled as staging, so it is read-only", hint=hint)
-            if environment != "staging":
-                what = f"pod {_name(pod)} in {place} is labelled as {environment}, so it is read-only"
+            if others := environments - {"staging"}:
+                what = f"pod {_name(pod)} in {place} is labelled as {others.pop()}, so it is read-only"
                 raise ReadOnlyClusterError(what, hint=f"use a cluster that has the label {label}")
 
     def allow_faults(self) -> None:

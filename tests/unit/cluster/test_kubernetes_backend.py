@@ -128,6 +128,7 @@ def test_an_unusable_kubeconfig_is_explained(
 ) -> None:
     (tmp_path / "config").write_text(text)
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    monkeypatch.setenv("HTTPS_PROXY", "socks5://127.0.0.1:1")  # as with kubectl, not for 127.0.0.1
     with pytest.raises(MachineError, match=expected) as caught, attach_namespace("shop", context=context):
         pass
     assert "SECRET" not in str(caught.value)

@@ -266,9 +266,10 @@ def test_rendering_is_reproducible_and_a_new_group_changes_no_other() -> None:
             "begin with a letter",
         ),
         (f"name: o\n{HOSTS}groups: [{{name: a-b}}, {{name: ab}}]\n", "ab occurs more than once", "different value"),
+        (ONE_GROUP.replace("rocketmq:4.9.8", "rocketmq:4.9.7"), "does not match version=4.9.8", "both together"),
         (ONE_GROUP + PROXIES, "4.9.8 has no proxy", "later version"),
-        (CONTROLLER + TLS + PROXIES, "would serve everybody", "remove one"),
-        (CONTROLLER + ACL + "kubernetes: {network: host, proxies: 1}\n", "would serve everybody", "remove one"),
+        (CONTROLLER + TLS + PROXIES, "would admit any client", "remove one"),
+        (CONTROLLER + ACL + "kubernetes: {network: host, proxies: 1}\n", "would admit any client", "remove one"),
         (ONE_GROUP + "brokers: {heap: 4g, memory_limit: 8g}\n", "less than the 8704m", "raise it"),
     ],
 )
@@ -300,3 +301,9 @@ def test_the_doctor_finds_nothing_in_the_manifests(name: str, tmp_path: Path) ->
     diagnosis = examine_paths([tmp_path])
     assert diagnosis.brokers >= 3
     assert {finding.check.name for finding in diagnosis.findings} <= {"vulnerable-version"}  # accounts on 4.x
+
+
+def test_a_proxy_fits_beside_a_large_broker() -> None:
+    files = kubernetes_files(plan(CONTROLLER + PROXIES + "brokers: {heap: 8g}\n"))
+    pod = list(yaml.safe_load_all(files["kubernetes/proxies.yaml"]))[-1]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["resources"]["requests"]["memory"] == "4608Mi"

@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -282,11 +283,12 @@ class TestOwnManifests:
     def test_the_next_command_undoes_the_fault_of_a_killed_run(
         self, drainer: User, fault: str, changed: str, host: str
     ) -> None:
-        with drainer.chaos(fault, until=changed):
-            pass
+        with drainer.chaos(fault, until=changed) as chaos:
+            (folder,) = Path(tempfile.gettempdir()).glob(f"rmqkit-run-{chaos.pid}@*")
         assert drainer.leftovers() == ["lease", changed]
         output = drainer.shell(f'unshare -ru sh -c "hostname {host}; rmqkit status --namespace orders --wait"')
         assert "reverted a fault that a killed run had left" in output
+        assert not folder.exists()
         assert drainer.leftovers() == []
 
     @pytest.mark.long

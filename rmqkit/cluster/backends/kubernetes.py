@@ -48,7 +48,7 @@ from rmqkit.errors import (
     UsageError,
     WaitTimeoutError,
 )
-from rmqkit.resources import program
+from rmqkit.resources import program, remove_stale_files
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.broker_conf import DATA_DIR
@@ -674,7 +674,8 @@ class KubernetesBackend(Backend):
         self._undo(announce=True)
 
     def undo_abandoned(self) -> None:
-        """Undo the faults of a run that was killed, if the user has the permissions."""
+        """Undo the faults of a run that was killed, if the user has the permissions, and remove its files."""
+        remove_stale_files()
         with _ignoring(HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT), suppress(FaultError):
             self._lease.acquire(only_if_abandoned=True)
         if self._lease.is_held:

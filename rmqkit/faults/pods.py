@@ -25,8 +25,9 @@ class DeletePod(ProcessFault):
     action: ClassVar[str] = "delete"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        process_ids = [cluster.process_id_of(target) for target in self.processes(cluster, targets)]
-        return apply_to_all(process_ids, _backend(cluster).delete_pod, lambda _process_id: None)
+        for target in self.processes(cluster, targets):
+            _backend(cluster).delete_pod(cluster.process_id_of(target))
+        return lambda: None
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:  # noqa: ARG002
         _backend(cluster).wait_removed(timeout_s=cluster.timeout_s)

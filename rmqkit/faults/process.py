@@ -161,6 +161,7 @@ class TransferLeadership(PeerFault):
     """
 
     kind: ClassVar[str] = "transfer"
+    action: ClassVar[str] = "transfer"
     scopes: ClassVar[tuple[str, ...]] = ("group",)
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()

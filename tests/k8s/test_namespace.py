@@ -22,7 +22,20 @@ import yaml
 from rmqkit import Cluster, RunPlan, VerdictStatus, attach_namespace, run_plan
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, ReadOnlyClusterError
-from rmqkit.faults import DeletePod, Drain, Fault, Kill, NameServerKill, Pause, Restart, Schedule, Step, Stop, inject
+from rmqkit.faults import (
+    DeletePod,
+    Drain,
+    Fault,
+    Kill,
+    NameServerKill,
+    Pause,
+    Restart,
+    Schedule,
+    Step,
+    Stop,
+    TransferLeadership,
+    inject,
+)
 from rmqkit.faults.fault import PeerFault, Revert, hosts_of
 from rmqkit.waiting import Pending, wait_until
 
@@ -191,16 +204,19 @@ class TestOwnManifests:
         user.shell("rmqkit status --namespace orders --wait")
         output = reader.shell(LOOK)
         assert "all agree" in output
-        assert "register broker" in output
+        assert output[-2000:] in user.shell("kubectl -n orders logs raftnode00n0-0 -c broker")
         assert "add --allow-faults" in user.shell("rmqkit drill --namespace orders", code=2)
         with user.attach(allow_faults=False) as cluster, pytest.raises(ReadOnlyClusterError, match="--allow-faults"):
             cluster.kill(cluster.leader())
+        with attach_namespace(user.namespace, for_logs=True) as cluster:
+            assert "--allow-faults" in TransferLeadership().unsupported_reason(cluster)
 
         kill = "rmqkit kill-leader --namespace orders --allow-faults"
         assert f"you lack permission to get namespace {user.namespace} of context" in reader.shell(kill, code=4)
         assert "you lack permission to get pods/portforward" in user.with_role("lister", rules=1).shell(LOOK, code=4)
         with user.attach() as cluster:
             assert "you lack permission to create pods/eviction" in Drain().unsupported_reason(cluster)
+            assert TransferLeadership().unsupported_reason(cluster) == ""
             assert {node: len(pods) for node, pods in hosts_of(cluster).items()} == dict.fromkeys(kube.nodes(), 2)
 
         for item in ("namespace orders", "pod raftnode00n1-0"):
@@ -228,6 +244,17 @@ class TestOwnManifests:
         before = pod_ids(drainer.namespace)
         assert_survives(drainer, Drain())
         assert len(before - pod_ids(drainer.namespace)) == 2, "a broker and a NameServer"
+
+    @pytest.mark.long
+    def test_a_refused_eviction_is_not_waited_for(self, drainer: User) -> None:
+        budget = ("-n", drainer.namespace, "pdb", "group-raftnode00")
+        with drainer.attach() as cluster:
+            kube.wait_ready(drainer.namespace)
+            with inject(cluster, Pause("follower")):
+                eventually("the budget refuses", lambda: kube.get(*budget)["status"]["disruptionsAllowed"] == 0)
+                with pytest.raises(FaultError, match="did not allow the eviction"):
+                    cluster.backend.evict_pod(cluster.process_id_of(cluster.leader()), timeout_s=1)
+            cluster.backend.wait_removed(timeout_s=1)
 
     @pytest.mark.long
     def test_restarting_all_pods_with_kubectl_loses_nothing(self, user: User) -> None:

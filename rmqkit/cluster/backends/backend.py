@@ -134,7 +134,7 @@ class Backend(Closing):
     # ---- one process ------------------------------------------------------------------------------------
 
     def obstacle(self, action: str, process_id: str) -> str:
-        """Return why ``kill``, ``stop``, ``pause``, ``delete`` or ``drain`` is impossible for a process; else ""."""
+        """Return why ``kill``, ``stop``, ``pause``, ``transfer``, ``delete`` or ``drain`` is impossible; else ""."""
         return "it needs a cluster on Kubernetes (--namespace)" if action in ("delete", "drain") else ""
 
     def host_of(self, process_id: str) -> str:

@@ -52,7 +52,7 @@ from rmqkit.resources import program, remove_stale_files
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.broker_conf import DATA_DIR
-from rmqkit.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST
+from rmqkit.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST, LABEL_STARTED_FROM
 from rmqkit.transport.connect import ClientSecurity, dial, parse_address
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
@@ -470,12 +470,12 @@ class _Lease:
         if lease and self._is_alive(lease):
             raise FaultError(
                 f"another run is injecting faults into {self._api.place}",
-                details=[f"started from {lease['metadata'].get('annotations', {}).get('rmqkit.started-from')}"],
+                details=[f"started from {lease['metadata'].get('annotations', {}).get(LABEL_STARTED_FROM)}"],
                 hint="wait until it has ended, or use another namespace",
             )
         for verb in ("patch", "delete"):
             self._api.require(verb, "leases", self.NAME)
-        metadata = {"name": self.NAME, "annotations": {"rmqkit.started-from": me.started_from}}
+        metadata = {"name": self.NAME, "annotations": {LABEL_STARTED_FROM: me.started_from}}
         metadata["resourceVersion"] = lease["metadata"]["resourceVersion"] if lease else ""
         body = {"metadata": metadata, "spec": {"holderIdentity": me.creator, "leaseDurationSeconds": self.DURATION_S}}
         with signals_deferred():
@@ -563,7 +563,7 @@ class Obstacles(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """Keeps a process down. ``jvm`` is the one that was told to end."""
+    """Keeps a process down. ``jvm`` identifies the JVM that received the signal."""
 
     jvm: str
     ending: threading.Event
@@ -713,6 +713,8 @@ class KubernetesBackend(Backend):
         return "this cluster runs on Kubernetes: rmqkit can only signal its processes and remove their pods"
 
     def obstacle(self, action: str, process_id: str) -> str:
+        if action == "transfer":  # the other actions check the lease when they begin
+            return "" if self._lease.is_held else _NO_CONSENT
         obstacles = self._obstacles[process_id]
         try:
             for verb, resource in _PERMISSIONS.get(action, ()):
@@ -814,7 +816,8 @@ class KubernetesBackend(Backend):
         try:
             wait_until(resume, label="it is resumed", timeout_s=_TIMEOUT_S, interval_s=0.2, tolerate=(EngineError,))
         except WaitTimeoutError as error:
-            raise FaultError(f"{process_id} could not be resumed: {error.last_seen}") from error
+            hint = "check its node; the next command for this namespace tries again"
+            raise FaultError(f"{process_id} could not be resumed: {error.last_seen}", hint=hint) from error
         self._lease.remove(f"frozen/{process_id}")
 
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
@@ -872,12 +875,13 @@ class KubernetesBackend(Backend):
                 return bool(self._api.call("create", "pods/eviction", pod, eviction))
             return Pending("it is not allowed")
 
-        self._removed.add(self._api.call("get", "pods", pod)["metadata"]["uid"])
+        uid = self._api.call("get", "pods", pod)["metadata"]["uid"]
         try:
             wait_until(evict, label=f"{pod} is evicted", timeout_s=timeout_s, interval_s=1.0)
         except WaitTimeoutError as error:
             what = f"the disruption budget did not allow the eviction of pod {pod} within {timeout_s:g} s"
             raise FaultError(what, hint=f"see `{self._api.kubectl} -n {self._api.namespace} get pdb,pods`") from error
+        self._removed.add(uid)
 
     def wait_removed(self, *, timeout_s: float) -> None:
         """Wait until the pods that were deleted or evicted are gone. Raises WaitTimeoutError."""
@@ -948,10 +952,10 @@ def attach_namespace(
     settings: Settings | None = None,
     say: Callable[[str], None] = print_to_stderr,
 ) -> Iterator[Cluster]:
-    """Attach to the cluster in a Kubernetes namespace, after undoing the faults that a killed run has left there.
+    """Attach to the cluster in a Kubernetes namespace. Faults left by a killed run are undone first.
 
-    ``context`` is one of the kubeconfig; without a kubeconfig, a pod uses its service account. ``selector`` is a label
-    selector for the pods. With ``allow_faults``, the cluster must be labelled as staging; the block begins when it is
+    ``context`` names a context of the kubeconfig; without a kubeconfig, a pod uses its service account. ``selector``
+    selects pods by label. With ``allow_faults``, the cluster must be labelled as staging; the block begins when it is
     healthy, and ends when it has recovered. ``for_logs`` gives access to the logs of a read-only cluster. ``settings``
     replaces the ``RMQKIT_*`` variables for the timeout, credentials and TLS. ``say`` is called with the context and the
     namespace first, and with warnings.

@@ -30,7 +30,7 @@ class Subcommand(NamedTuple):
 
 COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test your service": {
-        "run": Subcommand("trials", "run", "Run your tests against a cluster, and repeat them under faults."),
+        "run": Subcommand("run", "run", "Run your tests against a cluster, and repeat them under faults."),
         "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
     },
     "Test a failover": {

@@ -15,7 +15,7 @@ import typer
 
 from rmqkit.api import serve_api
 from rmqkit.cli.output import EXIT_OK, progress_printer, say, show_unwrapped
-from rmqkit.runs.sandbox import SandboxPlan, start_sandbox
+from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import sigterm_as_exception
 
 

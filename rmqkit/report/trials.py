@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rmqkit.artifacts.run_folder import escape_markdown
 from rmqkit.errors import printable
-from rmqkit.runs.trial_results import COLUMNS, TrialResults
-from rmqkit.runs.trials import MAX_TRACES, OUTPUT
+from rmqkit.services.results import COLUMNS, TrialResults
+from rmqkit.services.trials import MAX_TRACES, OUTPUT
 
 
 def render_markdown(results: TrialResults) -> str:

@@ -16,7 +16,7 @@ import pytest
 from rmqkit.cli import main
 from rmqkit.faults import MESSAGE_FAULTS
 from rmqkit.resources import start_time
-from rmqkit.runs.command import Command, uncached_environment
+from rmqkit.services.command import Command, uncached_environment
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -26,12 +26,12 @@ from rmqkit.faults import MESSAGE_FAULTS, Fault, Kill, MessageFault, inject
 from rmqkit.faults.schedule import ALL_FAULTS, changed_fields, create_fault, parse_kind
 from rmqkit.history import History, save_history
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.runs.command import Command, find_reports, read_reports, uncached_environment
 from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.plan import OnProgress
 from rmqkit.runs.recorder import unfinished, unused_folder
-from rmqkit.runs.sandbox import SandboxPlan, start_sandbox
-from rmqkit.runs.trial_results import EXIT_CODE, FAILED, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults
+from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
+from rmqkit.services.results import EXIT_CODE, FAILED, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults
+from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.waiting import Deadline

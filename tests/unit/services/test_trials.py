@@ -13,9 +13,9 @@ from rmqkit.cli import main
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, LostCommit, NameServerKill
 from rmqkit.report.trials import render_markdown, render_page
-from rmqkit.runs.sandbox import SandboxPlan
-from rmqkit.runs.trial_results import Attempt, Trial, TrialResults
-from rmqkit.runs.trials import FaultChoice, TrialPlan, read_accepted, shown_command
+from rmqkit.services.results import Attempt, Trial, TrialResults
+from rmqkit.services.sandbox import SandboxPlan
+from rmqkit.services.trials import FaultChoice, TrialPlan, read_accepted, shown_command
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 GOOD = Attempt(folder="busy", clients=CLEAN, hits=3)

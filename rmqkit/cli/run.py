@@ -33,9 +33,9 @@ from rmqkit.errors import MachineError, marked_breaks
 from rmqkit.report import prepare_report, require_report_libraries
 from rmqkit.report.trials import render_markdown, render_page
 from rmqkit.runs.recorder import timestamped_name, unused_folder, write_with_fallback
-from rmqkit.runs.sandbox import SandboxPlan
-from rmqkit.runs.trial_results import COLUMNS, FAILED, PASSED, TrialResults
-from rmqkit.runs.trials import TrialPlan, TrialRunner
+from rmqkit.services.results import COLUMNS, FAILED, PASSED, TrialResults
+from rmqkit.services.sandbox import SandboxPlan
+from rmqkit.services.trials import TrialPlan, TrialRunner
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from rmqkit.resources import start_time
-from rmqkit.runs.command import TAIL_LINES, Command, find_reports, read_reports, uncached_environment
 from rmqkit.runs.guard import GRACE_S
+from rmqkit.services.command import TAIL_LINES, Command, find_reports, read_reports, uncached_environment
 from rmqkit.signals import Terminated
 
 

@@ -1,0 +1,1 @@
+"""Test the user's service: the sandbox, trials under faults, and their results. Importing this loads no module."""

@@ -19,7 +19,7 @@ repos:
         types: [shell]
       - id: dependencies
         name: the lock file fits pyproject.toml
-        entry: .venv/bin/python -m pytest -q tests/unit/test_dependencies.py
+        entry: .venv/bin/python -m pytest -q tests/unit/test_lock_file.py
         language: system
         files: ^(pyproject\.toml|requirements-dev\.txt)$
         pass_filenames: false

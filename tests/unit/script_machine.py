@@ -94,6 +94,8 @@ esac
     "go": "#!/bin/sh\n",
     "kubectl": '#!/bin/sh\necho "$CONTEXT"\n',
     "ruff": "#!/bin/sh\n",
+    "lint-imports": "#!/bin/sh\n",
+    "deptry": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
     "shellcheck": "#!/bin/sh\n",
 }
@@ -202,7 +204,7 @@ class Machine:
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
         (self.venv / "pyvenv.cfg").touch()
-        for name in ("ruff", "mypy", "shellcheck"):
+        for name in ("ruff", "lint-imports", "deptry", "mypy", "shellcheck"):
             shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self
 

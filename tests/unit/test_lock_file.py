@@ -1,13 +1,10 @@
-"""pyproject.toml declares what the package imports, and the lock file fits it on every supported Python."""
+"""The lock file fits pyproject.toml on every supported Python."""
 
 from __future__ import annotations
 
-import ast
 import re
-import sys
 import tomllib
 from collections.abc import Iterable
-from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
@@ -44,22 +41,6 @@ def not_locked(wanted: Iterable[Requirement], lock: str, python: str) -> list[st
     ]
 
 
-def undeclared_imports(source: str, declared: Iterable[Requirement], providers: dict[str, list[str]]) -> set[str]:
-    """Return the modules that ``source`` imports and that no declared distribution provides."""
-    modules = set()
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Import):
-            modules |= {alias.name.partition(".")[0] for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            modules.add(node.module.partition(".")[0])
-    names = {canonicalize_name(requirement.name) for requirement in declared}
-    return {
-        module
-        for module in modules - sys.stdlib_module_names - {"rmqkit"}
-        if names.isdisjoint(map(canonicalize_name, providers.get(module, ())))
-    }
-
-
 @pytest.mark.parametrize("python", PYTHONS)
 def test_the_lock_file_satisfies_every_requirement(python: str) -> None:
     assert not not_locked(requirements("report", "kubernetes", "embedded", "dev"), LOCK, python), "run scripts/lock"
@@ -78,22 +59,6 @@ def test_every_requirement_has_a_lower_bound() -> None:
         if not any(specifier.operator in (">=", "==") for specifier in requirement.specifier)
     ]
     assert not unbounded
-
-
-def test_every_import_of_the_package_is_declared() -> None:
-    providers, found = dict(packages_distributions()), {}
-    for path in (ROOT / "rmqkit").rglob("*.py"):
-        extras = {"report": "report/", "kubernetes": "cluster/backends/kubernetes.py"}
-        declared = requirements(*(name for name, part in extras.items() if path.is_relative_to(ROOT / "rmqkit" / part)))
-        found[path] = undeclared_imports(path.read_text(encoding="utf-8"), declared, providers)
-    assert found
-    assert not {path: modules for path, modules in found.items() if modules}
-
-
-def test_an_import_that_only_arrives_with_another_package_is_reported() -> None:
-    source = "import os, yaml\ndef connect():\n    from requests.exceptions import Timeout\n"
-    providers = {"yaml": ["PyYAML"], "requests": ["requests"]}
-    assert undeclared_imports(source, [Requirement("pyyaml"), Requirement("docker")], providers) == {"requests"}
 
 
 def test_ci_tests_every_supported_python() -> None:

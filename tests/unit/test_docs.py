@@ -32,7 +32,7 @@ DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
 # Options of other tools that the documents mention without their command, mapped to the tool.
 FOREIGN_OPTIONS = {"--wait": "docker compose up", "--strict-markers": "pytest", "--lf": "pytest"}
 # Hosts that a document may link to. Anything else is a registry, a mirror or a mistake.
-LINKED_HOSTS = {"github.com", "keepachangelog.com", "semver.org"}
+LINKED_HOSTS = {"github.com", "keepachangelog.com", "rocketmq.apache.org", "semver.org"}
 REGISTRY = re.compile(
     r"\b([a-z0-9-]+\.)*(pypi|pythonhosted|docker|quay|ghcr|gcr|debian|ubuntu|npmjs|crates|golang|maven|apache)"
     r"\.(org|io|com|dev|net)\b|\b(artifactory|nexus|mirrors?|registry|proxy)\.[a-z0-9-]+\.[a-z]{2,}\b",

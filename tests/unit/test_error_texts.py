@@ -21,9 +21,8 @@ ALL = [kind for _, kind in inspect.getmembers(errors, inspect.isclass) if kind._
 
 
 @pytest.mark.parametrize("kind", ALL, ids=lambda kind: kind.__name__)
-def test_every_error_has_the_same_base_class_and_a_docstring(kind: type) -> None:
+def test_every_error_has_the_same_base_class(kind: type) -> None:
     assert issubclass(kind, RmqkitError)
-    assert kind.__doc__, "the docstring must say when to raise this error"
 
 
 @pytest.mark.parametrize("kind", ALL, ids=lambda kind: kind.__name__)

@@ -82,7 +82,7 @@ def test_the_examples_are_complete_and_have_no_build_output(site: Path) -> None:
 
     output = {"target", "rmqkit-runs", "__pycache__", ".pytest_cache", ".ruff_cache", ".venv"}
     sources = {path for path in files(ROOT / "examples") if output.isdisjoint(path.parts)}
-    assert files(site / "rmqkit" / "data" / "examples") == sources, "see force-include in pyproject.toml"
+    assert files(site / "rmqkit" / "data" / "examples") == sources
 
 
 def test_the_script_that_a_hint_names_runs_without_a_checkout(site: Path) -> None:

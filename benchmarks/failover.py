@@ -22,7 +22,7 @@ def steps(cluster: Cluster) -> Iterator[tuple[str, float]]:
     """Yield the duration of each step, in seconds."""
     assert cluster.start_times is not None
     yield "start, to the first acknowledged write", cluster.start_times.first_write_s
-    create_topic(cluster, "orders")
+    create_topic(cluster, "orders", wait=False)
     yield "a new topic on every replica", timed(lambda: wait_topic_everywhere(cluster, "orders"))
 
     def kill() -> None:

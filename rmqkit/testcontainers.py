@@ -93,14 +93,14 @@ class RocketMQContainer(DockerContainer):
             raise UsageError("this container has no proxy for gRPC clients", hint="call with_proxy() before it starts")
         return f"{self.get_container_host_ip()}:{self._grpc_port}"
 
-    def create_topic(self, name: str, *, queues: int = 8, message_type: str = "") -> None:
-        """Create a topic, and wait until clients find it.
+    def create_topic(self, topic: str, *, queues: int | None = None) -> None:
+        """Create the topic ``NAME[:TYPE]``, by default with 8 queues, and wait until clients find it.
 
-        Remoting clients can also use a topic that does not exist yet; gRPC clients cannot. ``message_type`` is NORMAL
+        Remoting clients can also use a topic that does not exist yet; gRPC clients cannot. TYPE is NORMAL
         (default), FIFO, DELAY or TRANSACTION; gRPC clients refuse to send other messages to the topic.
         """
         with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
-            topics.create_topic(cluster, name, queues=queues, message_type=message_type)
+            topics.create_topic(cluster, topic, queues=queues)
 
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""

@@ -18,7 +18,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from rmqkit import __version__
 from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import judge_clients, traces
-from rmqkit.client.message import check_topic
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import topics
@@ -37,9 +36,8 @@ class Body(BaseModel, extra="forbid", strict=True):
 
 
 class NewTopic(Body):
-    name: str
-    queues: int | None = Field(default=None, ge=1, description="8 for a new topic, otherwise unchanged")
-    message_type: str = Field(default="", description="for gRPC clients: NORMAL, DELAY, FIFO or TRANSACTION")
+    name: str = Field(description="NAME or NAME:TYPE; for gRPC clients, TYPE is DELAY, FIFO or TRANSACTION")
+    queues: int | None = Field(default=None, ge=1, le=1024, description="8 for a new topic, otherwise unchanged")
 
 
 class NewConsumerGroup(Body):
@@ -104,10 +102,10 @@ def get_addresses(session: CurrentSession) -> Addresses:
 
 @router.post("/topics")
 def create_topic(session: CurrentSession, topic: NewTopic) -> dict[str, Any]:
-    """Create a topic, and wait until it has a route. Returns its `name` and its number of `queues`."""
-    check_topic(topic.name)
-    queues = topics.create_topic(session.cluster, **topic.model_dump())
-    return {"name": topic.name, "queues": queues}
+    """Create a topic, and wait until every replica has it. Returns its `name` and its number of `queues`."""
+    name, _ = topics.parse_topic(topic.name)
+    queues = topics.create_topic(session.cluster, topic.name, queues=topic.queues)
+    return {"name": name, "queues": queues}
 
 
 @router.post("/consumer-groups")

@@ -191,21 +191,23 @@ def up(
 
 
 def create_topic(
-    name: Annotated[str, typer.Argument(help="name of the topic")],
+    topic: Annotated[
+        str, typer.Argument(metavar="NAME[:TYPE]", help="TYPE is DELAY, FIFO or TRANSACTION (RocketMQ 5)")
+    ],
     *,
     cluster: ClusterOptions,
     queues: Annotated[
         int | None, typer.Option(help="queues in each broker group (default: 8 for a new topic, otherwise unchanged)")
     ] = None,
-    message_type: Annotated[
-        str, typer.Option("--type", help="message type for gRPC clients: NORMAL (default), DELAY, FIFO, TRANSACTION")
-    ] = "",
-    force: Annotated[bool, typer.Option("--force", help="remove queues even if they have unread messages")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="change the type, or remove queues with unread messages")
+    ] = False,
     timeout: Timeout = None,
 ) -> int:
-    """Creates the topic in every broker group, and waits until every NameServer knows it."""
+    """Creates the topic in every broker group, and waits until every NameServer and follower knows it."""
+    name, _ = topics.parse_topic(topic)
     with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
-        topics.create_topic(target, name, queues=queues, message_type=message_type, force=force)
+        topics.create_topic(target, topic, queues=queues, force=force)
         shapes: dict[str, list[str]] = {}
         for group in target.peer_set.groups:
             config = target.broker(target.leader(group)).topic_configs()[name]

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from rmqkit.client.broker import BrokerClient
+from rmqkit.client.broker import MESSAGE_TYPES, BrokerClient
 from rmqkit.client.group import check_client_group
-from rmqkit.client.message import DLQ_PREFIX, retry_topic
+from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.request import CREATE_GROUP_HINT
 from rmqkit.errors import NoLeaderError, NotFoundError, RmqkitError, TransportError, UsageError, plural
-from rmqkit.protocol.bodies import QueueRange
+from rmqkit.protocol.bodies import QueueRange, TopicConfig
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:
@@ -22,47 +23,94 @@ if TYPE_CHECKING:
     from rmqkit.transport.pool import Requester
 
 
+DEFAULT_QUEUES: Final = 8
+
+
+def parse_topic(topic: str) -> tuple[str, str]:
+    """Split ``NAME`` or ``NAME:TYPE`` into the name and the message type, which may be "". Raises UsageError."""
+    name, _, message_type = topic.partition(":")
+    if message_type.upper() not in ("", *MESSAGE_TYPES):
+        hint = f"use one of {', '.join(MESSAGE_TYPES)}"
+        raise UsageError(f"topic {topic}: there is no message type {message_type!r}", hint=hint)
+    return check_topic(name), message_type.upper()
+
+
 def create_topic(
     cluster: Cluster,
-    name: str,
+    topic: str,
     *,
-    queues: int | None = 8,
+    queues: int | None = None,
     group: str | None = None,
-    message_type: str = "",
     force: bool = False,
+    wait: bool = True,
 ) -> int:
-    """Create a topic on the leader of ``group`` (None: of every group), and wait until every NameServer has its route.
+    """Create the topic ``NAME[:TYPE]`` in ``group`` (None: in every group), and return its number of queues.
 
-    During an election, this waits for the next leader. ``message_type``: see ``BrokerClient.create_topic``. Returns the
-    number of queues; if ``queues`` is None, an existing topic keeps its queues; a new topic gets 8.
+    TYPE is the message type that gRPC clients may send; brokers before 5.0 ignore it. A new topic gets 8 queues by
+    default. An existing topic is replaced only if ``queues`` is given, or if ``force`` allows another type.
 
-    Raises UsageError, and changes nothing, if fewer queues would hide unread messages, unless ``force`` is true.
+    Returns when every NameServer has the route, and every follower that answers has a copy. With ``wait=False`` it does
+    not wait for the followers, so a failover can lose the topic. During an election, it waits for the next leader.
+
+    Without ``force``, raises UsageError and changes nothing if the topic has another type, or if fewer queues would
+    hide unread messages. Raises WaitTimeoutError after the cluster's timeout.
     """
+    name, message_type = parse_topic(topic)
     groups = cluster.peer_set.groups if group is None else (group,)
     leaders = dict(zip(groups, map(cluster.broker, wait_leaders(cluster, groups)), strict=True))
-    existing = {key: config for key, leader in leaders.items() if (config := leader.topic_configs().get(name))}
-    counts = {key: max(config.read_queues, config.write_queues) for key, config in existing.items()}
+    configs = {key: leader.topic_configs().get(name) for key, leader in leaders.items()}
+    existing = {key: config for key, config in configs.items() if config is not None}
+    retyped = [key for key, config in existing.items() if _has_other_type(leaders[key], config, message_type)]
+    if retyped and not force:
+        raise UsageError(
+            f"topic {name} exists with the type {existing[retyped[0]].message_type or 'NORMAL'}, not {message_type}",
+            hint=f"use another name, or replace it: rmqkit create-topic {topic} --force",
+        )
     if queues is None:
-        queues = max(counts.values(), default=8)
-        if not message_type:  # its permissions and both numbers of queues stay, too
-            leaders = {key: leader for key, leader in leaders.items() if key not in existing}
+        queues = max(map(_queue_count, existing.values()), default=DEFAULT_QUEUES)
+        leaders = {key: leader for key, leader in leaders.items() if key not in existing or key in retyped}
     elif not force:
-        unread = [
-            f"{key} has {existing[key].read_queues} read and {existing[key].write_queues} write queues; {line}"
-            for key, count in counts.items()
-            for line in _unread_in(leaders[key], name, range(queues, count))
-        ]
-        if unread:
-            raise UsageError(
-                f"{plural(queues, 'queue')} would hide unread messages of topic {name} from its consumers",
-                details=unread,
-                hint=f"stop the producers, or lower only the write queues (mqadmin updateTopic -w {queues} -r "
-                f"{max(counts.values())}). Then wait for the consumers, and try again. To hide the messages anyway, "
-                "add --force (in Python: force=True)",
-            )
+        _check_nothing_hidden(leaders, existing, name=name, queues=queues)
     for leader in leaders.values():
         leader.create_topic(name, queues=queues, message_type=message_type)
+    _wait_routed(cluster, name, groups)
+    if wait:
+        for each in groups:
+            wait_topic_everywhere(cluster, name, group=each, skip_silent=True)
+    return queues
 
+
+def _queue_count(config: TopicConfig) -> int:
+    return max(config.read_queues, config.write_queues)
+
+
+def _has_other_type(broker: BrokerClient, config: TopicConfig, message_type: str) -> bool:
+    if message_type in ("", config.message_type or "NORMAL"):
+        return False
+    release = tuple(map(int, re.findall(r"\d+", broker.runtime_info().version)))
+    return release >= (5,)
+
+
+def _check_nothing_hidden(
+    leaders: Mapping[str, BrokerClient], existing: Mapping[str, TopicConfig], *, name: str, queues: int
+) -> None:
+    unread = [
+        f"{group} has {config.read_queues} read and {config.write_queues} write queues; {line}"
+        for group, config in existing.items()
+        for line in _unread_in(leaders[group], name, range(queues, _queue_count(config)))
+    ]
+    if unread:
+        present = max(map(_queue_count, existing.values()))
+        raise UsageError(
+            f"{plural(queues, 'queue')} would hide unread messages of topic {name} from its consumers",
+            details=unread,
+            hint=f"stop the producers, or lower only the write queues (mqadmin updateTopic -w {queues} -r {present}). "
+            "Then wait for the consumers, and try again. To hide the messages anyway, add --force (in Python: "
+            "force=True)",
+        )
+
+
+def _wait_routed(cluster: Cluster, name: str, groups: Collection[str]) -> None:
     def routed() -> bool | Pending:
         for index, address in enumerate(cluster.nameservers):
             try:
@@ -75,7 +123,6 @@ def create_topic(
         return True
 
     wait_until(routed, label=f"topic {name} has a route", timeout_s=cluster.timeout_s, interval_s=0.02)
-    return queues
 
 
 def wait_leaders(cluster: Cluster, groups: Iterable[str]) -> list[Peer]:
@@ -109,11 +156,11 @@ def _unread_in(broker: BrokerClient, topic: str, queue_ids: range) -> list[str]:
     readers = {f"{key[1]} has not read": committed for key, committed in offsets.items() if key[0] == topic}
     lines = []
     for reader, committed in (readers or {"no consumer group has read": {}}).items():
-        unread = {
-            queue: count
-            for queue, extent in ranges.items()
-            if (count := extent.max_offset - max(extent.min_offset, committed.get(queue, 0))) > 0
-        }
+        unread = {}
+        for queue, extent in ranges.items():
+            count = extent.max_offset - max(extent.min_offset, committed.get(queue, 0))
+            if count > 0:
+                unread[queue] = count
         if unread:
             lines.append(f"{reader} {plural(sum(unread.values()), 'message')} in {name_queues(unread)}")
     return lines
@@ -128,20 +175,27 @@ def name_queues(queue_ids: Collection[int]) -> str:
 
 
 def wait_topic_everywhere(
-    cluster: Cluster, name: str, *, group: str | None = None, timeout_s: float | None = None
+    cluster: Cluster, name: str, *, group: str | None = None, timeout_s: float | None = None, skip_silent: bool = False
 ) -> None:
     """Wait until every peer, including followers, has the topic with the same queues.
 
     Followers copy topics from their leader every 10 s (SlaveSynchronize). If a follower becomes the leader before it
     has copied a topic, it rejects messages for it or creates it again with fewer queues. Messages in the other queues
-    can then not be consumed.
+    can then not be consumed. ``skip_silent`` leaves out the peers that do not answer.
     """
     peers = cluster.peers if group is None else cluster.peer_set.of(group)
 
     def everywhere() -> bool | Pending:
         shapes = {}
         for peer in peers:
-            config = cluster.broker(peer).topic_configs().get(name)
+            if skip_silent and peer.address is None:
+                continue
+            try:
+                config = cluster.broker(peer).topic_configs().get(name)
+            except TransportError:
+                if skip_silent:
+                    continue
+                raise
             if config is None:
                 return Pending(f"not on {peer.group}/{peer.id}")
             shapes[f"{peer.group}/{peer.id}"] = (config.read_queues, config.write_queues)
@@ -166,17 +220,27 @@ def delete_topic(cluster: Cluster, name: str, *, group: str | None = None) -> No
             cluster.nameserver(index).delete_topic(name)
 
 
-def create_consumer_group(cluster: Cluster, name: str) -> bool:
-    """Create a consumer group on every leader that lacks it, and wait until the followers have copied it.
+def create_consumer_group(
+    cluster: Cluster,
+    name: str,
+    *,
+    group: str | None = None,
+    settings: Mapping[str, object] | None = None,
+    wait: bool = True,
+) -> bool:
+    """Create a consumer group in ``group`` (None: in every group), and ``wait`` until the followers have copied it.
 
-    An existing group keeps its settings. Returns whether a leader lacked it.
+    ``settings`` are fields of SubscriptionGroupConfig; an existing consumer group keeps its own. Returns whether a
+    leader lacked it.
     """
     check_client_group(name)
-    leaders = map(cluster.broker, wait_leaders(cluster, cluster.peer_set.groups))
+    groups = cluster.peer_set.groups if group is None else (group,)
+    leaders = map(cluster.broker, wait_leaders(cluster, groups))
     lacking = [leader for leader in leaders if name not in leader.subscription_groups()]
     for leader in lacking:
-        leader.create_subscription_group(name)
-    wait_consumer_group_everywhere(cluster, name)
+        leader.create_subscription_group(name, **(settings or {}))
+    if wait:
+        _wait_consumer_group_everywhere(cluster, name, group=group)
     return bool(lacking)
 
 
@@ -211,16 +275,12 @@ def require_consumer_group(pool: Requester, nameservers: Sequence[str], name: st
 
 
 def prepare_consumer_group(cluster: Cluster, name: str, *, topic: str, wait: bool = True) -> None:
-    """Create a consumer group on the masters of ``topic`` that would not serve it, and ``wait`` for their followers."""
-    lacking = masters_without_consumer_group(cluster.pool, cluster.nameservers, name, topic=topic)
-    for master in lacking.values():
-        master.create_subscription_group(name)
-    for group in cluster.peer_set.groups:
-        if wait and group in lacking:
-            wait_consumer_group_everywhere(cluster, name, group=group)
+    """Call :func:`create_consumer_group` only for the groups of ``topic`` whose brokers do not create it themselves."""
+    for group in masters_without_consumer_group(cluster.pool, cluster.nameservers, name, topic=topic):
+        create_consumer_group(cluster, name, group=group, wait=wait)
 
 
-def wait_consumer_group_everywhere(cluster: Cluster, name: str, *, group: str | None = None) -> None:
+def _wait_consumer_group_everywhere(cluster: Cluster, name: str, *, group: str | None = None) -> None:
     """Wait until every peer of ``group`` (None: of every group) that answers has the consumer group.
 
     Most versions refuse to create a group on a follower. It copies the groups together with the topics.

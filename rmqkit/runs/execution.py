@@ -33,11 +33,11 @@ from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import find_group_problems
 from rmqkit.cluster.topics import (
+    create_consumer_group,
     create_topic,
     delete_consumer_group,
     delete_topic,
     prepare_consumer_group,
-    wait_consumer_group_everywhere,
     wait_leaders,
     wait_topic_everywhere,
 )
@@ -348,15 +348,14 @@ def _workloads(
         for workload in workloads:
             for topic, queues in workload.topics.items():
                 stack.callback(delete_topic, cluster, topic, group=group)
-                create_topic(cluster, topic, queues=queues, group=group, message_type=workload.type_of(topic))
+                create_topic(cluster, f"{topic}:{workload.type_of(topic)}", queues=queues, group=group, wait=False)
             if plan.consume:
                 name = workload.consumer_group
                 stack.callback(delete_consumer_group, cluster, name, group=group)
                 if version >= (5,):
                     stack.callback(delete_topic, cluster, pop_retry_topic(name, workload.topic), group=group)
                 if settings := clients.group_settings(workload):
-                    for peer in wait_leaders(cluster, [group] if group else cluster.peer_set.groups):
-                        cluster.broker(peer).create_subscription_group(name, **settings)
+                    create_consumer_group(cluster, name, group=group, settings=settings, wait=False)
                 prepare_consumer_group(cluster, name, topic=workload.topic)
         traffic = Workloads(workloads, timeout_s=cluster.timeout_s, on_progress=on_progress)
         created = f"topic {traffic.topics[0]}" if len(traffic.topics) == 1 else f"topics {prefix}_*"
@@ -364,7 +363,7 @@ def _workloads(
         for topic in traffic.topics:
             wait_topic_everywhere(cluster, topic, group=group)
         for workload in filter(clients.group_settings, workloads):
-            wait_consumer_group_everywhere(cluster, workload.consumer_group, group=group)
+            create_consumer_group(cluster, workload.consumer_group, group=group)  # it exists, so this only waits
         yield traffic
 
 

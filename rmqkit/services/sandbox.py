@@ -8,14 +8,11 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, fields, replace
 from typing import Annotated, Any, Final, Self
 
-from rmqkit.client.broker import MESSAGE_TYPES
-from rmqkit.client.message import check_topic
 from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.start import print_to_stderr, start_cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.errors import UsageError
+from rmqkit.cluster.topics import create_topic, parse_topic
 from rmqkit.faults import Fault, MessageFault
 from rmqkit.faults.process import NameServerFault
 from rmqkit.history import History
@@ -78,20 +75,10 @@ class SandboxPlan(NamespaceFaultOptions):
         if self.namespace:
             reject_cluster_options(SandboxPlan, self.changed(), "--namespace names a running cluster")
         broker_keys(self.config)
-        self.topics()
+        for topic in self.topic:
+            parse_topic(topic)
         heartbeat_ms(self.timing or FAST)
         mode_of(self.mode or "single")
-
-    def topics(self) -> dict[str, str]:
-        """Return the message type of each topic; "" if none was given."""
-        topics = {}
-        for option in self.topic:
-            name, _, kind = option.partition(":")
-            if kind.upper() not in ("", *MESSAGE_TYPES):
-                hint = f"use one of {', '.join(MESSAGE_TYPES)}"
-                raise UsageError(f"--topic {option}: there is no message type {kind!r}", hint=hint)
-            topics[check_topic(name)] = kind.upper()
-        return topics
 
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""
@@ -141,10 +128,9 @@ def start_sandbox(
     if plan.namespace:
         starting = plan.attach(allow_faults=plan.allow_faults, settings=settings, say=say)
     with starting as cluster:
-        for name, message_type in plan.topics().items():
-            create_topic(cluster, name, queues=None, message_type=message_type)
-        for name in plan.topics():  # a follower that lacks a topic refuses its messages after an election
-            wait_topic_everywhere(cluster, name)
+        for wait in (False, True):  # all topics are created first, so that the followers copy them in one round
+            for topic in plan.topic:
+                create_topic(cluster, topic, wait=wait)
         # A single broker has no timing profiles, so the settings decide for a new cluster.
         is_fast = (cluster.timing if plan.namespace else settings.timing) == FAST
         with intercept(

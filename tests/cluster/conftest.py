@@ -64,7 +64,7 @@ def transaction_topics(healthy_cluster: Cluster) -> None:
     """
     for topic in ("RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC"):
         with suppress(RemoteError):  # later versions keep the results, and refuse to create system topics
-            create_topic(healthy_cluster, topic, queues=1)
+            create_topic(healthy_cluster, topic, queues=1, wait=False)
     leader = healthy_cluster.broker(healthy_cluster.leader())
     wait_until(  # 5.x has this topic from the start
         lambda: "RMQ_SYS_TRANS_HALF_TOPIC" in leader.topic_configs() or Pending("it has not"),

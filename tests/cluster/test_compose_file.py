@@ -330,7 +330,6 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
             cluster.wait_ready()
             admin = RmqAdmin(cluster)
             admin.create_topic("T")
-            admin.wait_topic_everywhere("T")
             with SteadyTraffic(cluster.nameservers, topic="T", history=history) as traffic:
                 traffic.wait_acknowledged(100, timeout_s=30)
                 with kill_leader(cluster, history=history) as failover:

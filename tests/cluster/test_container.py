@@ -56,7 +56,7 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
 @pytest.mark.proxy
 def test_grpc_clients_use_a_container_with_a_proxy(rmq_version: str) -> None:
     with RocketMQContainer(rmq_version).with_proxy() as mq:
-        mq.create_topic("Orders", message_type="FIFO")
+        mq.create_topic("Orders:FIFO")
         target = Target(nameservers=[mq.get_namesrv_address()])
         with (
             open_producer(GRPC, target, endpoint=mq.get_grpc_endpoint()) as producer,

@@ -85,7 +85,6 @@ def assert_data_loss(places: LocationReport, lost: set[str]) -> None:
 def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
-    wait_topic_everywhere(cluster, TOPIC)
     kept = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
     # Nothing is writing, so files copied one at a time are consistent.
@@ -127,7 +126,6 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
     """DLedger alone would leave the follower empty (dledger #61)."""
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
-    wait_topic_everywhere(cluster, TOPIC)
     acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
     assert main(["status", "--cluster", cluster.name]) == EXIT_OK
@@ -156,7 +154,6 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
 def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
-    wait_topic_everywhere(cluster, TOPIC)
     lost = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
 
@@ -193,7 +190,6 @@ def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_c
 def test_two_wiped_stores_lose_nothing_if_the_third_peer_leads(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
-    wait_topic_everywhere(cluster, TOPIC)
     before = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
 

@@ -56,7 +56,6 @@ CASES = [
 def breakable_topic(breakable_cluster: Cluster) -> str:
     admin, topic = RmqAdmin(breakable_cluster), f"every_fault_{secrets.token_hex(4)}"
     admin.create_topic(topic)
-    admin.wait_topic_everywhere(topic)
     return topic
 
 

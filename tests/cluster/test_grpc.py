@@ -26,7 +26,7 @@ def test_the_type_of_a_topic_and_the_limit_of_delays_are_named(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     topic, namesrv = f"A-{rmq_topic}", ["--namesrv", healthy_cluster.namesrv_addr]
-    rmq_admin.create_topic(topic, message_type="FIFO")
+    rmq_admin.create_topic(f"{topic}:FIFO", wait=False)
     main(["status", *namesrv])
     assert f"{topic} (FIFO)" in capsys.readouterr().out
     assert main(["load", "produce", "--topic", topic, "--count", "1", "--threads", "1", *namesrv]) == 0
@@ -48,7 +48,7 @@ def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(
     options = {"NORMAL": {}, "DELAY": {"delay_level": 1}, "FIFO": {"sharding_key": "order-7"}}
     for message_type in (*options, "TRANSACTION"):
         topic = f"{rmq_topic}-{message_type}"
-        rmq_admin.create_topic(topic, message_type=message_type)
+        rmq_admin.create_topic(f"{topic}:{message_type}", wait=False)
         for sent_type, option in options.items():
             outcome = producer.send_message(OutgoingMessage(topic, b"x", **option))
             assert isinstance(outcome, Acknowledged if sent_type == message_type else Refused), outcome

@@ -357,7 +357,6 @@ def test_a_full_disk_and_a_skewed_clock(breakable_cluster: Cluster) -> None:
     """Both faults need a specially started cluster, so they share one."""
     topic = "full_and_skewed"
     RmqAdmin(breakable_cluster).create_topic(topic)
-    RmqAdmin(breakable_cluster).wait_topic_everywhere(topic)
     history = History()
     with (
         RmqProducer(breakable_cluster.nameservers) as producer,

@@ -37,7 +37,6 @@ def topic(rmq_cluster: Cluster) -> Iterator[str]:
     """One topic for all tests, because followers take ten seconds to copy it. Each test tracks its own ids."""
     name = f"Producing-{secrets.token_hex(4)}"
     create_topic(rmq_cluster, name, queues=8)
-    wait_topic_everywhere(rmq_cluster, name)
     yield name
     delete_topic(rmq_cluster, name)
 

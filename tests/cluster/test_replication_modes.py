@@ -31,7 +31,6 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_versi
             assert cluster.leader() == master
             admin = RmqAdmin(cluster)
             admin.create_topic("T")
-            admin.wait_topic_everywhere("T")
             sent = {producer.send_acked("T", b"x", retries=3).message_id for _ in range(20)}
             cluster.wait_caught_up()
             history = History()

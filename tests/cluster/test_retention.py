@@ -96,7 +96,7 @@ def assert_a_lost_queue_fails(cluster: Cluster, topic: str, follower: Peer) -> N
 
 def create(cluster: Cluster, *topics: str) -> None:
     for topic in topics:
-        create_topic(cluster, topic, queues=2)
+        create_topic(cluster, topic, queues=2, wait=False)
     for topic in topics:
         wait_topic_everywhere(cluster, topic)
 

@@ -85,7 +85,7 @@ def test_closed_brokers_and_routes_are_named(rmq_settings: Settings, status: Sta
 
 
 def close_in_every_way(cluster: Cluster, status: Status) -> None:
-    create_topic(cluster, "Orders", queues=1)
+    create_topic(cluster, "Orders", queues=1, wait=False)
     with setting(cluster, "startAcceptSendRequestTimeStamp", str(4 * 10**12)):
         assert 'the broker says "broker unable to service, until' in refusal(cluster, "Orders")
         assert blocking(status(cluster)) == {"not-accepting-yet": ["send"]}
@@ -121,7 +121,7 @@ def close_in_every_way(cluster: Cluster, status: Status) -> None:
 @pytest.mark.docker
 def test_a_full_disk_is_named(rmq_settings: Settings, status: Status) -> None:
     with start_cluster(settings=rmq_settings, store="limited:1g") as cluster:
-        create_topic(cluster, "Orders", queues=1)
+        create_topic(cluster, "Orders", queues=1, wait=False)
         leader = cluster.leader()
         with inject(cluster, DiskFull("leader", ratio=0.92), allow_quorum_loss=True):
             assert "the broker says" in refusal(cluster, "Orders")
@@ -136,7 +136,7 @@ def test_a_full_disk_is_named(rmq_settings: Settings, status: Status) -> None:
 def test_a_synchronous_master_without_its_slave_is_named(rmq_settings: Settings, status: Status) -> None:
     config = {"haHousekeepingInterval": "3000"}  # how long the master keeps a silent connection
     with start_cluster(settings=rmq_settings, mode="master-slave", config=config) as cluster:
-        create_topic(cluster, "Orders", queues=1)
+        create_topic(cluster, "Orders", queues=1, wait=False)
         master, slave = cluster.peers
         host, _, port = (master.address or "").partition(":")
         replication_address = f"{host}:{int(port) + 1}"

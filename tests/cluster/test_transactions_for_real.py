@@ -45,7 +45,7 @@ def asking_cluster(rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: D
         spec = rmq_spec.shifted(block.base - lowest)
         spec = spec.replace(config={**spec.config, **config})
         with Cluster.start(spec, backend=rmq_backend, timeout_s=rmq_settings.timeout_s) as cluster:
-            create_topic(cluster, "Orders", queues=4)
+            create_topic(cluster, "Orders", queues=4, wait=False)
             yield cluster
 
 

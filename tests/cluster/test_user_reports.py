@@ -48,7 +48,7 @@ def cluster(rmq_settings: Settings) -> Iterator[Cluster]:
 
 @pytest.fixture
 def topic(cluster: Cluster, group: str) -> str:
-    create_topic(cluster, f"orders-{group}", queues=2)
+    create_topic(cluster, f"orders-{group}", queues=2, wait=False)
     return f"orders-{group}"
 
 

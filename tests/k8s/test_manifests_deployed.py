@@ -334,7 +334,7 @@ class TestProxiesWithOneBroker:
         assert not any(map(site.may_evict, [BROKERS[0], "namesrv0-0"]))
 
     def test_a_grpc_client_sends_and_receives(self, site: Site) -> None:
-        site.rmqkit("create-topic", "grpc", "--type=NORMAL")
+        site.rmqkit("create-topic", "grpc:NORMAL")
         client = kube.client_command(*site.env, sys.executable, "-c", GRPC_CLIENT, f"proxy.{site.name}.svc:8081")
         assert "through the proxy" in kube.run(*client)
 

@@ -21,7 +21,7 @@ from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.drivers import BUILT_IN, Target, open_consumer
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import kill_leader
@@ -43,7 +43,6 @@ def spec_overrides() -> Mapping[str, str]:
 def change_the_master(cluster: Cluster) -> BugFinding:
     topic = f"offsets-{secrets.token_hex(4)}"
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, History())
     master = cluster.leader()
 

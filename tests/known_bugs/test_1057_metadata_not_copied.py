@@ -69,7 +69,7 @@ def change_the_leader(cluster: Cluster, *, reachable: bool) -> BugFinding:
     with ExitStack() as rules:
         if not reachable:
             rules.enter_context(dropped(cluster, between_brokers(cluster)))
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
         copied = copying(cluster, topic)
         with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
             traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)

@@ -23,7 +23,7 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
 from rmqkit.replication.controller import ControllerClient
@@ -50,7 +50,6 @@ def config() -> Mapping[str, str]:
 def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     topic, history = f"truncated-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history)
     old, slaves = cluster.leader(), cluster.followers()
     controllers = ControllerClient(cluster.pool, old.leadership_address.split(";"))

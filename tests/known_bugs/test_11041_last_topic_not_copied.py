@@ -45,11 +45,11 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
     wait_topic_everywhere(cluster, "first")
     master = cluster.broker(cluster.leader())
     master.update_config({"splitMetadataSize": str(len(master.topic_configs()))})
-    create_topic(cluster, TOPIC, queues=1)
+    create_topic(cluster, TOPIC, queues=1, wait=False)
     at_first = is_copied(cluster)
     master.update_config({"splitMetadataSize": "2000"})
     later = is_copied(cluster)
-    create_topic(cluster, "another", queues=1)
+    create_topic(cluster, "another", queues=1, wait=False)
     assert is_copied(cluster), "a change of any topic makes the slaves copy all of them"
     return BugFinding(
         "last-topic-not-copied",

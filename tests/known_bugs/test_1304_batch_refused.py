@@ -63,7 +63,7 @@ def send_both_ways(cluster: Cluster, target: QueueTarget, topic: str, history: H
 
 def send_batches(cluster: Cluster) -> BugFinding:
     topic, history = f"batch-{secrets.token_hex(4)}", History()
-    create_topic(cluster, topic, queues=1)
+    create_topic(cluster, topic, queues=1, wait=False)
     leader = cluster.leader()
     assert leader.address is not None
     target = QueueTarget.of(leader.address, topic=topic, queue_id=0, producer_group="known_bugs")

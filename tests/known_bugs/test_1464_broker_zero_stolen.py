@@ -67,7 +67,7 @@ def restart(cluster: Cluster, victim: Peer, history: History, watch: StatusWatch
 
 def restart_a_follower(cluster: Cluster) -> BugFinding:
     topic, history = f"stolen-{secrets.token_hex(4)}", History()
-    create_topic(cluster, topic, queues=1)
+    create_topic(cluster, topic, queues=1, wait=False)
     leader, victim = cluster.leader(), cluster.followers()[0]
     watch = StatusWatcher(cluster)
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20, always_new=True) as traffic:

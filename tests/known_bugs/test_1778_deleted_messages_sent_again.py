@@ -48,7 +48,7 @@ def config() -> Mapping[str, str]:
 
 
 def delete_what_a_follower_lacks(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> BugFinding:
-    create_topic(cluster, TOPIC, queues=1)
+    create_topic(cluster, TOPIC, queues=1, wait=False)
     leader, follower = cluster.leader(), cluster.followers()[0]
     cluster.kill(follower)
     with RmqProducer(cluster.nameservers) as producer:

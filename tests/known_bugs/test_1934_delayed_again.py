@@ -25,7 +25,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.waiting import Pending, wait_until
@@ -64,7 +64,6 @@ def send_delayed(cluster: Cluster, topic: str, history: History) -> set[str]:
 def change_the_leader(cluster: Cluster) -> BugFinding:
     topic, history = f"delayed-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     before = send_delayed(cluster, topic, history)
     wait_copied_by_followers(cluster, topic)
     with kill_leader(cluster, history=history) as failover:

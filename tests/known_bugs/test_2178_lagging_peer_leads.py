@@ -28,7 +28,7 @@ from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import CutLink, Isolate, SlowNetwork
 from rmqkit.history import History
@@ -71,7 +71,6 @@ def wait_led(cluster: Cluster, peers: list[Peer], by: list[Peer]) -> Peer:
 def kill_while_a_follower_copies(cluster: Cluster) -> BugFinding:
     topic, history = f"lagging-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history, 50, body=BODY)
     cluster.wait_caught_up()
     first, (lagging, complete) = cluster.leader(), cluster.followers()

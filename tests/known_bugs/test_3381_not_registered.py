@@ -74,7 +74,7 @@ def wait_registered(successor: Peer, watch: StatusWatcher) -> None:
 
 def kill_the_leader(cluster: Cluster) -> BugFinding:
     topic, history = f"unregistered-{secrets.token_hex(4)}", History()
-    create_topic(cluster, topic, queues=1)
+    create_topic(cluster, topic, queues=1, wait=False)
     leader = cluster.leader()
     wait_registered_with_these_topics(cluster, topic)
     for peer in cluster.peers:

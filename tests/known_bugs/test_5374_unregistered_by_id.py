@@ -95,7 +95,7 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
             history.add_fault_event("stop", "injected", str(leader))
             cluster.terminate(leader)
             successor = wait_succeeded(cluster, leader)
-            create_topic(cluster, topic, queues=1)
+            create_topic(cluster, topic, queues=1, wait=False)
             traffic = lasting.enter_context(
                 SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20, always_new=True)
             )

@@ -32,7 +32,7 @@ from known_bug import BugFinding, BugStatus, Check, raw_fault
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.sidecar import run_beside
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Kill, PowerCut, TransferLeadership, inject
 from rmqkit.history import History
 from rmqkit.spec.broker_conf import STORE_DIR
@@ -62,7 +62,6 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     few, many, history = f"few-{secrets.token_hex(4)}", f"many-{secrets.token_hex(4)}", History()
     for topic in (few, many):
         create_topic(cluster, topic, queues=1)
-        wait_topic_everywhere(cluster, topic)
     follower = cluster.followers()[0]
     for _ in range(MOST_CUTS):
         send_acked(cluster, few, history, FEW)

@@ -49,7 +49,7 @@ def found_by_position(cluster: Cluster, ids: Mapping[str, int]) -> dict[str, int
 
 def kill_all_brokers(cluster: Cluster) -> BugFinding:
     topic = f"keyed-{secrets.token_hex(4)}"
-    create_topic(cluster, topic, queues=1)
+    create_topic(cluster, topic, queues=1, wait=False)
     producer = Producer(cluster.pool, cluster.nameservers)
     ids: dict[str, int] = {}
     for n in range(MESSAGES):

@@ -24,7 +24,7 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
 from rmqkit.load.recording import sample_offsets
@@ -61,7 +61,6 @@ def committed(cluster: Cluster, topic: str, master: Peer, history: History) -> i
 def change_the_leader(cluster: Cluster, *, wait: bool) -> BugFinding:
     topic, history = f"offsets-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history)
     leader = cluster.leader()
     commit(cluster, topic, 1)

@@ -70,7 +70,6 @@ def wait_checkpoint(cluster: Cluster, peer: Peer) -> None:
 def kill_all_while_idle(cluster: Cluster) -> BugFinding:
     topic, history = f"tail-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history, MESSAGES)
     cluster.wait_caught_up()
     for peer in cluster.peers:
@@ -112,7 +111,7 @@ def wrong_end_is_in_a_header(cluster: Cluster, topics: Sequence[str]) -> bool:
 def kill_a_follower_with_a_new_queue(cluster: Cluster) -> BugFinding:
     topics = old, new = "Orders", "Refund"
     for topic in topics:
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
     wait_topic_everywhere(cluster, new)
     send_acked(cluster, old, History(), MESSAGES)
     with RmqProducer(cluster.nameservers) as producer:

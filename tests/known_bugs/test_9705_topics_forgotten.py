@@ -48,7 +48,7 @@ def config() -> Mapping[str, str]:
 def cut_the_power(cluster: Cluster) -> BugFinding:
     topic, history = f"forgotten-{secrets.token_hex(4)}", History()
     (broker,) = cluster.peers
-    create_topic(cluster, topic, queues=QUEUES)
+    create_topic(cluster, topic, queues=QUEUES, wait=False)
     send_acked(cluster, topic, history)
     # This puts the new file's name on disk, which would otherwise take up to five seconds.
     run_beside(cluster, broker, ["sync", f"{STORE_DIR}/config"])
@@ -56,7 +56,7 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
         pass
     cluster.wait_ready()
     forgotten = topic not in cluster.broker(broker).topic_configs()
-    create_topic(cluster, topic, queues=QUEUES)
+    create_topic(cluster, topic, queues=QUEUES, wait=False)
     verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"something else, too: {verdict}"
     return BugFinding(

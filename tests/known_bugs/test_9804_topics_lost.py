@@ -38,7 +38,7 @@ def spec_overrides() -> Mapping[str, str]:
 def change_the_master(cluster: Cluster) -> BugFinding:
     names = {f"plain-{number}" for number in range(20)} | {"payments"}
     for name in names:
-        create_topic(cluster, name, queues=1, message_type="TRANSACTION" if name == "payments" else "")
+        create_topic(cluster, f"{name}:TRANSACTION" if name == "payments" else name, queues=1, wait=False)
 
     def missing() -> dict[str, set[str]]:
         return {str(peer): names - cluster.broker(peer).topic_configs().keys() for peer in cluster.peers}

@@ -31,7 +31,7 @@ ROUNDS_S = 35.0
 def watch_topics(cluster: Cluster) -> BugFinding:
     names = {f"watched-{number}" for number in range(TOPICS)}
     for name in names:
-        create_topic(cluster, name, queues=1)
+        create_topic(cluster, name, queues=1, wait=False)
     for name in names:
         wait_topic_everywhere(cluster, name)
     followers = cluster.followers()

@@ -50,7 +50,7 @@ def java_consumer(cluster: Cluster, topic: str) -> RmqConsumer:
 
 def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
     topic, history = f"damaged-{secrets.token_hex(4)}", History()
-    create_topic(cluster, topic, queues=1)
+    create_topic(cluster, topic, queues=1, wait=False)
     send_acked(cluster, topic, history, body=BODY)
     cluster.wait_caught_up()
     with raw_fault(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:

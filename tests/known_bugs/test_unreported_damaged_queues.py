@@ -32,7 +32,7 @@ from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Fault, Isolate, Kill, PowerCut
 from rmqkit.history import History, Outcome
 from rmqkit.waiting import Pending, wait_until
@@ -48,7 +48,6 @@ def spec_overrides(fault: Fault) -> Mapping[str, object]:
 def kill_a_leader_with_unreplicated_messages(cluster: Cluster, *, committed: int, fault: Fault) -> BugFinding:
     topic, history = f"queues-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history, committed)
     cluster.wait_caught_up()
     old = cluster.leader()

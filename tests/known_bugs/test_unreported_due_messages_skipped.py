@@ -44,7 +44,7 @@ def config() -> Mapping[str, str]:
 
 def kill_a_master_with_lagging_slaves(cluster: Cluster, *, position_is_copied: bool) -> BugFinding:
     for topic in DELAYS:
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
     for topic in DELAYS:
         wait_topic_everywhere(cluster, topic)
     old, producer = cluster.leader(), Producer(cluster.pool, cluster.nameservers)

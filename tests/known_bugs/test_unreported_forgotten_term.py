@@ -36,7 +36,7 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import PowerCut
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
@@ -75,7 +75,6 @@ def flush(cluster: Cluster, peers: list[Peer], files: str) -> None:
 def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFinding:
     topic, history = f"forgotten-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     send_acked(cluster, topic, history)
     cluster.wait_caught_up()
     old, followers = cluster.leader(), list(cluster.followers())

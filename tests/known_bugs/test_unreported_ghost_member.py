@@ -30,7 +30,7 @@ from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.client.group import heartbeat_command
 from rmqkit.client.message import retry_topic
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.history import History
@@ -87,7 +87,6 @@ def second_connection(cluster: Cluster, topic: str, traffic: SteadyTraffic, *, a
 def close_a_connection(cluster: Cluster, *, answered: bool) -> BugFinding:
     topic, history, undrained = f"ghost-{secrets.token_hex(4)}", History(), ""
     create_topic(cluster, topic, queues=4)
-    wait_topic_everywhere(cluster, topic)
     with RmqConsumer(
         cluster.nameservers, cluster=cluster, driver="java", topic=topic, consumer_group=GROUP, history=history
     ) as consumer:

@@ -32,7 +32,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
@@ -50,7 +50,6 @@ def spec_overrides() -> Mapping[str, str]:
 def replace_the_master(cluster: Cluster) -> BugFinding:
     topic, history = f"replaced-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     old, new = cluster.leader(), cluster.followers()[0]
     assert cluster.spec is not None
     specs = {peer.id: peer for _, peer in cluster.spec.all_peers()}
@@ -97,7 +96,7 @@ def test_a_replaced_master_acknowledges_messages_that_no_other_broker_has(check:
 
 def read_from_an_isolated_master(cluster: Cluster) -> BugFinding:
     """The same cause lets consumers read what no slave has. A delayed message is stored even without slaves."""
-    create_topic(cluster, "Orders", queues=1)
+    create_topic(cluster, "Orders", queues=1, wait=False)
     master = cluster.leader()
     outcome = Producer(cluster.pool, cluster.nameservers).send("Orders", b"due in 30 s", delay_level=4)
     assert isinstance(outcome, Acknowledged), outcome

@@ -25,7 +25,7 @@ from known_bug import BugFinding, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Isolate
 from rmqkit.history import History
 from rmqkit.replication.controller import ControllerClient
@@ -43,7 +43,6 @@ def spec_overrides() -> Mapping[str, str]:
 def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     topic, history = f"parted-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     master = cluster.leader()
     companion, successor = cluster.followers()
     controllers = ControllerClient(cluster.pool, master.leadership_address.split(";"))

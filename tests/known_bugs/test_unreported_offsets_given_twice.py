@@ -30,7 +30,7 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import RmqkitError
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
@@ -82,7 +82,6 @@ def restart_unnoticed(cluster: Cluster, leader: Peer, history: History) -> None:
 def restart_the_leader_at_once(cluster: Cluster) -> BugFinding:
     topic, history = f"twice-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
-    wait_topic_everywhere(cluster, topic)
     again = 0
     for _ in range(RESTARTS):
         leader, term = leader_and_term(cluster)

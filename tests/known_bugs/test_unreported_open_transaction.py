@@ -47,7 +47,7 @@ def transfer(cluster: Cluster, successor: Peer) -> None:
 def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
     history = History()
     for topic in ("Orders", "Payments"):
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
     with TransactionProducer(
         cluster.nameservers, producer_group="payments", check=lambda _message: decision
     ) as producer:

@@ -38,7 +38,7 @@ def config() -> Mapping[str, str]:
 
 
 def kill_slaves_before_the_retry(cluster: Cluster, killed: int) -> BugFinding:
-    create_topic(cluster, TOPIC, queues=1)
+    create_topic(cluster, TOPIC, queues=1, wait=False)
     prepare_consumer_group(cluster, CONSUMER_GROUP, topic=TOPIC)
     send_acked(cluster, TOPIC, History())
     cluster.wait_caught_up()

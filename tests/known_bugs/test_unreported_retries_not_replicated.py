@@ -42,7 +42,7 @@ def send_back(cluster: Cluster, leader: Peer, message: StoredMessage) -> bool:
 
 def fail_during_a_partition(cluster: Cluster) -> BugFinding:
     for topic in (TOPIC, RETRIES):
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
     prepare_consumer_group(cluster, CONSUMER_GROUP, topic=TOPIC)
     wait_topic_everywhere(cluster, RETRIES)
     send_acked(cluster, TOPIC, History())

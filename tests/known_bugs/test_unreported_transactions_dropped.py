@@ -34,7 +34,7 @@ def config() -> Mapping[str, str]:
 
 def delete_another_topic(cluster: Cluster) -> BugFinding:
     for topic in ("Payments", "Unused"):
-        create_topic(cluster, topic, queues=1)
+        create_topic(cluster, topic, queues=1, wait=False)
     with TransactionProducer(
         cluster.nameservers, producer_group="payments", check=lambda _: Decision.COMMIT
     ) as producer:

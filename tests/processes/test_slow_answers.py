@@ -85,7 +85,7 @@ def test_a_leader_stays_in_office_if_every_answer_takes_longer_than_a_heartbeat(
     monkeypatch.setattr(process, "network_unsupported_reason", lambda _advertise: "the slow ports are out here")
     build_if_missing(Settings(version=release), backend=machine, say=print)
     with Cluster.start(version=release, backend=machine, timeout_s=60, spec_overrides={"timing": "fast"}) as cluster:
-        create_topic(cluster, "Orders")
+        create_topic(cluster, "Orders", wait=False)
         leader = cluster.leader()
         with SteadyTraffic(cluster.nameservers, topic="Orders", history=History(), rate=10) as traffic:
             traffic.wait_acknowledged(50, timeout_s=60)

@@ -20,7 +20,6 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster, interception
 from rmqkit.cluster.ports import ports_in_use
-from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import MESSAGE_FAULTS, LostCommit, NoRoute, Redeliver, create_fault, inject, kill_leader
 from rmqkit.history import ClientEvent
@@ -68,7 +67,8 @@ class Shop:
 
 def new_topic(cluster: Cluster, message_type: str = "NORMAL") -> str:
     """Create a topic, and a group of the same name that retries twice."""
-    rmqkit.RmqAdmin(cluster).create_topic(topic := f"orders-{secrets.token_hex(4)}", message_type=message_type)
+    topic = f"orders-{secrets.token_hex(4)}"
+    rmqkit.RmqAdmin(cluster).create_topic(f"{topic}:{message_type}")
     group = json.dumps({"groupName": topic, "retryMaxTimes": 2, "consumeMessageOrderly": message_type == "FIFO"})
     cluster.broker(cluster.leader())._request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=group.encode())
     return topic
@@ -277,7 +277,7 @@ def test_a_service_goes_on_after_a_leader_kill(rmq_version: str, tmp_path: Path,
         rmqkit.start_cluster(backend="process", version=rmq_version, mode="controller") as cluster,
         rmqkit.intercept(cluster, grpc=True, stable_address=stable_address),
     ):
-        wait_topic_everywhere(cluster, topic := new_topic(cluster))
+        topic = new_topic(cluster)
         with open_shop(cluster, tmp_path, topic) as shop:
 
             def send_one() -> bool | Pending:

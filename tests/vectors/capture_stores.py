@@ -18,7 +18,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import copy_store
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
@@ -37,7 +37,6 @@ def capture(version: str, directory: Path) -> None:
         small = {key: "8192" for key in spec.config if key.lower().startswith(("maped", "mapped"))}
         with Cluster.start(spec.replace(config={**spec.config, **small}), timeout_s=240) as cluster:
             create_topic(cluster, TOPIC, queues=2)
-            wait_topic_everywhere(cluster, TOPIC)
             send(cluster, history)
             with kill_leader(cluster) as failover:
                 send(cluster, history)

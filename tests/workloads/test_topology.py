@@ -77,8 +77,8 @@ def test_a_matrix_and_a_drill_on_two_groups(tmp_path: Path) -> None:
 def test_fixtures_locate_and_load_tell_two_groups_apart(tmp_path: Path) -> None:
     plan = RunPlan(version="4.9.8", backend="process", mode="single", groups=2)
     with new_cluster(plan, RandomFaults(faults="none"), say=print, on_progress=print) as cluster:
-        create_topic(cluster, "orders", queues=2, group=GROUPS[0])
-        create_topic(cluster, "orders", queues=4, group=GROUPS[1])
+        create_topic(cluster, "orders", queues=2, group=GROUPS[0], wait=False)
+        create_topic(cluster, "orders", queues=4, group=GROUPS[1], wait=False)
         history = History()
         with RmqProducer(cluster.nameservers, history=history) as producer:
             ids = [producer.send("orders", b"x").message_id for _ in range(24)]

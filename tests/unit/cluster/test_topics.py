@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -14,7 +15,7 @@ from scripted_pool import Handler
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_created_consumer_group, delete_topic
 from rmqkit.errors import NoLeaderError, UsageError, WaitTimeoutError
-from rmqkit.protocol.bodies import QueueRange
+from rmqkit.protocol.bodies import QueueRange, TopicConfig
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
@@ -39,8 +40,8 @@ def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leade
         leader=Mock(side_effect=[NoLeaderError("no majority names a Raft leader"), "n2"]),
         broker=brokers.__getitem__,
     )
-    create_topic(cluster, "orders")
-    brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="")
+    create_topic(cluster, "orders:fifo", wait=False)
+    brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="FIFO")
 
 
 def test_an_existing_topic_keeps_its_queues_and_must_be_routed_to_the_group(cluster: Any) -> None:
@@ -49,9 +50,33 @@ def test_an_existing_topic_keeps_its_queues_and_must_be_routed_to_the_group(clus
     routes = [answer(brokerDatas=[], queueDatas=[{"brokerName": name, **QUEUES}]) for name in ("Other", GROUP)]
     cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, routes[0])
     with pytest.raises(WaitTimeoutError, match=f"NameServer {NAMESRV} routes only to Other"):
-        create_topic(cluster, "orders", queues=None)
+        create_topic(cluster, "orders", wait=False)
     cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, routes[1])
-    assert create_topic(cluster, "orders", queues=None) == 16
+    assert create_topic(cluster, "orders", wait=False) == 16
+
+
+def test_a_topic_is_not_ready_before_the_followers_have_it(cluster: Any) -> None:
+    route = answer(brokerDatas=[], queueDatas=[{"brokerName": GROUP, **QUEUES}])
+    cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, route)
+    for peer, table in zip(PEERS, ({"orders": QUEUES}, {"orders": QUEUES}, {}), strict=True):
+        cluster.pool.on(peer.address, RequestCode.GET_ALL_TOPIC_CONFIG, answer(topicConfigTable=table))
+    with pytest.raises(WaitTimeoutError, match=f"not on {GROUP}/n2"):
+        create_topic(cluster, "orders")
+
+
+@pytest.mark.parametrize(
+    ("version", "stored", "is_refused"), [("V4_9_7", "", False), ("V5_5_1", "FIFO", False), ("V5_5_1", "", True)]
+)
+def test_a_type_does_not_overwrite_an_existing_topic(version: str, stored: str, is_refused: bool) -> None:
+    broker = Mock(topic_configs=lambda: {"pay": TopicConfig("pay", 16, 4, 4, stored)})
+    broker.runtime_info().version = version
+    cluster = cluster_of(a=broker)
+    cluster.nameservers = []
+    with pytest.raises(UsageError, match="type NORMAL, not FIFO") if is_refused else nullcontext():
+        create_topic(cluster, "pay:FIFO", wait=False)
+    broker.create_topic.assert_not_called()
+    create_topic(cluster, "pay:FIFO", force=True, wait=False)
+    assert broker.create_topic.called == is_refused
 
 
 def test_deleting_continues_if_a_process_does_not_answer(cluster: Any) -> None:
@@ -71,7 +96,7 @@ def cluster_of(**brokers: Mock) -> Any:
 
 def test_unread_messages_are_found_in_queues_that_the_broker_does_not_list() -> None:
     broker = Mock(consumer_offsets=dict, min_offset=lambda *_: 0, max_offset=lambda *_: 1)
-    broker.topic_configs.return_value = {"orders": SimpleNamespace(read_queues=8, write_queues=4)}
+    broker.topic_configs.return_value = {"orders": TopicConfig("orders", 8, 4, 6)}
     broker.topic_stats.return_value = dict.fromkeys(range(4), QueueRange(0, 1))
     with pytest.raises(UsageError, match="4 messages in queues 4 to 7"):
         create_topic(cluster_of(a=broker), "orders", queues=4)

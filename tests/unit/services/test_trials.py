@@ -101,7 +101,6 @@ def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyP
     modes = [SandboxPlan().settings([fault]).mode for fault in (Busy(), NameServerKill(), Kill())]
     assert modes == ["single", "single", "dledger"]
     assert [SandboxPlan(proxy=proxy).settings().version for proxy in (False, True)] == ["4.9.7", "5.5.1"]
-    assert SandboxPlan(topic=("a", "b:fifo")).topics() == {"a": "", "b": "FIFO"}
     monkeypatch.setenv("RMQKIT_VERSION", "4.9.8")
     assert (SandboxPlan().complete().version, SandboxPlan().complete().mode) == ("4.9.8", None)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from pathlib import Path
 
@@ -25,6 +26,19 @@ DOCKER_WITHOUT_ENGINE = """#!/bin/sh
 echo "Cannot connect to the Docker daemon at $DOCKER_HOST. Is the docker daemon running?" >&2
 exit 1
 """
+
+
+@pytest.fixture(scope="session", autouse=True)
+def frozen_heap() -> None:
+    """Keep the garbage collector from scanning all modules and collected tests again and again."""
+    gc.freeze()
+
+
+@pytest.fixture
+def no_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For replicas that lack a topic or a message for good: a reader waits only briefly for them."""
+    monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("rmqkit.load.recording.CATCH_UP_TIMEOUT_S", 0.05)
 
 
 @pytest.fixture(scope="session")

@@ -71,6 +71,7 @@ def test_equal_queues_and_offsets_in_two_groups_are_no_violation(seed: int, addr
 def test_a_healthy_group_hides_no_defect_of_the_other(name: str) -> None:
     ((seed, mutant),) = generate_mutants(name, 1).items()
     verdict = judge(combine(mutant, generate_run(seed)), ENOUGH)
+    assert verdict.status is FAILED, verdict
     assert MUTATIONS[name][0] in kinds(verdict), verdict
     assert not [finding for finding in verdict.violations if "B/" in finding.text], verdict
 

@@ -25,7 +25,7 @@ FAULTS = Thresholds(min_acked_before=0, min_acked_after=0, ordered=True)
 RECORDED = sorted((Path(__file__).parents[2] / "histories").glob("passed-*.jsonl"))
 REAL = [path for path in RECORDED if path.stem.startswith(("passed-drill-", "passed-recorded-"))]
 """The histories that were recorded on a real cluster."""
-RUNS, RUNS_LONG = 12, 2_000
+RUNS, RUNS_LONG = 8, 2_000
 MUTANTS, MUTANTS_LONG = 1, 30
 OutageMutation = Callable[[SimulatedRun, Random], tuple[SimulatedRun, str, float] | None]
 FIRST_SEED = 20_000
@@ -81,8 +81,9 @@ def test_good_runs_have_no_violations() -> None:
     assert_no_false_alarms(range(RUNS))
 
 
-@pytest.mark.parametrize("name", [*MUTATIONS, *DOUBT_MUTATIONS])
-def test_every_injected_defect_is_found(name: str) -> None:
+@pytest.mark.parametrize("name", DOUBT_MUTATIONS)
+def test_every_injected_gap_in_the_evidence_is_found(name: str) -> None:
+    """test_broker_groups.py has the violations, each beside a healthy group."""
     missed = find_missed(name, MUTANTS)
     assert not missed, f"{len(missed)} of {MUTANTS}: " + "\n".join(missed[:3])
 

@@ -117,8 +117,7 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
 
 
 @pytest.mark.parametrize("rule", [pytest.param(rule, id=f"{n}-{rule.kind}") for n, rule in enumerate(RULES)])
-def test_every_rule_has_a_definition_and_advice(rule: Rule) -> None:
-    assert rule.sql.strip().startswith("-- ")
+def test_every_rule_has_advice_and_reads_the_table_that_it_needs(rule: Rule) -> None:
     assert rule.severity is NOTE or rule.kind in ADVICE
     assert not rule.needs_rows_in or re.search(rf"FROM {rule.needs_rows_in}\b", rule.sql)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -39,18 +40,19 @@ def test_errors_set_the_exit_code_of_the_process() -> None:
 @pytest.mark.parametrize(
     ("memory", "code", "text"),
     [
-        ("", EXIT_MACHINE, "What to do: allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB"),
-        ("4GB", EXIT_OK, "100000000"),
+        ("40MB", EXIT_MACHINE, "What to do: allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB"),
+        ("4GB", EXIT_OK, "10000000"),
         ("plenty", EXIT_USAGE, "RMQKIT_QUERY_MEMORY=plenty is not a valid size"),
     ],
-    ids=["default", "more", "invalid"],
+    ids=["little", "more", "invalid"],
 )
-def test_the_memory_for_queries_can_be_raised(memory: str, code: int, text: str) -> None:
-    command = [sys.executable, "-m", "rmqkit", "sql", str(LOST), "SELECT len(list(range)) FROM range(100000000)"]
-    environment = os.environ | {"RMQKIT_QUERY_MEMORY": memory}
-    done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)
-    assert done.returncode == code, done.stderr
-    assert text in done.stdout + done.stderr
+def test_the_memory_for_queries_can_be_raised(
+    run_rmqkit: Callable[..., tuple[int, str, str]], monkeypatch: pytest.MonkeyPatch, memory: str, code: int, text: str
+) -> None:
+    monkeypatch.setenv("RMQKIT_QUERY_MEMORY", memory)
+    ended, out, err = run_rmqkit("sql", LOST, "SELECT len(list(range)) FROM range(10000000)")
+    assert ended == code, err
+    assert text in out + err
 
 
 def test_a_verdict_is_printed_whatever_the_terminal_can_encode() -> None:

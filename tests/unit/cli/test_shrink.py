@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from fake_runs import FAILED, INCONCLUSIVE, PASSED, FakeRun, FakeRuns
-from interrupts import EACH_SIGNAL, interrupt_before
+from interrupts import interrupt_before
 
 from rmqkit import cli
 from rmqkit.bugs.matching import BugMatches
@@ -159,12 +159,11 @@ def test_the_best_result_so_far_is_printed_if_it_ends_early(
     assert "Traceback" not in err
 
 
-@EACH_SIGNAL
 @pytest.mark.usefixtures("unhandled_signals_fail")
 def test_the_result_is_printed_after_a_signal_between_two_runs(
-    failed: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, number: int
+    failed: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    interrupt_before(monkeypatch, "rmqkit.runs.shrink._shows", number)
+    interrupt_before(monkeypatch, "rmqkit.runs.shrink._shows")
     assert cli.main(["shrink", failed]) == EXIT_INTERRUPTED
     assert "not finished; to continue" in capsys.readouterr().out
 

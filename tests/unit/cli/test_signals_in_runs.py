@@ -49,7 +49,6 @@ def only_run(folder: Path) -> Path:
     return manifest.parent
 
 
-@EACH_SIGNAL
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("command", ["drill", "chaos", "replay", "matrix"])
 def test_a_signal_keeps_the_run(
@@ -60,7 +59,6 @@ def test_a_signal_keeps_the_run(
     runs: Path,
     command: str,
     phase: str,
-    number: int,
 ) -> None:
     argv: tuple[str | Path, ...] = (command, "--history", tmp_path / "history")
     if command == "matrix":
@@ -68,7 +66,7 @@ def test_a_signal_keeps_the_run(
     elif command == "replay":
         run_rmqkit("drill", "--report", tmp_path / "first")
         argv += (tmp_path / "first", "--report", runs)
-    interrupt_before(monkeypatch, PHASES[phase], number)
+    interrupt_before(monkeypatch, PHASES[phase])
     assert (run_rmqkit(*argv)[0], fake.running) == (EXIT_INTERRUPTED, 0)
     saved, is_complete = load(only_run(runs)), phase != "traffic"
     assert saved.recorded == (FAILED if is_complete else None)

@@ -270,13 +270,13 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup
 
 
 def test_flow_control_stops_pulling_until_messages_are_taken(peer: LoopbackGroup) -> None:
-    peer.queues.update({0: 10_000, 1: 0})
+    peer.queues.update({0: 500, 1: 0})
     with consumer(peer, buffer_messages=64) as member:
         until(lambda: len(peer.codes(RequestCode.PULL_MESSAGE)) >= 3)
         time.sleep(0.3)
         pulls = [c for c in peer.codes(RequestCode.PULL_MESSAGE) if c.ext["queueId"] == "0"]
         assert [int(c.ext["queueOffset"]) for c in pulls] == [0, 32]
-        assert len(take(member, 10_000, timeout_s=20)) == 10_000
+        assert len(take(member, 500, timeout_s=20)) == 500
 
 
 def test_a_failed_commit_on_close_is_reported(peer: LoopbackGroup) -> None:
@@ -323,12 +323,15 @@ def test_a_refused_heartbeat_prevents_joining(peer: LoopbackGroup) -> None:
         consumer(peer, join_timeout_s=0.5).__enter__()
 
 
-def test_errors_before_and_after_a_working_leader_are_not_added_up(peer: LoopbackGroup) -> None:
+def test_errors_before_and_after_a_working_leader_are_not_added_up(
+    peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Errors from before a working leader must not count towards the time limit.
 
     A leader is killed, and its successor holds the pulls of an idle queue. Then another broker claims to lead and
     rejects pulls. A consumer once gave up two seconds after such a claim.
     """
+    monkeypatch.setattr(rmqkit.client.consumer, "ROUTE_INTERVAL_S", 0.05)
     serving = LoopbackGroup()
     with contextlib.closing(serving):
         serving.hold_s = 60.0

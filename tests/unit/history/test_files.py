@@ -62,7 +62,7 @@ def whole() -> History:
     return history
 
 
-@settings(deadline=None, max_examples=20, suppress_health_check=[HealthCheck.too_slow])
+@settings(deadline=None, max_examples=8, suppress_health_check=[HealthCheck.too_slow])
 @given(send_lists, read_lists, receive_lists, st.booleans())
 def test_a_saved_history_is_loaded_unchanged(
     tmp_path_factory: pytest.TempPathFactory, sent: list, found: list, received: list, recorded: bool

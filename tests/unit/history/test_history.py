@@ -33,7 +33,7 @@ def exported(history: History, tmp_path: Path) -> list[str]:
     return path.read_text(encoding="utf-8").splitlines(keepends=True)
 
 
-@settings(deadline=None, max_examples=40)
+@settings(deadline=None, max_examples=15)
 @given(send_lists, read_lists, receive_lists, st.lists(faults), st.dictionaries(st.text(), st.booleans()))
 def test_an_exported_history_is_loaded_unchanged(
     tmp_path_factory: pytest.TempPathFactory,

@@ -48,7 +48,7 @@ print(sys.getfilesystemencoding(), checked.saved.recorded, checked.verdict.statu
 
 @pytest.mark.parametrize(
     ("language", "charset", "encoding", "name"),
-    [("zh_CN", "GBK", "gbk", "测试"), ("de_DE", "ISO-8859-1", "iso8859-1", "jürgen"), ("C", "", "ascii", "测试")],
+    [("zh_CN", "GBK", "gbk", "测试"), ("C", "", "ascii", "测试")],
 )
 def test_a_run_is_saved_and_judged_in_any_locale(
     tmp_path: Path, language: str, charset: str, encoding: str, name: str

@@ -137,6 +137,7 @@ def test_deleted_messages_are_not_lost_while_their_queue_still_lists_them(
     assert verdict.status is (VerdictStatus.FAILED if lost else VerdictStatus.PASSED)
 
 
+@pytest.mark.usefixtures("no_catching_up")
 def test_a_replica_that_reports_no_queues_is_not_excused(pool: ScriptedPool) -> None:
     MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0)]})
     MemoryBroker(pool, REPLICAS["n1"], queues={})

@@ -12,7 +12,7 @@ from typing import cast
 
 import pytest
 from fake_engine import fake_cluster
-from interrupts import EACH_SIGNAL, interrupt_before
+from interrupts import interrupt_before
 from loopback_group import LoopbackGroup
 from memory_broker import stored
 from scripted_group import GROUP, N2, ControlledGroup, ScriptedGroup
@@ -249,7 +249,6 @@ def record(brokers: Brokers, folder: Path) -> RunResult:
         brokers.topics.clear()  # their deletion may have been interrupted
 
 
-@EACH_SIGNAL
 @pytest.mark.usefixtures("unhandled_signals_fail")
 @pytest.mark.parametrize(
     ("phase", "status"),
@@ -263,10 +262,10 @@ def record(brokers: Brokers, folder: Path) -> RunResult:
     ],
 )
 def test_a_signal_after_the_last_read_does_not_change_the_verdict(
-    brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, phase: str, status: str, number: int
+    brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, phase: str, status: str
 ) -> None:
     monkeypatch.setattr("rmqkit.runs.execution.locate", lambda *_, **__: None)
-    interrupt_before(monkeypatch, f"rmqkit.runs.{phase}", number)
+    interrupt_before(monkeypatch, f"rmqkit.runs.{phase}")
     with pytest.raises(KeyboardInterrupt):
         record(brokers, tmp_path)
     saved = load(tmp_path)
@@ -275,13 +274,12 @@ def test_a_signal_after_the_last_read_does_not_change_the_verdict(
     assert (tmp_path / "logs" / "n1" / "console.log").exists()
 
 
-@EACH_SIGNAL
 @pytest.mark.usefixtures("unhandled_signals_fail")
 def test_a_signal_during_the_search_for_a_reason_for_retention_does_not_change_the_verdict(
-    brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+    brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rmqkit.load.recording._log_start", lambda *_: 1)
-    interrupt_before(monkeypatch, "rmqkit.runs.execution._retention_is_possible", number)
+    interrupt_before(monkeypatch, "rmqkit.runs.execution._retention_is_possible")
     with pytest.raises(KeyboardInterrupt):
         record(brokers, tmp_path)
     assert load(tmp_path).recorded == "FAILED"

@@ -23,7 +23,8 @@ from rmqkit.client.producer import Producer
 from rmqkit.cluster import topics
 from rmqkit.cluster.consumer_groups import Inspector
 from rmqkit.errors import ClusterError, FaultError, NotFoundError, RmqkitError, UsageError, WaitTimeoutError
-from rmqkit.faults import FAULTS, MESSAGE_FAULTS, Step, create_fault
+from rmqkit.faults import Step, create_fault
+from rmqkit.faults.registry import registered_faults
 
 _STATUS = {NotFoundError: 404, UsageError: 400, FaultError: 409, WaitTimeoutError: 504, RmqkitError: 500}
 
@@ -56,7 +57,7 @@ class WaitForMembers(Wait):
 class NewFault(Body, extra="allow"):
     """A step of a schedule, without gap_s and hold_s. Further properties are fields of the fault, such as topic."""
 
-    fault: str = Field(description=", ".join([*MESSAGE_FAULTS, *FAULTS]))
+    fault: str = Field(description=", ".join(registered_faults()))
     failover: bool = Field(default=False, description="answer when a new leader has acknowledged a message")
     allow_quorum_loss: bool = False
 

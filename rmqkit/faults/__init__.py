@@ -18,6 +18,7 @@ from rmqkit.faults.injection import record_peers as record_peers
 from rmqkit.faults.injection import recording_restarts as recording_restarts
 from rmqkit.faults.injection import stop_leader as stop_leader
 from rmqkit.faults.message import Busy as Busy
+from rmqkit.faults.message import ConsumerFault as ConsumerFault
 from rmqkit.faults.message import DeliverConcurrently as DeliverConcurrently
 from rmqkit.faults.message import DuplicateSend as DuplicateSend
 from rmqkit.faults.message import DuplicateSendNewId as DuplicateSendNewId
@@ -27,6 +28,7 @@ from rmqkit.faults.message import LostCommit as LostCommit
 from rmqkit.faults.message import MessageFault as MessageFault
 from rmqkit.faults.message import NoOffset as NoOffset
 from rmqkit.faults.message import NoRoute as NoRoute
+from rmqkit.faults.message import ProducerFault as ProducerFault
 from rmqkit.faults.message import Rebalance as Rebalance
 from rmqkit.faults.message import Redeliver as Redeliver
 from rmqkit.faults.message import RefuseSendBack as RefuseSendBack
@@ -51,8 +53,7 @@ from rmqkit.faults.process import Restart as Restart
 from rmqkit.faults.process import RollingRestart as RollingRestart
 from rmqkit.faults.process import Stop as Stop
 from rmqkit.faults.process import TransferLeadership as TransferLeadership
-from rmqkit.faults.schedule import FAULTS as FAULTS
-from rmqkit.faults.schedule import MESSAGE_FAULTS as MESSAGE_FAULTS
+from rmqkit.faults.registry import create_fault as create_fault
+from rmqkit.faults.registry import register_fault as register_fault
 from rmqkit.faults.schedule import Schedule as Schedule
 from rmqkit.faults.schedule import Step as Step
-from rmqkit.faults.schedule import create_fault as create_fault

@@ -10,6 +10,7 @@ from enum import Enum, auto
 from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
+from rmqkit.checks import Traffic
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -17,6 +18,13 @@ from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 from rmqkit.signals import signals_deferred
 
 T = TypeVar("T")
+
+
+class UnderTest(Enum):
+    """What faults put to the test: RocketMQ, as in ``rmqkit chaos``, or a user's service."""
+
+    CLUSTER = auto()
+    SERVICE = auto()
 
 
 class Reaction(Enum):
@@ -79,6 +87,10 @@ class Fault(abc.ABC):
 
     __slots__ = ()
     kind: ClassVar[str]
+    in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.CLUSTER,)
+    """The tests in which ``all`` includes this fault."""
+    is_reverted: ClassVar[bool] = True
+    """Whether the cluster is as before when the fault has ended. If not, only a schedule can name it."""
     applies_quickly: ClassVar[bool] = True
     """Whether ``apply`` takes a few seconds at most. If so, signals wait until it returns. A fault that takes longer
     counts as injected from its start, and has to revert its changes itself if it fails."""
@@ -177,6 +189,11 @@ class Fault(abc.ABC):
     def random(cls, rng: Random) -> Self:  # noqa: ARG003 - for faults with a choice
         """Return a fault for a random schedule. It must leave a healthy group of three with a majority."""
         return cls()
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        """Return the fault to try on a service that had this traffic without a fault; None if it could not hit it."""
+        return cls() if traffic.sends else None
 
     def __str__(self) -> str:
         return self.describe()

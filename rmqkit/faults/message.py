@@ -12,7 +12,7 @@ from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import UsageError, plural
-from rmqkit.faults.fault import CountedRevert, Fault, Revert
+from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
 from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import Delivery, OffsetQuery, Pull, SendBack
 from rmqkit.interceptor.exchange import Exchange, Trigger
@@ -27,6 +27,7 @@ class MessageFault(Fault):
     Only those of ``topic`` count; None stands for every topic.
     """
 
+    in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.SERVICE,)
     subject: ClassVar[type[Exchange]]
     """The kind of request that :meth:`hit` gets."""
     outlasts_block: ClassVar[bool] = False
@@ -41,11 +42,6 @@ class MessageFault(Fault):
         if self.times < 0:
             hint = "0 hits every request until the fault is undone"
             raise UsageError(f"times={self.times} of fault {self.kind!r} is negative", hint=hint)
-
-    @classmethod
-    @abc.abstractmethod
-    def for_traffic(cls, traffic: Traffic) -> Self | None:
-        """Return the fault to try on clients that had this traffic without a fault; None if it could not hit them."""
 
     @abc.abstractmethod
     def hit(self, exchange: Any, /) -> None:
@@ -137,10 +133,6 @@ class ProducerFault(MessageFault):
     @property
     def client_group(self) -> str | None:
         return self.producer_group
-
-    @classmethod
-    def for_traffic(cls, traffic: Traffic) -> Self | None:
-        return cls() if traffic.sends else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.faults.fault import Revert, apply_to_all, reverted_on_error, select
+from rmqkit.faults.fault import Revert, UnderTest, apply_to_all, reverted_on_error, select
 from rmqkit.faults.process import ProcessFault
 
 if TYPE_CHECKING:
@@ -21,6 +21,7 @@ class DeletePod(ProcessFault):
     """Delete the pods of peers, as ``kubectl delete pod`` does. They shut down, and Kubernetes replaces them."""
 
     kind: ClassVar[str] = "delete-pod"
+    in_all: ClassVar[tuple[UnderTest, ...]] = ()  # it needs further permissions
     verb: ClassVar[str] = "delete the pod of"
     action: ClassVar[str] = "delete"
 

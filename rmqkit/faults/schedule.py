@@ -1,140 +1,29 @@
-"""All faults by name, and schedules of faults: generated from a seed, or read from JSON."""
+"""Schedules of faults: generated from a seed, or read from JSON."""
 
 from __future__ import annotations
 
 import json
 import math
 import reprlib
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
-from difflib import get_close_matches
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from itertools import groupby
 from pathlib import Path
 from random import Random
-from types import ModuleType
 from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
-from rmqkit.faults import disk_clock, message, network, pods, process, upgrade
-from rmqkit.faults.fault import ALL_GROUPS, HOST, ROLES, Fault, PeerFault, hosts_of
+from rmqkit.faults import disk_clock, message, upgrade
+from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
+from rmqkit.faults.fields import changed_fields, defaults_of, read_fields
 from rmqkit.faults.injection import check_quorum
-
-_SEED_ORDER: Final = (
-    "kill stop restart pause power-cut isolate minority-partition ring cut-link cut-nameserver cut-clients "
-    "packet-loss slow-network latency damage disk-full slow-disk clock-skew rolling-restart transfer "
-    "nameserver-kill nameserver-pause"
-)
-"""The schedule of a seed depends on the order of the faults. A new fault needs no entry here: it comes after these."""
-
-
-def _find_faults(*modules: ModuleType, first: str = "") -> dict[str, Any]:
-    found = {
-        item.kind: item
-        for module in modules
-        for item in vars(module).values()
-        if isinstance(item, type) and issubclass(item, Fault) and "kind" in vars(item)
-    }
-    return {kind: found[kind] for kind in (*first.split(), *found)}
-
-
-FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(process, network, disk_clock, first=_SEED_ORDER)
-"""Every cluster fault by its kind: the classes in ``process``, ``network`` and ``disk_clock`` that set ``kind``."""
-MESSAGE_FAULTS: Final[Mapping[str, type[message.MessageFault]]] = _find_faults(message)
-POD_FAULTS: Final[Mapping[str, type[Fault]]] = _find_faults(pods)
-"""These need Kubernetes and further permissions, so ``all`` does not include them."""
-_REPLACEMENTS: Final = _find_faults(upgrade)
-"""These are never reverted, so only a schedule can name them."""
-ALIASES: Final = {"partition": network.Isolate.kind}
-ALL_FAULTS: Final = "all"
-NAMES: Final = (*sorted({*FAULTS, *MESSAGE_FAULTS, *POD_FAULTS, *ALIASES}),)
+from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults, parse_kind
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
 """The keys of a step in JSON. All other keys are fields of its fault."""
 EXAMPLE: Final = 'for example {"steps": [{"fault": "kill", "target": "leader", "gap_s": 5, "hold_s": 10}]}'
-
-
-# -- Faults by name
-
-
-def parse_kind(name: str) -> type[Fault]:
-    """Return the class of a fault by name. Raises UsageError, which suggests the most similar name."""
-    if name not in NAMES:
-        matches = get_close_matches(name, NAMES, n=1, cutoff=0.8)
-        suggestion = f"did you mean {matches[0]}? " if matches else ""
-        raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(NAMES)}")
-    return MESSAGE_FAULTS.get(name) or POD_FAULTS.get(name) or FAULTS[ALIASES.get(name, name)]
-
-
-def parse_kinds(names: str | Iterable[type[Fault] | str]) -> Sequence[type[Fault]]:
-    """Return the faults of a list such as "kill,pause", without duplicates; "all" stands for every fault.
-
-    Raises UsageError for an unknown name, or if there is none.
-    """
-    kinds: dict[type[Fault], None] = {}
-    for name in _split(names) if isinstance(names, str) else names:
-        if name == ALL_FAULTS:
-            kinds |= dict.fromkeys(FAULTS.values())
-        else:
-            kinds[name if isinstance(name, type) else parse_kind(name)] = None
-    if not kinds:
-        raise UsageError("no fault is named", hint=f"faults: {', '.join(NAMES)}; or all")
-    return list(kinds)
-
-
-def create_fault(kind: str, /, **values: object) -> Fault:
-    """Create a fault from plain values, as a schedule has them.
-
-    Raises UsageError for an unknown kind or field, and for a value whose type differs from the default's.
-    """
-    return _create(parse_kind(kind), values)
-
-
-def _create(fault: type[Fault], values: Mapping[str, object]) -> Fault:
-    kind, defaults = fault.kind, _defaults(fault)
-    unknown = sorted(set(values) - set(defaults))
-    if unknown:
-        raise UsageError(
-            f"fault {kind!r} has no field {', '.join(map(repr, unknown))}",
-            hint=f"fields: {', '.join(defaults) or 'none'}; a schedule step also has {', '.join(STEP_KEYS[1:])}",
-        )
-    _check_types(f"fault {kind!r}", values, defaults)
-    return fault(**values)
-
-
-def _check_types(owner: str, values: Mapping[str, object], defaults: Mapping[str, Any]) -> None:
-    for name, value in values.items():
-        default = defaults[name]
-        expected = str if default is None else type(default)
-        allowed = (int, float) if expected is float else (expected,)
-        if type(value) not in allowed and not (value is None and default is None):
-            raise UsageError(
-                f"{name}={reprlib.repr(value)} of {owner} is not of type {expected.__name__}",
-                hint=f"for example {name}={default!r}",
-            )
-        if isinstance(value, int | float) and not abs(value) < 2**64:
-            raise UsageError(
-                f"{name}={reprlib.repr(value)} of {owner} is out of range", hint=f"for example {name}={default!r}"
-            )
-
-
-def changed_fields(fault: Fault) -> dict[str, Any]:
-    """Return the parameters of :func:`create_fault` for this fault: all fields that differ from their defaults."""
-    defaults = _defaults(type(fault))
-    values = {name: getattr(fault, name) for name in defaults}
-    return {name: value for name, value in values.items() if value != defaults[name]}
-
-
-def _defaults(kind: type) -> dict[str, Any]:
-    return {field.name: field.default for field in fields(kind)}
-
-
-def _split(text: str) -> list[str]:
-    return [name.strip() for name in text.split(",") if name.strip()]
-
-
-# -- Schedules
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +120,7 @@ class Schedule:
     quiet_s: float = 0.0
 
     def __post_init__(self) -> None:
-        if type(self.quiet_s) not in (int, float) or not 0 <= self.quiet_s < 1e6:
+        if not 0 <= self.quiet_s < 1e6:
             raise UsageError(f"quiet_s={reprlib.repr(self.quiet_s)} is not a number of seconds", hint="for example 30")
         if not self.steps and not self.quiet_s:
             raise UsageError("a schedule without a step tests nothing", hint="add at least one step")
@@ -242,28 +131,35 @@ class Schedule:
         seed: int,
         *,
         duration_s: float,
-        kinds: Sequence[type[Fault] | str],
+        faults: str | Sequence[FaultChoice],
         group: str | None = None,
         gap_s: tuple[float, float] = (3.0, 8.0),
         hold_s: tuple[float, float] = (5.0, 15.0),
     ) -> Schedule:
-        """Choose random faults of ``kinds`` until their gaps and holds fill ``duration_s`` seconds; at least one.
+        """Choose from ``faults`` at random until their gaps and holds fill ``duration_s`` seconds; at least one.
 
         The time that the cluster needs to recover is not included. Each kind is used once before any is repeated.
-        ``kinds`` are classes, or names as in ``--faults``. ``group`` is for faults of peers if the cluster has several
-        groups. Raises UsageError if ``kinds`` is empty.
+        ``faults`` is a list as in ``--faults``. ``group`` is for faults of peers if the cluster has several groups.
+        Raises UsageError if the list is empty or invalid.
         """
         if not 0 < duration_s < float("inf"):
             raise UsageError(f"duration_s={duration_s} is not positive", hint="for example 60")
-        choices = parse_kinds(kinds)
+        choices = parse_faults(faults, UnderTest.CLUSTER) if isinstance(faults, str) else faults
+        if not choices:
+            raise UsageError("no fault is named", hint="for example kill,pause")
         rng = Random(seed)
         steps: list[Step] = []
-        bag: list[type[Fault]] = []
+        bag: list[FaultChoice] = []
         total_s = 0.0
         while True:
-            bag = bag or rng.sample(choices, len(choices))
-            fault = _with_group(bag.pop().random(rng), group)
-            step = Step(fault, round(rng.uniform(*gap_s), 1), round(rng.uniform(*hold_s), 1))
+            if not bag:
+                bag = rng.sample(choices, len(choices))
+            choice = bag.pop()
+            step = Step(choice.random(rng), round(rng.uniform(*gap_s), 1), round(rng.uniform(*hold_s), 1))
+            if choice.hold_s is not None:
+                step = replace(step, hold_s=choice.hold_s)
+            if group is not None:
+                step = step.in_group(group)
             total_s += step.gap_s + step.hold_s
             if steps and total_s > duration_s:
                 return cls(tuple(steps), seed)
@@ -331,14 +227,9 @@ class Schedule:
             raise UsageError(f"{where} has no list of steps", hint=EXAMPLE)
         if data.get("format", FORMAT) != FORMAT:
             raise UsageError(f"{where} uses format {data['format']!r}; this release reads format {FORMAT}")
-        unknown = sorted(set(data) - {"format", "seed", "steps", "quiet_s"})
-        if unknown:
-            raise UsageError(f"{where} has unknown keys: {', '.join(map(repr, unknown))}", hint=EXAMPLE)
-        seed = data.get("seed")
-        if seed is not None and type(seed) is not int:
-            raise UsageError(f"{where}: seed {seed!r} is not a whole number", hint="leave it out")
+        options = {name: value for name, value in data.items() if name not in ("format", "steps")}
         steps = (_parse_step(step, f"{where}, step {number}") for number, step in enumerate(data["steps"], 1))
-        return cls(tuple(steps), seed, data.get("quiet_s", 0.0))
+        return cls(tuple(steps), **read_fields(cls, options, owner=where))
 
 
 def read_schedule(path: Path) -> Schedule:
@@ -355,7 +246,7 @@ def random_schedule(
     seed: int,
     *,
     duration_s: float,
-    kinds: Sequence[type[Fault]],
+    faults: str | Sequence[FaultChoice],
     group: str | None = None,
     scopes: Sequence[str] = ("group",),
 ) -> Schedule:
@@ -377,7 +268,7 @@ def random_schedule(
                 return step.in_group(ALL_GROUPS)
         return step.in_group(group or rng.choice(peer_set.groups)) if len(peer_set.groups) > 1 else step
 
-    schedule = Schedule.random(seed, duration_s=duration_s, kinds=kinds)
+    schedule = Schedule.random(seed, duration_s=duration_s, faults=faults)
     placed = (place(number, step) for number, step in enumerate(schedule.steps))
     held = (replace(step, hold_s=max(step.hold_s, step.fault.min_duration_s(cluster))) for step in placed)
     schedule = replace(schedule, steps=tuple(held))
@@ -395,26 +286,32 @@ def random_schedule(
 
 
 def split_supported(
-    cluster: Cluster, kinds: Iterable[type[Fault]], seed: int = 0, *, group: str | None = None, messages: float = 0
-) -> tuple[list[type[Fault]], list[str]]:
-    """Return the kinds that this cluster supports in a run of so many messages, and a line for each of the others."""
+    cluster: Cluster, choices: Iterable[FaultChoice], seed: int = 0, *, group: str | None = None, messages: float = 0
+) -> tuple[list[FaultChoice], list[str]]:
+    """Return the faults that this cluster supports in a run of so many messages, and a line for each other one."""
 
-    def unsupported_reason(kind: type[Fault]) -> str:
-        if reason := unsupported_in_run(_with_group(kind.random(Random(0)), cluster.peer_set.groups[0]), cluster):
+    def unsupported_reason(choice: FaultChoice) -> str:
+        if reason := unsupported_in_run(_with_group(choice.random(Random(0)), cluster.peer_set.groups[0]), cluster):
             return reason
-        if kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
+        if choice.kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
             return (
                 "brokers delete old messages when a disk is full, and may keep only the last "
                 f"{disk_clock.MAX_MESSAGES_KEPT} of about {messages:.0f}; use a shorter --duration or a lower --rate"
             )
         if cluster.peer_set.replication.no_election_reason:  # some faults need two or three brokers
-            step = random_schedule(cluster, seed, duration_s=1, kinds=[kind], group=group).steps[0]
+            step = random_schedule(cluster, seed, duration_s=1, faults=[choice], group=group).steps[0]
             return step.unsupported_reason(cluster)
         return ""
 
-    reasons = {kind: unsupported_reason(kind) for kind in kinds}
-    left_out = [f"{kind.kind} is left out: {reason}" for kind, reason in reasons.items() if reason]
-    return [kind for kind, reason in reasons.items() if not reason], left_out
+    supported = []
+    left_out = []
+    for choice in choices:
+        reason = unsupported_reason(choice)
+        if reason:
+            left_out.append(f"{choice.name} is left out: {reason}")
+        else:
+            supported.append(choice)
+    return supported, left_out
 
 
 def unsupported_in_run(fault: Fault, cluster: Cluster) -> str:
@@ -423,7 +320,7 @@ def unsupported_in_run(fault: Fault, cluster: Cluster) -> str:
 
 
 def _with_group(fault: Fault, group: str | None) -> Fault:
-    if group is None or "group" not in _defaults(type(fault)):
+    if group is None or "group" not in defaults_of(type(fault)):
         return fault
     return cast("Fault", replace(cast("Any", fault), group=group))
 
@@ -431,50 +328,20 @@ def _with_group(fault: Fault, group: str | None) -> Fault:
 def _parse_step(data: Any, where: str) -> Step:
     if not isinstance(data, dict) or not isinstance(data.get("fault"), str):
         raise UsageError(f"{where} names no fault", hint=EXAMPLE)
-    kind: str = data["fault"]
     options = {name: data[name] for name in STEP_KEYS[1:] if name in data}
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
-        _check_types("a step", options, _defaults(Step))
-        return Step(_create(_REPLACEMENTS.get(kind) or parse_kind(kind), values), **options)
+        fault = create_fault(parse_kind(data["fault"], in_schedule=True), **values)
+        return Step(fault, **read_fields(Step, options, owner="a step"))
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
 
 
-# -- One step by name, for example "leader-kill"
-
-
 def parse_step_names(text: str) -> tuple[str, ...]:
-    """Return the names of a list for :func:`named_step`, without duplicates; "all" stands for every fault.
-
-    Raises UsageError for an unknown name.
-    """
-    names = [kind for name in _split(text) for kind in (FAULTS if name == ALL_FAULTS else [name])]
-    if not names:
-        raise UsageError("no fault is named", hint="for example leader-kill,pause,partition; or all")
-    for name in names:
-        named_step(name)
-    return tuple(dict.fromkeys(names))
+    """Return the names of a list for :func:`named_step`."""
+    return tuple(choice.name for choice in parse_faults(text.replace("leader-", ""), UnderTest.CLUSTER))
 
 
 def named_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
-    """Return the step for a name: a kind of fault, optionally prefixed with the role of its target.
-
-    ``majority-`` and ``all-`` allow the loss of the quorum. ``leaders-`` hits the leader of every group, and
-    ``host-`` the first host. Raises UsageError for an unknown name.
-    """
-    role, _, rest = name.partition("-")
-    roles = {item: {"target": item} for item in ROLES}
-    roles |= {"leaders": {"target": "leader", "group": ALL_GROUPS}, "host": {"target": f"{HOST}0"}}
-    kind, target = (rest, roles[role]) if role in roles and rest in NAMES else (name, {})
-    if kind not in NAMES:
-        choices = f"{', '.join(NAMES)}; optionally prefixed with {', '.join(roles)}, as in leader-kill"
-        raise UsageError(f"there is no fault {name!r}", hint=f"faults: {choices}")
-    if target and not issubclass(parse_kind(kind), PeerFault):
-        raise UsageError(f"fault {name!r}: {kind} does not target peers", hint=f"remove the prefix {role}-")
-    allow_quorum_loss = bool(target) and role in ("majority", "all")
-    # Nothing would look at the default damage.
-    options = {"part": "log", "restart": True} if kind == disk_clock.Damage.kind else {}
-    return Step(
-        create_fault(kind, **target, **options), gap_s=gap_s, hold_s=hold_s, allow_quorum_loss=allow_quorum_loss
-    )
+    """Return the step for a cell of a matrix."""
+    return Step(FaultChoice.parse(name).create(), gap_s=gap_s, hold_s=hold_s)

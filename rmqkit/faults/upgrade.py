@@ -31,6 +31,7 @@ class Upgrade(Fault):
     """
 
     kind: ClassVar[str] = UPGRADE
+    is_reverted: ClassVar[bool] = False
     applies_quickly: ClassVar[bool] = False
     version: str = ""
 

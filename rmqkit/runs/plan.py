@@ -15,7 +15,8 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
 from rmqkit.errors import FaultError, UsageError
 from rmqkit.faults import DuplicateSendNewId, Fault, Kill, MessageFault, NoOffset, NoRoute, Schedule
-from rmqkit.faults.schedule import parse_kinds, random_schedule, split_supported
+from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
+from rmqkit.faults.schedule import random_schedule, split_supported
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
@@ -197,11 +198,14 @@ class RandomFaults:
 
     def __post_init__(self) -> None:
         check_duration("--duration", self.duration_s)
-        kinds = self.kinds()
+        choices = self.choices()
+        for choice in choices:
+            if choice.nth:
+                raise UsageError(f"{choice.name}: a random fault begins at a random time", hint="leave nth out")
         for scope in self.scopes:
             if scope not in Kill.scopes:
                 raise UsageError(f"there is no scope {scope!r}", hint=f"choose from {', '.join(Kill.scopes)}")
-            if scope != "group" and not any(scope in getattr(kind, "scopes", ()) for kind in kinds):
+            if scope != "group" and not any(scope in getattr(choice.kind, "scopes", ()) for choice in choices):
                 raise UsageError(f"--faults {self.faults} does not support --scope {scope}", hint="try kill or pause")
 
     @property
@@ -209,9 +213,9 @@ class RandomFaults:
         """The names in ``scope``."""
         return [name.strip() for name in (self.scope or "group").split(",")]
 
-    def kinds(self) -> Sequence[type[Fault]]:
-        """Return the chosen kinds of faults. A control run has none."""
-        return () if self.faults == "none" else parse_kinds(self.faults)
+    def choices(self) -> Sequence[FaultChoice]:
+        """Return the chosen faults. A control run has none."""
+        return () if self.faults == "none" else parse_faults(self.faults, UnderTest.CLUSTER)
 
     def draw(self, cluster: Cluster, plan: RunPlan, *, on_progress: OnProgress) -> tuple[Self, Schedule]:
         """Return a copy without the faults that the cluster does not support, and its schedule. The seed must be set.
@@ -220,17 +224,17 @@ class RandomFaults:
         FaultError if no fault is left.
         """
         assert self.seed is not None
-        if not self.kinds():
+        if not self.choices():
             return self, Schedule((), self.seed, quiet_s=self.duration_s)
         group, messages = plan.group, plan.rate * self.duration_s
-        kinds, left_out = split_supported(cluster, parse_kinds(self.faults), self.seed, group=group, messages=messages)
+        supported, left_out = split_supported(cluster, self.choices(), self.seed, group=group, messages=messages)
         for line in left_out:
             on_progress(line)
-        if not kinds:
+        if not supported:
             what = "this cluster supports none of the chosen faults"
             raise FaultError(what, details=left_out, hint="choose other faults with --faults")
         schedule = random_schedule(
-            cluster, self.seed, duration_s=self.duration_s, kinds=kinds, group=group, scopes=self.scopes
+            cluster, self.seed, duration_s=self.duration_s, faults=supported, group=group, scopes=self.scopes
         )
         unused = set(self.scopes) - {"group"}
         for scope, step in zip(cycle(self.scopes), schedule.steps):
@@ -238,7 +242,7 @@ class RandomFaults:
                 unused.discard(scope)
         for scope in sorted(unused):
             on_progress(f"the scope {scope} is left out: no fault was drawn for it; use a longer --duration")
-        return replace(self, faults=",".join(kind.kind for kind in kinds)), schedule
+        return replace(self, faults=",".join(choice.name for choice in supported)), schedule
 
 
 Faults = Schedule | RandomFaults | None

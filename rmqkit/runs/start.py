@@ -75,7 +75,7 @@ def new_cluster(
     if isinstance(faults, Schedule):
         planned = [step.fault for step in faults.steps]
     else:
-        planned = [kind() for kind in faults.kinds()] if faults else []
+        planned = [choice.create() for choice in faults.choices()] if faults else []
     plan.check_faults(planned)
     if plan.group:  # an unknown one is refused before a build and a start
         from_spec(ClusterSpec.local(base_port=FIRST_PORT, groups=plan.groups)).of(plan.group)

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-import json
 import math
 import re
 import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
-from dataclasses import asdict, dataclass, field, replace
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from itertools import groupby
 from pathlib import Path
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Final
 
 from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.artifacts.collect import ArtifactCollector, save_logs
 from rmqkit.artifacts.run_folder import HISTORY
 from rmqkit.bugs.matching import match_bugs
-from rmqkit.checks import Traffic, judge_clients, traces, traffic_of
+from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, RmqkitError, UsageError, error_summary, installed_paths
-from rmqkit.faults import MESSAGE_FAULTS, Fault, Kill, MessageFault, inject
-from rmqkit.faults.schedule import ALL_FAULTS, changed_fields, create_fault, parse_kind
+from rmqkit.faults import Fault, MessageFault, inject
+from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import History, save_history
 from rmqkit.history.history import NO_EFFECT
 from rmqkit.runs.options import Option, check_duration, command_line
@@ -40,46 +39,6 @@ ACCEPTED_FILE: Final = "rmqkit-accepted.txt"
 OUTPUT: Final = "output.log"
 MAX_TRACES: Final = 200
 _SECRET_OPTION: Final = re.compile(rf"(?i)(?<![\w-])(--?[\w.-]*(?:{SECRET_NAME.pattern})[\w.-]*[= \0])(?!-)[^\0]+")
-
-
-@dataclass(frozen=True, slots=True)
-class FaultChoice:
-    """An item of ``--faults``. A cluster fault begins at the ``nth`` send (0: the middle one), and lasts ``hold_s``."""
-
-    name: str
-    kind: type[Fault]
-    values: Mapping[str, Any] = field(default_factory=dict)
-    nth: int = 0
-    hold_s: float = 10.0
-    is_optional: bool = False
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Read a text such as ``busy:times=5:topic=orders``. Raises UsageError."""
-        if not re.fullmatch(r"[^\s:]+(:\w+=[^\s:]+)*", text):
-            raise UsageError(f"{text!r} is not a fault with fields", hint="for example busy:times=5:topic=orders")
-        name, *pairs = text.split(":")
-        kind = parse_kind(name)
-        values: dict[str, Any] = dict(pair.split("=", 1) for pair in pairs)
-        for key, value in values.items():
-            if isinstance(getattr(kind(), key, 0), int | float):
-                with suppress(ValueError):
-                    values[key] = json.loads(value)
-        timing = () if issubclass(kind, MessageFault) else ("nth", "hold_s")
-        when = {key: values.pop(key) for key in timing if key in values}
-        if not all(type(value) is int and 0 < value < 10**6 for value in when.values()):
-            raise UsageError(f"{text}: nth and hold_s must be positive integers", hint="for example kill:hold_s=5")
-        create_fault(name, **values)
-        return cls(text, kind, values, **when)
-
-    def fault(self, traffic: Traffic) -> Fault | None:
-        """Return the fault for this traffic. None if it does not fit, unless the user has named it."""
-        fitted: Fault | None = self.kind() if traffic.sends else None
-        if issubclass(self.kind, MessageFault):
-            fitted = self.kind.for_traffic(traffic)
-        if fitted is None and self.is_optional:
-            return None
-        return create_fault(self.kind.kind, **{**changed_fields(fitted or self.kind()), **self.values})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,11 +75,7 @@ class TrialPlan:
 
     def choices(self) -> list[FaultChoice]:
         """Return the faults to try. A named fault replaces the one of its kind in ``all``."""
-        names = dict.fromkeys(map(str.strip, [] if self.faults is None else self.faults.split(",")))
-        named = [FaultChoice.parse(name) for name in names if name != ALL_FAULTS]
-        kinds: list[type[Fault]] = [*MESSAGE_FAULTS.values(), Kill] if ALL_FAULTS in names else []
-        others = (kind for kind in kinds if all(choice.kind is not kind for choice in named))
-        return [*(FaultChoice(kind.kind, kind, is_optional=True) for kind in others), *named]
+        return [] if self.faults is None else parse_faults(self.faults, UnderTest.SERVICE)
 
 
 def shown_command(argv: Sequence[str]) -> str:
@@ -213,7 +168,7 @@ class TrialRunner:
         for choice in self.plan.choices():
             trial = Trial(choice.name, accepted={*first.accepted}, is_optional=choice.is_optional)
             trial.advice, trial.needs = installed_paths(choice.kind.advice), choice.kind.needs
-            if (fault := choice.fault(traffic)) is None:
+            if (fault := choice.for_traffic(traffic)) is None:
                 self.results.left_out[choice.name] = f"it needs {trial.needs}"
                 continue
             try:
@@ -318,7 +273,7 @@ class TrialRunner:
                     with injecting as injection:
                         in_time = command.exit_code is None or not fault.applies_quickly
                         holding.close()
-                        end = Deadline.after(max(choice.hold_s, fault.min_duration_s(cluster)))
+                        end = Deadline.after(max(choice.hold_s or 10.0, fault.min_duration_s(cluster)))
                         command.wait(lambda: end.passed)
                     command.wait()
             return command, int(in_time and all(event.step != NO_EFFECT for event in injection.events))

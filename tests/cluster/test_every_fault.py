@@ -12,7 +12,11 @@ import pytest
 from audits import assert_nothing_lost
 
 from rmqkit.cluster import Cluster
-from rmqkit.faults import FAULTS, Fault, create_fault, inject
+from rmqkit.faults import Fault, create_fault, inject
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+)
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
@@ -47,7 +51,7 @@ OPTIONS = {
 MARKS = dict.fromkeys(IN_LONG_TESTS_TOO, pytest.mark.short) | {"power-cut": pytest.mark.kills_broker}
 CASES = [
     pytest.param(create_fault(kind, **OPTIONS.get(kind, {})), id=kind, marks=MARKS.get(kind, ()))
-    for kind in FAULTS
+    for kind in all_faults(UnderTest.CLUSTER)
     if kind not in TESTED_ELSEWHERE
 ]
 

@@ -196,7 +196,7 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """This seed picks two faults: a leader kill, then a follower freeze."""
-    drawn = Schedule.random(729, duration_s=20, kinds=[Kill, Pause])
+    drawn = Schedule.random(729, duration_s=20, faults="kill,pause")
     options = ["--seed", "729", "--duration", "20", "--faults", "kill,pause"]
     code = main(["chaos", *options, "--cluster", healthy_cluster.name, "--rate", "100", "--json"])
     out, err = capsys.readouterr()

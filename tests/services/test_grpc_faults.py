@@ -21,7 +21,10 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster, interception
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.errors import BrokerExitedError
-from rmqkit.faults import MESSAGE_FAULTS, LostCommit, NoRoute, Redeliver, create_fault, inject, kill_leader
+from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, inject, kill_leader
+from rmqkit.faults.registry import (
+    registered_faults,
+)
 from rmqkit.history import ClientEvent
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.spec.broker_conf import proxy_config
@@ -181,7 +184,7 @@ def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop:
     assert [event.kind for event in events] == ["deliver", "send-back"] * 3 + ["dead-letter"]
     assert shop.findings() == ["dead-letter"]
     traffic = traffic_of(shop.interceptor.history)
-    unfit = {kind for kind, fault in MESSAGE_FAULTS.items() if fault.for_traffic(traffic) is None}
+    unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
     assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
 
 

@@ -75,7 +75,7 @@ def test_mistakes_are_explained(api: ApiServer) -> None:
         ("GET /docs", {}, 404, "GET /docs: Not Found"),
         ("POST /faults", {"kind": "busy"}, 400, "body.fault: Field required"),
         ("POST /faults", {"fault": "busy", "kind": "busy"}, 400, "has no field 'kind'"),
-        ("POST /faults", {"fault": "busy", "times": "3"}, 400, "is not of type int"),
+        ("POST /faults", {"fault": "busy", "times": "3"}, 400, "should be a valid integer"),
         ("POST /faults", {"fault": "busy", "hold_s": 3}, 400, "only to schedules"),
         ("POST /faults", {"fault": "busy", "failover": True}, 400, "causes no failover"),
         ("POST /faults", {"fault": "kill", "target": "all"}, 409, "allow_quorum_loss"),

@@ -20,7 +20,10 @@ from rmqkit import intercept, start_cluster
 from rmqkit.checks import judge_clients
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
-from rmqkit.faults import MESSAGE_FAULTS, Injection, create_fault, inject
+from rmqkit.faults import Injection, MessageFault, create_fault, inject
+from rmqkit.faults.registry import (
+    registered_faults,
+)
 from rmqkit.history import ClientEvent, History
 from rmqkit.waiting import Pending, wait_until
 
@@ -52,7 +55,9 @@ class Service(ExitStack):
 
     def fault(self, kind: str, **fields: Any) -> AbstractContextManager[Injection]:
         group = {
-            name: self.name for name in ("consumer_group", "producer_group") if hasattr(MESSAGE_FAULTS[kind], name)
+            name: self.name
+            for name in ("consumer_group", "producer_group")
+            if hasattr(registered_faults(MessageFault)[kind], name)
         }
         return inject(self.cluster, create_fault(kind, topic=self.name, **group, **fields))
 
@@ -161,7 +166,7 @@ def steps_of(client: Client, body: str) -> list[str]:
 
 def test_every_message_fault_is_tested_here() -> None:
     source = Path(__file__).read_text(encoding="utf-8")
-    assert [kind for kind in MESSAGE_FAULTS if f'("{kind}"' not in source] == []
+    assert [kind for kind in registered_faults(MessageFault) if f'("{kind}"' not in source] == []
 
 
 # -- Faults on deliveries

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 from projects import copy_project, notes_of, run_trials
 
-from rmqkit.faults import MESSAGE_FAULTS
+from rmqkit.faults import MessageFault
+from rmqkit.faults.registry import (
+    registered_faults,
+)
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 MAVEN, GO = "mvn -q test", "go test ./..."
@@ -79,4 +82,4 @@ def test_a_correct_service_passes_under_all_faults(
     passed = {fault for fault, trial in trials.items() if trial["status"] == "PASSED"}
     if example == "spring-boot" and not trials["rebalance"]["attempts"][0]["hits"]:
         left_out = left_out | {"rebalance"}  # its tests can end before the queues come back
-    assert passed == {"none", "kill", *MESSAGE_FAULTS} - left_out
+    assert passed == {"none", "kill", *registered_faults(MessageFault)} - left_out

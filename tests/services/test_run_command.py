@@ -14,7 +14,10 @@ from pathlib import Path
 import pytest
 
 from rmqkit.cli import main
-from rmqkit.faults import MESSAGE_FAULTS
+from rmqkit.faults import MessageFault
+from rmqkit.faults.registry import (
+    registered_faults,
+)
 from rmqkit.resources import start_time
 from rmqkit.services.command import Command, uncached_environment
 from rmqkit.waiting import Pending, wait_until
@@ -134,5 +137,9 @@ def test_a_flaky_test_and_a_fault_without_a_hit_are_inconclusive() -> None:
 @pytest.mark.long
 def test_all_tries_each_fault_or_says_why_not() -> None:
     result = json.loads(run("--faults all --json", f"{BILLING} --idempotent", expect=0))
-    assert {trial["fault"] for trial in result["trials"]} ^ set(result["left_out"]) == {"none", *MESSAGE_FAULTS, "kill"}
+    assert {trial["fault"] for trial in result["trials"]} ^ set(result["left_out"]) == {
+        "none",
+        *registered_faults(MessageFault),
+        "kill",
+    }
     assert result["left_out"]["lost-commit"] == "it needs a committed transaction"

@@ -22,7 +22,11 @@ from rmqkit.checks import Finding, Thresholds, Verdict, VerdictStatus
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.cli.saved_runs import check
 from rmqkit.cluster.peers import from_spec
-from rmqkit.faults import FAULTS, CutLink
+from rmqkit.faults import CutLink
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+)
 from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendRecord, WorkloadRecord, load_history, query
 from rmqkit.replication import MODES
 from rmqkit.report import write_report
@@ -219,7 +223,11 @@ def test_signatures_name_only_things_that_exist() -> None:
         assert all(re.fullmatch(r"(\d+\.\d+\.\d+)?\.\.(\d+\.\d+\.\d+)?", text) for text in bug.releases), bug.id
         for each in bug.match:
             assert {*each.findings, *each.explains} <= set(ADVICE), bug.id
-            assert {*each.faults, *each.without_faults, *each.lost_during} <= {*FAULTS, "upgrade", "rollback"}, bug.id
+            assert {*each.faults, *each.without_faults, *each.lost_during} <= {
+                *all_faults(UnderTest.CLUSTER),
+                "upgrade",
+                "rollback",
+            }, bug.id
             assert set(each.lost) <= set(MessageState), bug.id
             assert not each.log or not re.search(each.log, ""), bug.id
             assert not each.sql or (each.shows and not query(History(), each.sql)[1]), bug.id

@@ -20,7 +20,12 @@ from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.checks.rules import DOUBT, RULES
 from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.cli.app import app
-from rmqkit.faults import FAULTS, MESSAGE_FAULTS
+from rmqkit.faults import MessageFault
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    registered_faults,
+)
 from rmqkit.fixtures import plugin
 from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
@@ -317,7 +322,7 @@ def test_the_fixtures_page_names_every_fixture_option_and_ini_entry() -> None:
 
 def test_every_fault_and_every_violation_and_note_is_described() -> None:
     faults = (ROOT / "docs" / "faults.md").read_text(encoding="utf-8")
-    missing = [kind for kind in FAULTS if f"| `{kind}` |" not in faults]
+    missing = [kind for kind in all_faults(UnderTest.CLUSTER) if f"| `{kind}` |" not in faults]
     assert not missing, "describe them in docs/faults.md"
     rules = (ROOT / "docs" / "verdict.md").read_text(encoding="utf-8")
     every = (*RULES, *WORKLOAD_RULES)
@@ -325,7 +330,7 @@ def test_every_fault_and_every_violation_and_note_is_described() -> None:
     missing = [rule.kind for rule in every if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
     assert not missing, "describe them in docs/verdict.md, under Rules"
     page = (ROOT / "docs" / "message-faults.md").read_text(encoding="utf-8")
-    missing = [kind for kind in MESSAGE_FAULTS if f"| `{kind}` |" not in page]
+    missing = [kind for kind in registered_faults(MessageFault) if f"| `{kind}` |" not in page]
     missing += [rule.kind for rule in (*CLIENT_RULES, *EVIDENCE_RULES) if f"| **{rule.kind}** |" not in page]
     assert not missing, "describe them in docs/message-faults.md"
 

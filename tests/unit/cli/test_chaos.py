@@ -13,7 +13,7 @@ from fake_runs import FakeRuns, raising
 
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK
 from rmqkit.errors import FaultError, NotReadyError
-from rmqkit.faults import ClockSkew, DiskFull, Kill, Pause, Schedule, TransferLeadership
+from rmqkit.faults import ClockSkew, DiskFull, Kill, Schedule, TransferLeadership
 
 Result = tuple[int, str, str]
 
@@ -27,7 +27,7 @@ def test_the_seed_determines_the_schedule(fake: FakeRuns, run_chaos: Callable[..
     for _ in range(2):
         assert run_chaos("--seed", "7", "--duration", "60", "--faults", "kill,pause")[0] == EXIT_OK
     first, second = (run.schedule for run in fake.done)
-    assert first == second == Schedule.random(7, duration_s=60, kinds=[Kill, Pause])
+    assert first == second == Schedule.random(7, duration_s=60, faults="kill,pause")
 
 
 def test_without_a_seed_a_new_one_is_chosen_and_shown(fake: FakeRuns, run_chaos: Callable[..., Result]) -> None:

@@ -24,7 +24,11 @@ from rmqkit.cluster.backends.supervisor import Supervisor, start_time
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, MachineError, NotSupportedError
 from rmqkit.faults.network import NetworkFault
-from rmqkit.faults.schedule import FAULTS
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    parse_kind,
+)
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
@@ -235,13 +239,18 @@ def cluster(machine: ProcessBackend, spec: ClusterSpec) -> Iterator[Cluster]:
         yield cluster_of(machine, spec, up, pool)
 
 
-NEEDS_ROOT = {"power-cut", *(kind for kind, fault in FAULTS.items() if issubclass(fault, NetworkFault))}
+NEEDS_ROOT = {
+    "power-cut",
+    *(kind for kind, fault in all_faults(UnderTest.CLUSTER).items() if issubclass(fault, NetworkFault)),
+}
 
 
 def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
-    for kind in FAULTS.keys() - {"transfer"}:  # a transfer depends on the brokers, not the backend
-        why = FAULTS[kind]().unsupported_reason(cluster)
-        if FAULTS[kind].docker_requirement:
+    for kind in all_faults(UnderTest.CLUSTER).keys() - {
+        "transfer"
+    }:  # a transfer depends on the brokers, not the backend
+        why = parse_kind(kind)().unsupported_reason(cluster)
+        if parse_kind(kind).docker_requirement:
             assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)
         elif kind in NEEDS_ROOT:
             more = "(start one as root, or )?use Docker"

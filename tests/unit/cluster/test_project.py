@@ -18,7 +18,10 @@ from rmqkit.drivers.java import JavaContainer
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import Isolate, NameServerKill, NameServerPause, kill_leader
 from rmqkit.faults.process import ProcessFault
-from rmqkit.faults.schedule import FAULTS
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+)
 
 FOUND = PeerSet(tuple(replace(peer, service="") for peer in PEER_SET.peers))
 PROJECT = "rocketmq-dledger"
@@ -186,13 +189,19 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
     """Faults must not touch the machine's own network, or stores that rmqkit did not create."""
     monkeypatch.setattr("rmqkit.faults.process.Capabilities", lambda _: SimpleNamespace(of=lambda _: None))
     with attached(Engine(*BROKERS)) as cluster:
-        possible = {kind for kind, fault in FAULTS.items() if not fault().unsupported_reason(cluster)}
-        refused = {fault().unsupported_reason(cluster) for kind, fault in FAULTS.items() if kind not in possible}
+        possible = {
+            kind for kind, fault in all_faults(UnderTest.CLUSTER).items() if not fault().unsupported_reason(cluster)
+        }
+        refused = {
+            fault().unsupported_reason(cluster)
+            for kind, fault in all_faults(UnderTest.CLUSTER).items()
+            if kind not in possible
+        }
         with pytest.raises(ReadOnlyClusterError, match="network of this cluster is unknown"):
             _ = cluster.network_mode
         with pytest.raises(ReadOnlyClusterError, match="image of a cluster that rmqkit did not start"):
             JavaContainer.inside(cluster, network="host")
-    of_processes = {kind for kind, fault in FAULTS.items() if issubclass(fault, ProcessFault)}
+    of_processes = {kind for kind, fault in all_faults(UnderTest.CLUSTER).items() if issubclass(fault, ProcessFault)}
     assert possible == (of_processes - {"power-cut"}) | {"rolling-restart", "transfer"}
     assert len(refused) == 2
     assert "rmqkit can act on only 0 of this cluster's 1 NameServers" in refused

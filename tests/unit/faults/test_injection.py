@@ -20,7 +20,6 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, from_spec
 from rmqkit.errors import EngineError, FaultError, NoLeaderError, NotFoundError, NotReadyError, ReadOnlyClusterError
 from rmqkit.faults import (
-    FAULTS,
     Fault,
     Kill,
     NameServerKill,
@@ -33,7 +32,11 @@ from rmqkit.faults import (
     inject,
 )
 from rmqkit.faults.fault import PeerFault, Revert
-from rmqkit.faults.schedule import named_step
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    parse_kind,
+)
 from rmqkit.history import History, RangeRecord, load_history, record_history
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.signals import Terminated
@@ -88,7 +91,7 @@ CALLS = [
     ),
 ]
 WITHOUT_ENGINE = {"transfer"}  # see test_transfer.py
-KINDS = [kind for kind in FAULTS if kind not in WITHOUT_ENGINE]
+KINDS = [kind for kind in all_faults(UnderTest.CLUSTER) if kind not in WITHOUT_ENGINE]
 
 
 NEED_TIME = {"pause", "nameserver-pause", "disk-full", "slow-disk", "clock-skew"}
@@ -215,7 +218,7 @@ def test_a_damaged_broker_that_stays_behind_has_reacted_if_it_had_enough_time(
 
 
 def test_generated_schedules_have_only_damage_that_a_broker_checks() -> None:
-    for fault in (*(FAULTS["damage"].random(Random(seed)) for seed in range(20)), named_step("leader-damage").fault):
+    for fault in (parse_kind("damage").random(Random(seed)) for seed in range(20)):
         assert (fault.restart, fault.part != "body") == (True, True)
 
 

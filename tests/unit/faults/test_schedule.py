@@ -1,4 +1,4 @@
-"""Schedules of faults: generated from a seed, read from JSON, or given by the name of one step."""
+"""Schedules of faults: generated from a seed, or read from JSON."""
 
 from __future__ import annotations
 
@@ -16,55 +16,48 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
 from rmqkit.faults import (
-    FAULTS,
-    Isolate,
     Kill,
     NameServerKill,
     NameServerPause,
     Pause,
     Schedule,
     Step,
-    Stop,
-    TransferLeadership,
     create_fault,
+)
+from rmqkit.faults.fields import changed_fields
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    parse_faults,
+    registered_faults,
 )
 from rmqkit.faults.schedule import (
     STEP_KEYS,
-    changed_fields,
-    named_step,
-    parse_kinds,
-    parse_step_names,
     random_schedule,
     split_supported,
 )
 from rmqkit.spec.spec import ClusterSpec
 
-EVERY = list(FAULTS.values())
+EVERY = list(all_faults(UnderTest.CLUSTER).values())
 
 
 def drawn(seed: int, **options: Any) -> Schedule:
-    return Schedule.random(seed, **{"duration_s": 120.0, "kinds": EVERY, **options})
+    return Schedule.random(seed, **{"duration_s": 120.0, "faults": "all", **options})
 
 
 def test_a_seed_always_gives_the_same_schedule() -> None:
     """The meaning of a seed must not change unnoticed with the version of rmqkit or Python."""
-    schedule = drawn(7, duration_s=30.0, kinds=[Kill, Pause])
+    schedule = drawn(7, duration_s=30.0, faults="kill,pause")
     assert schedule.lines() == [
         "1. after 3.4 s: kill a follower, for 10.4 s",
         "2. after 7.5 s: pause a follower, for 7.1 s",
     ]
 
 
-def test_new_faults_come_after_those_that_seeds_depend_on() -> None:
-    assert (EVERY[0], EVERY[5], EVERY[19], EVERY[20]) == (Kill, Isolate, TransferLeadership, NameServerKill)
-
-
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
     classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
-    bases = {faults.Fault, faults.PeerFault, faults.MessageFault}
-    assert classes - bases == set(map(faults.schedule.parse_kind, faults.schedule.NAMES)), (
-        "each fault needs a kind and an export"
-    )
+    bases = {faults.Fault, faults.PeerFault, faults.MessageFault, faults.ConsumerFault, faults.ProducerFault}
+    assert classes - bases == set(registered_faults().values()), "each fault needs a kind and an export"
 
 
 def test_a_schedule_fits_into_its_duration() -> None:
@@ -88,16 +81,16 @@ def test_a_nameserver_pause_must_last_until_a_broker_registers(period: str | Non
 
 
 def test_random_faults_are_held_long_enough_to_count() -> None:
-    cluster, kinds = cluster_with({"registerNameServerPeriod": "10000"}), [Kill, NameServerPause]
-    plain = drawn(7, duration_s=300.0, kinds=kinds).steps
+    cluster, kinds = cluster_with({"registerNameServerPeriod": "10000"}), "kill,nameserver-pause"
+    plain = drawn(7, duration_s=300.0, faults=kinds).steps
     expected = [step if isinstance(step.fault, Kill) else replace(step, hold_s=max(step.hold_s, 10)) for step in plain]
-    assert list(random_schedule(cluster, 7, duration_s=300.0, kinds=kinds).steps) == expected != list(plain)
+    assert list(random_schedule(cluster, 7, duration_s=300.0, faults=kinds).steps) == expected != list(plain)
 
 
 def test_each_fault_is_drawn_once_before_repetitions() -> None:
     for seed in range(20):
         steps = drawn(seed, duration_s=23.0 * len(EVERY)).steps
-        assert {step.fault.kind for step in steps[: len(EVERY)]} == set(FAULTS)
+        assert {step.fault.kind for step in steps[: len(EVERY)]} == set(all_faults(UnderTest.CLUSTER))
 
 
 def test_drawn_faults_never_break_the_majority() -> None:
@@ -139,15 +132,15 @@ def test_a_schedule_can_be_written_by_hand() -> None:
     [
         ("kill the leader", "is not JSON"),
         ('{"steps": 3}', "has no list of steps"),
-        ('{"steps": [{"fault": "kill"}], "stepps": []}', "unknown keys: 'stepps'"),
+        ('{"steps": [{"fault": "kill"}], "stepps": []}', "has no field 'stepps'"),
         ('{"format": 9, "steps": [{"fault": "kill"}]}', "format 9"),
-        ('{"seed": "x", "steps": [{"fault": "kill"}]}', "seed 'x' is not a whole number"),
+        ('{"seed": "x", "steps": [{"fault": "kill"}]}', "seed='x' of f.json should be a valid integer"),
         ('{"steps": [{"target": "n1"}]}', "step 1 names no fault"),
         ('{"steps": [{"fault": "kill"}, {"fault": "kil"}]}', "step 2: there is no fault 'kil'"),
         ('{"steps": [{"fault": "kill", "tarjet": "n1"}]}', "step 1: fault 'kill' has no field 'tarjet'"),
-        ('{"steps": [{"fault": "kill", "target": 1}]}', "step 1: target=1 of fault 'kill' is not of type str"),
-        ('{"steps": [{"fault": "kill", "hold_s": "10"}]}', "step 1: hold_s='10' of a step is not of type float"),
-        ('{"steps": [{"fault": "kill", "gap_s": -1}]}', "step 1: gap_s=-1 of kill the leader"),
+        ('{"steps": [{"fault": "kill", "target": 1}]}', "step 1: target=1 of fault 'kill' should be a valid string"),
+        ('{"steps": [{"fault": "kill", "hold_s": "10"}]}', "step 1: hold_s='10' of a step should be a valid number"),
+        ('{"steps": [{"fault": "kill", "gap_s": -1}]}', "step 1: gap_s=-1.0 of kill the leader"),
         ('{"steps": [{"fault": "kill", "allow_quorum_loss": 1}]}', "step 1: allow_quorum_loss=1"),
     ],
 )
@@ -221,9 +214,10 @@ def test_the_time_limit_of_a_fault_needs_seconds(kind: type[Any], value: float) 
 
 def test_unsupported_faults_are_skipped_with_a_message() -> None:
     cluster = fake_cluster()
-    assert split_supported(cluster, [Kill, NameServerKill]) == ([Kill, NameServerKill], [])
+    choices = parse_faults("kill,nameserver-kill", UnderTest.CLUSTER)
+    assert split_supported(cluster, choices) == (choices, [])
     attached = Cluster(peer_set=cluster.peer_set, nameservers=cluster.nameservers, pool=cluster.pool)
-    supported, left_out = split_supported(attached, [Kill, TransferLeadership])
+    supported, left_out = split_supported(attached, parse_faults("kill,transfer", UnderTest.CLUSTER))
     assert supported == []
     assert [line.split(":")[0] for line in left_out] == ["kill is left out", "transfer is left out"]
     assert all("read-only" in line for line in left_out)
@@ -233,7 +227,7 @@ def test_unsupported_faults_are_skipped_with_a_message() -> None:
 
 
 def test_every_fault_survives_json() -> None:
-    for kind, fault in FAULTS.items():
+    for kind, fault in all_faults(UnderTest.CLUSTER).items():
         assert fault.kind == kind
         names = {field.name for field in fields(cast("Any", fault))}
         assert not names & set(STEP_KEYS), f"{kind}: a step has these already"
@@ -254,7 +248,7 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
         Schedule((other, own_steps)).check_affects(cluster, "RaftNode00")
 
 
-@pytest.mark.parametrize("options", [{"kinds": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
+@pytest.mark.parametrize("options", [{"faults": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
 def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):
         drawn(1, **options)
@@ -262,45 +256,7 @@ def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
         Schedule(())
 
 
-@pytest.mark.parametrize(
-    ("name", "step"),
-    [
-        ("kill", Step(Kill())),
-        ("leader-kill", Step(Kill(target="leader"))),
-        ("follower-stop", Step(Stop(target="follower"))),
-        ("majority-pause", Step(Pause(target="majority"), allow_quorum_loss=True)),
-        ("partition", Step(Isolate())),
-        ("follower-partition", Step(Isolate(target="follower"))),
-        ("transfer", Step(TransferLeadership())),
-        ("nameserver-kill", Step(NameServerKill())),
-    ],
-)
-def test_a_scenario_name_is_a_fault_with_a_role(name: str, step: Step) -> None:
-    assert named_step(name) == step
-
-
-def test_common_names_of_faults_are_accepted() -> None:
-    assert parse_kinds("kill,pause,partition") == [Kill, Pause, Isolate]
-    assert parse_kinds("partition,isolate") == [Isolate], "the same fault, once"
-    assert parse_kinds("kill,all") == [Kill, *(kind for kind in FAULTS.values() if kind is not Kill)]
-    assert Schedule.parse('{"steps": [{"fault": "partition"}]}').steps == (Step(Isolate()),)
-    with pytest.raises(UsageError, match="no fault 'explode'") as refused:
-        parse_kinds("explode")
-    assert "partition" in str(refused.value.hint)
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("explode", "no fault 'explode'"),
-        ("boss-kill", "no fault 'boss-kill'"),
-        ("leader-", "no fault 'leader-'"),
-        ("kill,leader-explode", "no fault 'leader-explode'"),
-        ("leader-nameserver-kill", "nameserver-kill does not target peers"),
-        (" , ", "no fault is named"),
-    ],
-)
-def test_unknown_scenarios_are_refused(text: str, expected: str) -> None:
-    with pytest.raises(UsageError, match=expected) as refused:
-        parse_step_names(text)
-    assert refused.value.hint
+def test_a_random_schedule_keeps_the_fields_that_the_user_has_set() -> None:
+    steps = drawn(7, faults="kill:target=n2:hold_s=2.5,busy:times=5").steps
+    assert {str(step.fault) for step in steps} == {"kill n2", "inject busy 5 times"}
+    assert {step.hold_s for step in steps if isinstance(step.fault, Kill)} == {2.5}

@@ -12,9 +12,9 @@ import pytest
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults import Fault, Isolate, Kill, Ring, Schedule, Step
+from rmqkit.faults import Fault, Isolate, Kill, Pause, Ring, Schedule, Step
 from rmqkit.faults.injection import check_quorum
-from rmqkit.faults.schedule import named_step, random_schedule
+from rmqkit.faults.schedule import random_schedule
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.shrink import Shrinker
 from rmqkit.runs.start import run_plan
@@ -52,9 +52,9 @@ def hit(cluster: Any, fault: Fault) -> str:
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [
-        (named_step("leader-kill").in_group(B).fault, f"{B}/n0"),
-        (named_step("leaders-kill").in_group(B).fault, f"{A}/n0,{B}/n0"),
-        (named_step("host-pause").in_group(B).fault, f"{A}/n0,{B}/n0,namesrv0"),
+        (Step(Kill()).in_group(B).fault, f"{B}/n0"),
+        (Step(Kill(group="all")).in_group(B).fault, f"{A}/n0,{B}/n0"),
+        (Step(Pause("host:0")).in_group(B).fault, f"{A}/n0,{B}/n0,namesrv0"),
         (Kill("n1", group=f"{B},{A}"), f"{B}/n1,{A}/n1"),
         (Kill("host:2"), f"{A}/n2,{B}/n2"),
         (Kill("host:1", group=B), f"{B}/n1"),
@@ -92,7 +92,7 @@ def test_every_group_must_keep_its_majority(cluster: Any) -> None:
 
 
 def test_a_random_schedule_has_every_group_and_scope(cluster: Any) -> None:
-    schedule = random_schedule(cluster, 1, duration_s=600, kinds=[Kill], scopes=Kill.scopes)
+    schedule = random_schedule(cluster, 1, duration_s=600, faults="kill", scopes=Kill.scopes)
     places = {step.get("group") or step["target"] for step in schedule.as_dict()["steps"]}
     assert places == {A, B, "all", "host:0", "host:1", "host:2"}
     assert Schedule.parse(schedule.to_json()) == schedule
@@ -109,7 +109,7 @@ def test_shrink_narrows_a_host_to_what_the_failure_needs(needed: str | None) -> 
 
 
 def test_a_scope_never_reaches_beyond_the_chosen_group(cluster: Any) -> None:
-    (step,) = random_schedule(cluster, 1, duration_s=1, kinds=[Kill], group=B, scopes=["host"]).steps
+    (step,) = random_schedule(cluster, 1, duration_s=1, faults="kill", group=B, scopes=["host"]).steps
     assert step.fault.groups(cluster) == (B,)
     with pytest.raises(UsageError, match="would hit other groups"):
         run_plan(RunPlan(groups=2, group="RaftNode01"), RandomFaults(scope="group,groups"))

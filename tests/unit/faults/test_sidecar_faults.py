@@ -20,7 +20,6 @@ from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.sidecar import CHANGED_PREFIX, EXIT_NOT_REVERTED, SidecarTask
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults import (
-    FAULTS,
     ClockSkew,
     CutClients,
     CutLink,
@@ -34,10 +33,15 @@ from rmqkit.faults import (
 from rmqkit.faults.disk_clock import PARTS
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.network import Latency, NetworkFault, SlowNetwork
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    parse_kind,
+)
 from rmqkit.spec.spec import ClusterSpec
 
 SPEC = ClusterSpec.local(base_port=20000)
-NETWORK = [kind for kind in FAULTS.values() if issubclass(kind, NetworkFault)]
+NETWORK = [kind for kind in all_faults(UnderTest.CLUSTER).values() if issubclass(kind, NetworkFault)]
 
 
 def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
@@ -172,7 +176,7 @@ def test_only_faults_on_raft_traffic_count_for_the_quorum() -> None:
 )
 def test_invalid_values_are_refused(kind: str, values: dict[str, object]) -> None:
     with pytest.raises(UsageError):
-        FAULTS[kind](**values)
+        parse_kind(kind)(**values)
 
 
 def test_disk_and_clock_faults_need_a_prepared_cluster() -> None:

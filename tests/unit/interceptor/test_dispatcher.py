@@ -14,7 +14,10 @@ from hypothesis import strategies as st
 
 from rmqkit.checks import judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
-from rmqkit.faults import MESSAGE_FAULTS, Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
+from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
+from rmqkit.faults.registry import (
+    registered_faults,
+)
 from rmqkit.history import History, load_history, query, save_history
 from rmqkit.interceptor import connection
 from rmqkit.interceptor.connection import Endpoint
@@ -321,7 +324,7 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
     assert traces(saved, key="order.(订单") == traces(saved, topic="other") == []
     assert query(saved, "select count(*) from client_events where kind = 'hit'")[1] == [(2,)]
     traffic = traffic_of(saved)
-    unfit = {kind for kind, fault in MESSAGE_FAULTS.items() if fault.for_traffic(traffic) is None}
+    unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
     assert unfit == {"refuse-send-back", "lost-commit", "no-route"}
 
 

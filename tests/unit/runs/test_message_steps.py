@@ -5,8 +5,12 @@ from __future__ import annotations
 import pytest
 
 from rmqkit.errors import UsageError
-from rmqkit.faults import MESSAGE_FAULTS, Busy, Schedule, Step
-from rmqkit.faults.schedule import parse_kinds
+from rmqkit.faults import Busy, MessageFault, Schedule, Step
+from rmqkit.faults.registry import (
+    UnderTest,
+    all_faults,
+    registered_faults,
+)
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.start import new_cluster
 
@@ -27,4 +31,4 @@ def test_a_fault_that_does_not_fit_is_refused_before_the_cluster_starts(faults: 
 
 
 def test_all_has_no_message_fault_so_that_seeds_keep_their_meaning() -> None:
-    assert not set(parse_kinds("all")) & set(MESSAGE_FAULTS.values())
+    assert not set(all_faults(UnderTest.CLUSTER).values()) & set(registered_faults(MessageFault).values())

@@ -12,10 +12,11 @@ from rmqkit.checks import Finding, Trace, Traffic, Verdict, VerdictStatus
 from rmqkit.cli import main
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, LostCommit, NameServerKill
+from rmqkit.faults.registry import FaultChoice
 from rmqkit.report.trials import render_markdown, render_page
 from rmqkit.services.results import Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import SandboxPlan
-from rmqkit.services.trials import FaultChoice, TrialPlan, read_accepted, shown_command
+from rmqkit.services.trials import TrialPlan, read_accepted, shown_command
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 GOOD = Attempt(folder="busy", clients=CLEAN, hits=3)
@@ -84,7 +85,7 @@ def test_an_invalid_accepted_failure_is_refused(tmp_path: Path, line: str) -> No
 
 def test_all_has_the_faults_that_fit_and_a_named_fault_is_always_tried() -> None:
     choices = TrialPlan(faults="all, busy:times=5:topic=7,lost-commit").choices()
-    faults = {choice.name: choice.fault(Traffic(sends=1)) for choice in choices}
+    faults = {choice.name: choice.for_traffic(Traffic(sends=1)) for choice in choices}
     assert "busy" not in faults
     assert faults["busy:times=5:topic=7"] == Busy(times=5, topic="7")
     assert (faults["kill"], faults["redeliver"], faults["lost-commit"]) == (Kill(), None, LostCommit())
@@ -92,7 +93,7 @@ def test_all_has_the_faults_that_fit_and_a_named_fault_is_always_tried() -> None
 
 def test_a_cluster_fault_has_a_moment_and_a_duration() -> None:
     choice = FaultChoice.parse("kill:target=follower:nth=2:hold_s=3")
-    assert (choice.fault(Traffic()), choice.nth, choice.hold_s) == (Kill("follower"), 2, 3)
+    assert (choice.for_traffic(Traffic()), choice.nth, choice.hold_s) == (Kill("follower"), 2, 3)
 
 
 def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,9 +110,9 @@ def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyP
     ("option", "expected"),
     [
         ("--faults=redelivr", "did you mean redeliver"),
-        ("--faults=", "not a fault"),
+        ("--faults=", "no fault is named"),
         ("--faults=busy:5", "busy:times=5"),
-        ("--faults=busy:times=many", "not of type int"),
+        ("--faults=busy:times=many", "a valid integer"),
         ("--faults=busy:hold_s=1", "no field"),
         ("--faults=kill:nth=0", "positive"),
         ("--topic=a:b", "no message type"),

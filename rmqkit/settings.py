@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, Literal, get_type_hints
 
 from rmqkit.errors import UsageError
 
@@ -92,13 +93,17 @@ class Settings:
             if value is not None:
                 values[key] = (f"option {key.removesuffix('_s').replace('_', '-')}", value)
         _check_access(values, by_option=bool((options or {}).get("client_config")))
-        if "ca_bundle" not in values:
-            for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
-                # These variables belong to other tools: requests also accepts a folder, which is ignored here.
-                if environ.get(name) and Path(environ[name]).is_file():
-                    values["ca_bundle"] = (f"environment variable {name}", environ[name])
-                    break
-        return cls(**{name: _converted(name, *value) for name, value in values.items()})
+        valid = {name: _validated(name, source, value) for name, (source, value) in values.items()}
+        valid.setdefault("ca_bundle", _ca_bundle_of_other_tools(environ))
+        return cls(**valid)
+
+
+def _ca_bundle_of_other_tools(environ: Mapping[str, str]) -> Path | None:
+    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        # requests also accepts a folder, which is ignored here.
+        if environ.get(name) and Path(environ[name]).is_file():
+            return Path(environ[name])
+    return None
 
 
 _ACCOUNT = ("access_key", "secret_key", "security_token")
@@ -130,38 +135,41 @@ def _check_access(values: dict[str, tuple[str, object]], *, by_option: bool) -> 
         )
 
 
-_CHOICES = {"backend": BACKENDS, "build": (BUILD_MISSING, BUILD_NEVER)}
-_FLAGS = ("fallback", "keep", "proxy", "tls")
 _FILES = ("client_config", "tls_ca", "tls_cert", "tls_key", "ca_bundle", "maven_settings")
-_BOOLEANS = {"1": True, "true": True, "yes": True, "on": True, "0": False, "false": False, "no": False, "off": False}
 
 
-def _converted(name: str, source: str, value: object) -> Any:
+def _validated(name: str, source: str, value: object) -> Any:
     """Convert a setting to its type. Raises UsageError, which names the source, for an invalid value."""
-    text = str(value)
-    if name in _CHOICES and text not in _CHOICES[name]:
-        raise UsageError(f"{source}: there is no {name} {value!r}", hint=f"one of {', '.join(_CHOICES[name])}")
-    if name in _FLAGS:
-        if text.lower() not in _BOOLEANS:
-            raise UsageError(f"{source}: {value!r} is neither true nor false", hint="use true or false")
-        return _BOOLEANS[text.lower()]
-    if name in _FILES:
-        path = Path(text).expanduser()
-        if not path.is_file():
-            raise UsageError(f"{source}: {path} is not a file", hint="specify an existing file, or leave it unset")
-        return path
-    if name in ("java", "cache"):  # they need not exist yet
-        return Path(text).expanduser().absolute()
-    return _seconds(source, value) if name == "timeout_s" else text
+    import pydantic  # noqa: PLC0415 - it takes 0.1 s, and every pytest run imports this module
 
-
-def _seconds(source: str, value: object) -> float:
+    expanded = pydantic.BeforeValidator(lambda text: Path(text).expanduser())
+    future_path = Annotated[Path, expanded, pydantic.AfterValidator(Path.absolute)]
+    types: dict[str, Any] = {
+        **get_type_hints(Settings),
+        **dict.fromkeys(_FILES, Annotated[pydantic.FilePath, expanded]),
+        "java": future_path,
+        "cache": future_path,
+        "backend": Literal[BACKENDS],
+        "build": Literal[BUILD_MISSING, BUILD_NEVER],
+        "timeout_s": Annotated[float, pydantic.Field(gt=0, lt=86_400), pydantic.BeforeValidator(parse_duration)],
+    }
     try:
-        seconds = float(str(value))
+        return pydantic.TypeAdapter(types[name]).validate_python(str(value))
+    except pydantic.ValidationError as error:
+        reason = error.errors()[0]["msg"].removeprefix("Value error, ")
+        raise UsageError(f"{source} is {str(value)!r}: {reason}", hint="correct it, or leave it unset") from None
+
+
+_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_DURATION = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([smhd])")
+
+
+def parse_duration(text: str) -> float:
+    """Parse ``15``, ``15s``, ``1.5m``, ``72h`` or ``3d`` into seconds. Raises ValueError for other text."""
+    match = _DURATION.fullmatch(text.strip())
+    if match:
+        return float(match[1]) * _UNITS_S[match[2]]
+    try:
+        return float(text)
     except ValueError:
-        seconds = -1.0
-    if not 0 < seconds < 86_400:
-        raise UsageError(
-            f"{source}: {value!r} is not a number of seconds above 0 and below 86400", hint="for example 90"
-        )
-    return seconds
+        raise ValueError(f"{text!r} is not a duration: write 15, 15s, 1.5m or 2h") from None

@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import FrameType
 from typing import Any
 
-INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-"""The signals that ask a process to end. SIGHUP arrives when its terminal is closed."""
+INTERRUPTS = tuple(number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP"))
+"""The signals that ask a process to end. SIGHUP arrives when its terminal is closed; Windows lacks it."""
 
 
 class Terminated(KeyboardInterrupt):

@@ -9,11 +9,10 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, is_dataclass, replace
 from pathlib import Path
-from typing import Annotated, Any, Final, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 import typer
 
@@ -27,20 +26,16 @@ from rmqkit.runs.options import (
     declared_options,
     option_name,
 )
-from rmqkit.settings import Settings
+from rmqkit.settings import Settings, parse_duration
 from rmqkit.timing import heartbeat_ms
-
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_DURATION: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([smhd])")
 
 
 def duration(text: str | float) -> float:
-    """Parse ``15``, ``15s``, ``1.5m``, ``72h`` or ``3d`` into seconds. Typer passes default values through it, too."""
-    match = _DURATION.fullmatch(str(text).strip())
+    """Parse the value of an option into seconds. Typer passes default values through it, too."""
     try:
-        return float(match[1]) * _UNITS[match[2]] if match else float(text)
-    except ValueError:
-        raise typer.BadParameter(f"{text!r} is not a duration: write 15, 15s, 1.5m or 2h") from None
+        return parse_duration(str(text))
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
 
 
 def _max_outage(text: str) -> float:

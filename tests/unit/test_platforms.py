@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_MACHINE
 from rmqkit.cluster.backends import choice, docker
 from rmqkit.errors import EngineError
@@ -16,9 +15,11 @@ from rmqkit.resources import start_time
 from rmqkit.settings import Settings
 
 WITHOUT_UNIX = """
-import sys
+import os, select, signal, sys
+import pytest
 sys.modules.update(dict.fromkeys(("fcntl", "grp", "pwd", "resource", "termios")))
-import rmqkit.fixtures.plugin
+del signal.SIGHUP, signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGPIPE
+del os.fork, os.killpg, os.setsid, os.geteuid, select.poll
 """
 
 
@@ -48,15 +49,19 @@ def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytes
         pass
 
 
-def test_on_windows_commands_recommend_wsl(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr(sys, "platform", "win32")
-    assert main(["status"]) == EXIT_MACHINE
-    assert "run it in WSL 2" in capsys.readouterr().err
+def run_without_unix(code: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Run code in a Python that lacks the modules and names that Windows lacks."""
+    command = [sys.executable, "-c", WITHOUT_UNIX + code]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 
-def test_on_windows_the_plugin_does_not_disturb_other_tests() -> None:
-    """pytest imports it in every run, and Windows lacks these modules."""
-    done = subprocess.run(
-        [sys.executable, "-c", WITHOUT_UNIX], capture_output=True, text=True, env=os.environ, check=False
-    )
-    assert done.returncode == 0, done.stderr
+def test_on_windows_commands_recommend_wsl(tmp_path: Path) -> None:
+    done = run_without_unix("from rmqkit.cli import main; sys.platform = 'win32'; sys.exit(main(['status']))", tmp_path)
+    assert "run it in WSL 2" in done.stderr
+    assert done.returncode == EXIT_MACHINE
+
+
+def test_on_windows_the_plugin_does_not_disturb_other_tests(tmp_path: Path) -> None:
+    (tmp_path / "test_other.py").write_text("def test_it(): pass", encoding="utf-8")
+    done = run_without_unix("pytest.main(['-p', 'rmqkit.fixtures'])", tmp_path)
+    assert "1 passed" in done.stdout, done.stderr

@@ -20,19 +20,15 @@ def test_options_override_environment_variables_and_the_ini_file() -> None:
 @pytest.mark.parametrize(
     ("sources", "text"),
     [
-        ({"environ": {"RMQKIT_TIMEOUT": "soon"}}, "environment variable RMQKIT_TIMEOUT: 'soon' is not a number"),
-        ({"environ": {"RMQKIT_TIMEOUT": "nan"}}, "environment variable RMQKIT_TIMEOUT: 'nan' is not a number"),
-        ({"environ": {}, "options": {"timeout_s": 0}}, "option timeout: 0 is not a number of seconds"),
-        ({"environ": {}, "options": {"timeout_s": -3.0}}, "option timeout: -3.0 is not a number of seconds"),
-        ({"environ": {}, "options": {"timeout_s": 86_400}}, "option timeout: 86400 is not a number of seconds"),
-        ({"environ": {}, "ini": {"timeout_s": "x"}}, "ini option rmq_timeout: 'x' is not a number of seconds"),
-        ({"environ": {"RMQKIT_BUILD": "no"}}, "environment variable RMQKIT_BUILD: there is no build 'no'"),
-        ({"environ": {"RMQKIT_KEEP": "maybe"}}, "environment variable RMQKIT_KEEP: 'maybe' is neither true nor false"),
-        (
-            {"environ": {"RMQKIT_CA_BUNDLE": "/no/such"}},
-            "environment variable RMQKIT_CA_BUNDLE: /no/such is not a file",
-        ),
-        ({"environ": {}, "options": {"maven_settings": "/no"}}, "option maven-settings: /no is not a file"),
+        ({"environ": {"RMQKIT_TIMEOUT": "soon"}}, "variable RMQKIT_TIMEOUT is 'soon': 'soon' is not a duration"),
+        ({"environ": {"RMQKIT_TIMEOUT": "nan"}}, "environment variable RMQKIT_TIMEOUT is 'nan'"),
+        ({"environ": {}, "options": {"timeout_s": 0}}, "option timeout is '0': Input should be greater than 0"),
+        ({"environ": {}, "options": {"timeout_s": "1d"}}, "option timeout is '1d': Input should be less than 86400"),
+        ({"environ": {}, "ini": {"timeout_s": "x"}}, "ini option rmq_timeout is 'x'"),
+        ({"environ": {"RMQKIT_BUILD": "no"}}, "RMQKIT_BUILD is 'no': Input should be 'missing' or 'never'"),
+        ({"environ": {"RMQKIT_KEEP": "maybe"}}, "RMQKIT_KEEP is 'maybe': Input should be a valid boolean"),
+        ({"environ": {"RMQKIT_CA_BUNDLE": "/no"}}, "RMQKIT_CA_BUNDLE is '/no': Path does not point to a file"),
+        ({"environ": {}, "options": {"maven_settings": "/no"}}, "option maven-settings is '/no'"),
     ],
 )
 def test_an_invalid_value_is_refused_with_its_source(sources: dict[str, dict], text: str) -> None:
@@ -63,3 +59,10 @@ def test_a_wrong_ca_variable_of_another_tool_is_ignored(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("word", "meaning"), [("1", True), ("yes", True), ("ON", True), ("0", False), ("No", False)])
 def test_flags_accept_the_usual_words(word: str, meaning: bool) -> None:
     assert Settings.read(environ={"RMQKIT_KEEP": word}).keep is meaning
+
+
+@pytest.mark.parametrize("text", ["120", "120s", "2m"])
+def test_a_duration_means_the_same_in_every_source(text: str) -> None:
+    assert Settings.read(environ={"RMQKIT_TIMEOUT": text}).timeout_s == 120
+    assert Settings.read(environ={}, ini={"timeout_s": text}).timeout_s == 120
+    assert Settings.read(environ={}, options={"timeout_s": text}).timeout_s == 120

@@ -146,7 +146,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["deploy"], "Missing argument 'SPEC'"),
         (["deploy", "/nonexistent.yaml"], "/nonexistent.yaml: No such file"),
         (["up", "--timeout", "soon"], "Invalid value for '--timeout'"),
-        (["up", "--timeout", "0"], "option timeout: 0.0 is not a number of seconds"),
+        (["up", "--timeout", "0"], "option timeout is '0.0': Input should be greater than 0"),
         (["up", "--peers", "0"], "peers is empty"),
         (["up", "--nameservers", "11"], "nameservers=11 in a local cluster"),
         (["drill", "--rate", "nan"], "--rate and --threads must be positive"),
@@ -172,7 +172,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["status", "--namesrv", ""], "no NameServer was given"),
         (["build", "not a version"], "version 'not a version' is neither a release number nor a git ref"),
         (["build", "--checkout", "/nonexistent"], "/nonexistent is not a checkout of RocketMQ"),
-        (["build", "--ca-bundle", "/nonexistent"], "option ca-bundle: /nonexistent is not a file"),
+        (["build", "--ca-bundle", "/nonexistent"], "option ca-bundle is '/nonexistent': Path does not point"),
     ],
     ids=lambda value: " ".join(value).replace(os.sep, "|") if isinstance(value, list) else "",
 )

@@ -67,7 +67,7 @@ def test_an_invalid_timeout_is_refused_before_any_change(
     engines = [f"--engine={host}=unix:///nonexistent/docker.sock" for host in "abc"]
     code, _, err = run_rmqkit(command, spec, f"--timeout={timeout}", *engines)
     assert code == 2, err
-    assert "is not a number of seconds" in err
+    assert "Input should be" in err
 
 
 def test_a_custom_image_is_not_changed_by_a_version(spec: Path) -> None:

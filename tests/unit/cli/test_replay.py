@@ -264,7 +264,7 @@ def test_a_replay_takes_other_limits_builds_nothing_and_warns_of_another_build(
         ("summary.json", {"options": {"threads": True}}, "the option 'threads' cannot have the value True"),
         ("summary.json", {"options": {"config": [1]}}, "the option 'config' cannot have the value [1]"),
         ("summary.json", {"options": {"threads": 0}}, "--rate and --threads must be positive"),
-        ("summary.json", {"options": {"backend": "cloud"}}, "there is no backend 'cloud'"),
+        ("summary.json", {"options": {"backend": "cloud"}}, "backend is 'cloud'"),
     ],
 )
 def test_a_damaged_run_is_not_replayed(

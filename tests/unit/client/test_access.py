@@ -51,7 +51,7 @@ def test_keys_come_from_the_environment_or_a_file(file: Path) -> None:
             {"RMQKIT_CLIENT_CONFIG": __file__, "RMQKIT_ACCESS_KEY": "a", "RMQKIT_SECRET_KEY": "hunter3"},
             "contradict each other",
         ),
-        ({"RMQKIT_CLIENT_CONFIG": "/nonexistent"}, "/nonexistent is not a file"),
+        ({"RMQKIT_CLIENT_CONFIG": "/nonexistent"}, "Path does not point to a file"),
         ({"RMQKIT_CLIENT_CONFIG": __file__}, "test_access.py:1: this line is not `name=value`"),
         ({"RMQKIT_TLS_VERIFY": "perhaps"}, "use full, ca, none"),
         ({"RMQKIT_TLS": "perhaps"}, "RMQKIT_TLS"),

@@ -18,7 +18,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Self
 
-from rmqkit.runs import guard
+from rmqkit import guard
 from rmqkit.signals import INTERRUPTS, Terminated, signals_handled
 
 TAIL_LINES: Final = 20

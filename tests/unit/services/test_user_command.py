@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.guard import GRACE_S
 from rmqkit.resources import start_time
-from rmqkit.runs.guard import GRACE_S
 from rmqkit.services.command import TAIL_LINES, Command, find_reports, read_reports, uncached_environment
 from rmqkit.signals import Terminated
 

@@ -30,7 +30,6 @@ _EXPORTS = {
     "load": ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"],
     "report": ["load_report", "write_report"],
     "runs.execution": ["replica_addresses", "run_schedule"],
-    "runs.matrix": ["run_matrix"],
     "runs.plan": ["RandomFaults", "RunPlan"],
     "runs.replay": ["replay_run"],
     "runs.shrink": ["shrink_run"],

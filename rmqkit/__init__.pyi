@@ -21,7 +21,6 @@ from rmqkit.history import History, OffsetRecord, load_history, query, record_hi
 from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import load_report, write_report
 from rmqkit.runs.execution import replica_addresses, run_schedule
-from rmqkit.runs.matrix import run_matrix
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.shrink import shrink_run
@@ -80,7 +79,6 @@ __all__ = [
     "record_transaction",
     "replay_run",
     "replica_addresses",
-    "run_matrix",
     "run_plan",
     "run_schedule",
     "shrink_run",

@@ -79,7 +79,7 @@ def build(
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="print the whole output of the build")] = False,
 ) -> int:
     """Builds a Docker image. With --backend process, builds a distribution for plain Java processes instead. The
-    commands drill, chaos, matrix and up build a missing version automatically.
+    commands drill, chaos and up build a missing version automatically.
     """
     settings = read_settings(
         version=version,

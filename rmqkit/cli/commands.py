@@ -36,7 +36,6 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test a failover": {
         "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
         "chaos": Subcommand("runs", "chaos", "Inject random faults and check for lost messages."),
-        "matrix": Subcommand("matrix", "matrix", "Compare versions or replication modes under the same faults."),
         "rehearse": Subcommand("runs", "rehearse", "Upgrade a test cluster under traffic, and go back."),
     },
     "Run a cluster": {

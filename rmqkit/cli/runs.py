@@ -101,9 +101,7 @@ def rehearse(
 
 
 def replay(
-    directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="folder of a saved run of drill, chaos, rehearse or matrix")
-    ],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved run of drill, chaos or rehearse")],
     *,
     backend: BackendName = None,
     max_outage: MaxOutage = None,

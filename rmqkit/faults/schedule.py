@@ -335,13 +335,3 @@ def _parse_step(data: Any, where: str) -> Step:
         return Step(fault, **read_fields(Step, options, owner="a step"))
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error
-
-
-def parse_step_names(text: str) -> tuple[str, ...]:
-    """Return the names of a list for :func:`named_step`."""
-    return tuple(choice.name for choice in parse_faults(text.replace("leader-", ""), UnderTest.CLUSTER))
-
-
-def named_step(name: str, *, gap_s: float = 5.0, hold_s: float = 10.0) -> Step:
-    """Return the step for a cell of a matrix."""
-    return Step(FaultChoice.parse(name).create(), gap_s=gap_s, hold_s=hold_s)

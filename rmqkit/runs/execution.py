@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from rmqkit.artifacts.circumstances import read_circumstances
@@ -48,9 +47,7 @@ from rmqkit.history import History
 from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
 from rmqkit.load import read_back
 from rmqkit.load.official_clients import open_clients
-from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import CommittedOffsets
-from rmqkit.load.runner import Load, LoadConfig
 from rmqkit.load.workloads import Workloads, supported_workloads
 from rmqkit.runs.plan import OnProgress, RunPlan
 from rmqkit.signals import signals_deferred
@@ -280,28 +277,6 @@ def find_lost(
     lost = lost_ids(history)
     on_progress(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
     return locate(cluster, lost, history, group=group)
-
-
-def measure_throughput(cluster: Cluster, *, group: str | None = None, threads: int = 10, seconds: float = 5.0) -> float:
-    """Measure how many messages per second the cluster acknowledges to ``threads`` threads.
-
-    The result is the median of all full seconds but the first, in which connections are opened. Raises
-    KeyboardInterrupt after Ctrl-C.
-    """
-    topic = f"rmqkit_speed_{secrets.token_hex(4)}"
-    create_topic(cluster, topic, group=group)
-    try:
-        plan = SendPlan(topic=topic, threads=threads, duration_s=seconds)
-        config = LoadConfig(
-            nameservers=tuple(cluster.nameservers), command="produce", send=plan, security=cluster.security
-        )
-        summary = Load(config).run()
-    finally:
-        delete_topic(cluster, topic, group=group)
-    if summary.ended_by == "interrupt":  # a load ends normally after Ctrl-C
-        raise KeyboardInterrupt
-    whole = [window.acknowledged for window in summary.per_second if 0 < window.second < int(seconds)]
-    return float(median(whole)) if whole else 0.0
 
 
 @contextmanager

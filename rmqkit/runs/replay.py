@@ -86,7 +86,7 @@ def read_replay_plan(
     if command not in ("drill", "chaos", "rehearse"):
         raise UsageError(
             f"{directory} is from `{command}`, which cannot be replayed",
-            hint="name the folder of a run of drill, chaos, rehearse or matrix",
+            hint="name the folder of a run of drill, chaos or rehearse",
         )
     hint = f"the command that wrote it: {shlex.join(saved.command)}"
     for name in (SPEC, SCHEDULE):

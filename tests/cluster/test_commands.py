@@ -114,9 +114,7 @@ SCHEDULE = '{"seed": 7, "steps": [{"fault": "kill", "target": "leader", "gap_s":
 
 
 @pytest.mark.scenario
-@pytest.mark.parametrize(
-    "command", ["matrix", *(pytest.param(name, marks=pytest.mark.long) for name in ("drill", "chaos"))]
-)
+@pytest.mark.parametrize("command", ["chaos", pytest.param("drill", marks=pytest.mark.long)])
 def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
     rmq_version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
@@ -126,7 +124,6 @@ def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
     own = {
         "drill": ("--version", rmq_version, "--history", "history"),
         "chaos": ("--version", rmq_version, "--schedule", "steps.json"),
-        "matrix": ("--versions", rmq_version, "--faults", "leader-kill", "--hold", "2"),
     }
     rmqkit(
         command, *own[command], "--timing", "fast", "--rate", "100", "--max-outage", "0.1", "--report", "run", code=1
@@ -243,24 +240,6 @@ def test_two_groups_and_three_nameservers_start_and_stop(rmq_version: str, rmq_b
         rmqkit("down", run)
     assert resources_of_cluster(rmq_backend, run) == []
     assert run not in rmqkit("status", "--list").stdout
-
-
-@pytest.mark.long
-@pytest.mark.docker
-def test_a_matrix_reports_the_cost_of_each_fault_with_matching_artifacts(rmq_version: str, tmp_path: Path) -> None:
-    """Uses two faults: one that this backend supports, and one that some versions do not."""
-    folder = tmp_path / "matrix"
-    asked = ("--versions", rmq_version, "--backend", "docker", "--faults", "leader-kill,transfer")
-    found = json.loads(rmqkit("matrix", *asked, "--report", str(folder), "--json", timeout_s=500).stdout)
-    killed, transferred = found["runs"]
-    assert killed["status"] == "PASSED"
-    assert killed["metrics"]["outage_s"] > 1.0, "nothing was interrupted: was the leader really killed?"
-    assert set(killed["metrics"]["phases"]) == {"leader-lost", "elected", "serving", "registered", "first-ack"}
-    assert killed["sends_per_s"] > 0
-    assert transferred["status"] == "PASSED" or "4.8.0" in transferred["reason"]
-    checked = json.loads(rmqkit("check", str(folder / killed["artifacts"]), "--json").stdout)
-    assert (checked["verdict"]["status"], checked["recorded_verdict"]) == ("PASSED", "PASSED")
-    assert f"{killed['metrics']['outage_s']:.2f} s" in (folder / "README.md").read_text(encoding="utf-8")
 
 
 def resources_of_cluster(engine: DockerBackend, run: str) -> list[str]:

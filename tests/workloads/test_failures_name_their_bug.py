@@ -41,13 +41,15 @@ SEND_BACK_BUG = "matches a known bug: The Go and C++ clients drop a message afte
 
 
 def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = "--versions 4.9.8 --backend docker --mode single --config flushIntervalCommitLog=60000"
-    traffic = "--faults leader-power-cut --hold 1 --rate 50 --acked 20 --no-consume"
-    assert main(["matrix", *cluster.split(), *traffic.split(), "--report", str(tmp_path)]) == 1
+    cluster = "--version 4.9.8 --backend docker --mode single --config flushIntervalCommitLog=60000"
+    schedule = tmp_path / "power-cut.json"
+    schedule.write_text('{"steps": [{"fault": "power-cut", "target": "all", "gap_s": 5, "hold_s": 1}]}')
+    traffic = f"--schedule {schedule} --rate 50 --acked 20 --no-consume"
+    assert main(["chaos", *cluster.split(), *traffic.split(), "--report", str(tmp_path / "run")]) == 1
     out = capsys.readouterr().out
     assert "not a bug: " in out
     assert "known bug" not in out
-    (summary,) = tmp_path.glob("artifacts/*/summary.json")
+    summary = tmp_path / "run" / "summary.json"
     assert json.loads(summary.read_text())["options"]["mode"] == "single"
     assert main(["check", str(summary.parent)]) == 1
     assert "flushDiskType=ASYNC_FLUSH does not wait for the disk" in capsys.readouterr().out

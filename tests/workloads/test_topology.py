@@ -66,10 +66,8 @@ def test_no_message_is_lost_with_all_leaders_or_a_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_matrix_and_a_drill_on_two_groups(tmp_path: Path) -> None:
+def test_a_drill_on_two_groups(tmp_path: Path) -> None:
     options = "--backend process --timing fast --groups 2 --rate 60"
-    matrix = rmqkit(tmp_path, f"matrix --versions 4.9.8 {options} --faults leader-kill --hold 3 --report matrix")
-    assert [run["status"] for run in matrix["runs"]] == ["PASSED"]
     drill = rmqkit(tmp_path, f"drill --version 4.9.8 {options} --driver native")  # it reports no addresses
     assert (drill["verdict"]["status"], drill["verdict"]["counts"]["replicas"]) == ("PASSED", 6)
 

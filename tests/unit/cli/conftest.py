@@ -26,12 +26,9 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> FakeRuns:
     fake = FakeRuns()
     for module in ("start", "replay"):
         monkeypatch.setattr(f"rmqkit.runs.{module}.start_cluster", fake.start_cluster)
-    for module in ("matrix", "replay"):
-        monkeypatch.setattr(f"rmqkit.runs.{module}.connect_backend", fake.connect_backend)
+    monkeypatch.setattr("rmqkit.runs.replay.connect_backend", fake.connect_backend)
     monkeypatch.setattr("rmqkit.runs.recorder.run_schedule", fake.run_schedule)
-    monkeypatch.setattr("rmqkit.runs.matrix.measure_throughput", lambda *_, **__: 2000.0)
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
-    monkeypatch.setattr("rmqkit.report.matrix.figures", lambda _matrix: {})
     return fake
 
 

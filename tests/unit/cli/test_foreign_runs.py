@@ -16,7 +16,7 @@ import pytest
 from fake_runs import FAILED, FakeRuns
 
 import rmqkit
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
+from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE
 from rmqkit.spec.spec import ClusterSpec, TlsSpec
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
@@ -163,12 +163,11 @@ def test_links_and_pipes_are_refused(run_rmqkit: RunRmqkit, run: Path, tmp_path:
         assert f"{name} is a {kind}" in " ".join(err.split())
 
 
-@pytest.mark.parametrize("command", [["report", "."], ["matrix", "--help"]], ids=lambda words: words[0])
-def test_matplotlib_does_not_read_settings_from_the_current_folder(run: Path, command: list[str]) -> None:
+def test_matplotlib_does_not_read_settings_from_the_current_folder(run: Path) -> None:
     """Some versions pass a setting to ``eval``. All of them report this invalid one."""
     (run / "matplotlibrc").write_text("axes.prop_cycle: theirs\n")
     done = subprocess.run(
-        [sys.executable, "-m", "rmqkit", *command], cwd=run, capture_output=True, text=True, check=False
+        [sys.executable, "-m", "rmqkit", "report", "."], cwd=run, capture_output=True, text=True, check=False
     )
     assert "theirs" not in done.stderr
     assert done.stdout, done.stderr
@@ -178,15 +177,6 @@ def test_a_history_file_does_not_lead_to_a_linked_part(run_rmqkit: RunRmqkit, ru
     (part,) = (run / "history").glob("*.parquet")
     part.symlink_to(part.rename(tmp_path / "outside.parquet"))
     assert "is a symbolic link" in " ".join(run_rmqkit("check", run / "history/history.jsonl")[2].split())
-
-
-def test_a_matrix_is_not_continued_in_a_folder_with_links(
-    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path
-) -> None:
-    command = ["matrix", "--versions", "4.9.8", "--faults", "pause", "--report", str(tmp_path / "matrix")]
-    assert run_rmqkit(*command)[0] == EXIT_OK
-    (tmp_path / "matrix/plots").symlink_to(tmp_path)
-    assert run_rmqkit(*command)[0] == EXIT_USAGE
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What drill, chaos and matrix save is what replay and shrink read, and every option survives the round trip."""
+"""What drill and chaos save is what replay and shrink read, and every option survives the round trip."""
 
 from __future__ import annotations
 
@@ -68,7 +68,6 @@ PLAN, PLAN_ARGV = unusual(RunPlan)
 COMMANDS = {
     "drill": PLAN_ARGV,
     "chaos": [*unusual(RandomFaults)[1], *PLAN_ARGV],
-    "matrix": ["--faults", "leader-kill", *("--versions" if word == "--version" else word for word in PLAN_ARGV)],
 }
 
 
@@ -81,10 +80,9 @@ def same_cluster(one: ClusterSpec, other: ClusterSpec) -> bool:
     return other == one.shifted(min(other.ports()) - min(one.ports())).replace(name=other.name)
 
 
-def repeat_command(folder: Path, err: str) -> list[str]:
-    """Return the arguments that a command printed for repeating it, or that a matrix wrote on its page."""
-    page = folder / "README.md"
-    lines = re.findall(r"(?:^|to repeat this run: )rmqkit (\w+ .*)", page.read_text() if page.exists() else err, re.M)
+def repeat_command(err: str) -> list[str]:
+    """Return the arguments that a command printed for repeating it."""
+    lines = re.findall(r"to repeat this run: rmqkit (.*)", err)
     return shlex.split(lines[-1])
 
 
@@ -95,7 +93,7 @@ def test_every_option_is_saved_replayed_and_repeated(
     fake.verdict_of = lambda _run: FAILED
     code, _, err = run_rmqkit(command, *COMMANDS[command], "--report", tmp_path / "first")
     assert code == EXIT_FAILED, err
-    again = repeat_command(tmp_path / "first", err)
+    again = repeat_command(err)
     assert sorted(again) == sorted([command, *COMMANDS[command]])
     assert run_rmqkit(*again, "--report", tmp_path / "repeated")[0] == EXIT_FAILED
     assert run_rmqkit("replay", saved_run(tmp_path / "first"), "--report", tmp_path / "replayed")[0] == EXIT_FAILED
@@ -117,7 +115,6 @@ def test_every_option_is_saved_replayed_and_repeated(
     [
         ["drill"],
         ["chaos", "--seed", "1", "--duration", "30"],
-        ["matrix", "--versions", "4.9.8", "--faults", "pause", "--backend", "docker"],
     ],
     ids=lambda argv: argv[0],
 )
@@ -136,7 +133,7 @@ def test_every_saved_run_can_be_shrunk(fake: FakeRuns, run_rmqkit: RunRmqkit, tm
     assert first.plan.rate == 150
 
 
-def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path) -> None:
+def test_python_runs_replays_and_shrinks(fake: FakeRuns, tmp_path: Path) -> None:
     fake.verdict_of, fake.full_history = lambda _run: FAILED, True
     plan = rmqkit.RunPlan(backend="docker", rate=150)
     folder = rmqkit.run_plan(plan, rmqkit.RandomFaults(seed=1, duration_s=30)).folder
@@ -148,8 +145,6 @@ def test_python_runs_replays_shrinks_and_compares(fake: FakeRuns, tmp_path: Path
     for name, value in (("version", "5.5.0"), ("config", ())):
         with pytest.raises(UsageError, match=f"--{name} is for a new cluster"):
             rmqkit.replay_run(folder, **{name: value})
-    matrix, code = rmqkit.run_matrix(tmp_path, plan, faults=["kill"], versions=["4.5.1", "4.9.8"])
-    assert (code, [run.status for run in matrix.runs]) == (EXIT_OK, [PASSED] * 2)
 
 
 def test_python_removes_a_limit_for_a_replay(fake: FakeRuns, tmp_path: Path) -> None:
@@ -182,7 +177,7 @@ def test_options_from_the_environment_are_saved_and_repeated(
         environment.setenv("RMQKIT_VERSION", "4.9.7")
         environment.setenv("RMQKIT_TIMEOUT", "77")
         err = run_rmqkit("chaos", "--report", tmp_path)[2]
-    assert repeat_command(tmp_path, err)[-4:] == ["--version", "4.9.7", "--timeout", "77"]
+    assert repeat_command(err)[-4:] == ["--version", "4.9.7", "--timeout", "77"]
     monkeypatch.setenv("RMQKIT_MODE", "single")
     run_rmqkit("replay", tmp_path)
     assert fake.done[-1].plan == replace(SAVED_DEFAULTS, version="4.9.7", timeout_s=77)
@@ -231,7 +226,7 @@ def test_a_run_on_a_running_cluster_is_replayed_on_a_new_one(
 
     monkeypatch.setattr("rmqkit.cli.runs.attach_own_cluster", attach)
     err = run_rmqkit("chaos", "--cluster", "mine", "--report", tmp_path)[2]
-    assert repeat_command(tmp_path, err)[-2:] == ["--cluster", "mine"]
+    assert repeat_command(err)[-2:] == ["--cluster", "mine"]
     assert run_rmqkit("replay", tmp_path)[0] == EXIT_OK
     assert same_cluster(*fake.started)
 
@@ -245,7 +240,7 @@ def test_a_replay_takes_other_limits_builds_nothing_and_warns_of_another_build(
     fake.engine.built_from = replace(BUILD, dledger_version="0.4")
     given = ["--max-outage", "9", "--timeout", "44", "--backend", "process"]
     err = run_rmqkit("replay", folder, *given)[2]
-    assert repeat_command(folder, err) == ["replay", str(folder), *given]
+    assert repeat_command(err) == ["replay", str(folder), *given]
     assert fake.done[-1].plan == replace(SAVED_DEFAULTS, max_outage_s=9, timeout_s=44, backend="process")
     assert fake.settings[-1].build == BUILD_NEVER
     assert f"the run was recorded with {BUILD}; the new cluster runs {fake.engine.built_from}" in err

@@ -39,8 +39,6 @@ def test_the_exit_code_is_that_of_the_verdict(
     fake.full_history = False
     for argv in (["drill", "--json"], ["chaos"], ["replay", folder], ["check", folder], ["report", folder, "--json"]):
         check(*argv)
-    matrix = ("--versions", "4.9.8", "--faults", "kill", "--backend", "docker", "--report", tmp_path / "matrix")
-    assert run_rmqkit("matrix", *matrix)[0] == code
 
 
 def test_the_page_of_a_run_without_a_verdict_is_drawn(fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path) -> None:

@@ -31,14 +31,9 @@ def files_with_secret(folder: Path) -> list[str]:
     return [path.name for path in files if SECRET.encode() in bytes(path) + path.read_bytes()]
 
 
-@pytest.mark.parametrize(
-    "command", [["drill"], ["matrix", "--versions", "4.9.8", "--faults", "kill"]], ids=lambda words: words[0]
-)
-def test_only_the_brokers_get_the_secrets_of_config(
-    fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, command: list[str]
-) -> None:
+def test_only_the_brokers_get_the_secrets_of_config(fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path) -> None:
     config = ["--config", USER, f"--config=objectStoreSecretKey={SECRET}"]
-    _, out, err = run_rmqkit(*command, *config, "--report", tmp_path / "run")
+    _, out, err = run_rmqkit("drill", *config, "--report", tmp_path / "run")
     assert fake.started[0].config["objectStoreSecretKey"] == SECRET
     assert files_with_secret(tmp_path / "run") == []
     assert SECRET not in out + err
@@ -54,10 +49,3 @@ def test_a_password_in_jvm_options_is_not_saved_and_a_replay_says_so(run_rmqkit:
     )
     assert files_with_secret(tmp_path / "b") == []
     assert "has *** in place of a secret" in run_rmqkit("replay", tmp_path / "b")[2]
-
-
-def test_a_matrix_is_not_resumed_with_a_secret_that_may_differ(run_rmqkit: RunRmqkit, tmp_path: Path) -> None:
-    command = ["matrix", "--versions", "4.9.8", "--faults", "kill", "--report", tmp_path / "run", "--config"]
-    run_rmqkit(*command, "objectStoreSecretKey=first")
-    code, _, err = run_rmqkit(*command, "objectStoreSecretKey=second")
-    assert (code, "cannot be resumed" in err) == (2, True), err

@@ -7,7 +7,6 @@ and tests/cluster/test_interrupt.py has real brokers.
 from __future__ import annotations
 
 import errno
-import json
 import shutil
 import signal
 from collections.abc import Callable
@@ -22,13 +21,12 @@ from loopback_cluster import LoopbackCluster
 
 from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_USAGE
-from rmqkit.errors import ClusterError, MachineError
+from rmqkit.errors import MachineError
 from rmqkit.history import load_history
 
 pytestmark = pytest.mark.usefixtures("unhandled_signals_fail")
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
-MATRIX = ("matrix", "--versions", "4.9.8", "--faults", "kill", "--backend", "docker")
 PHASES = {
     "traffic": "fake_runs.FakeRuns.verdict",
     "logs": "rmqkit.artifacts.collect.copy_logs",
@@ -50,7 +48,7 @@ def only_run(folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("phase", PHASES)
-@pytest.mark.parametrize("command", ["drill", "chaos", "replay", "matrix"])
+@pytest.mark.parametrize("command", ["drill", "chaos", "replay"])
 def test_a_signal_keeps_the_run(
     fake: FakeRuns,
     run_rmqkit: RunRmqkit,
@@ -61,9 +59,7 @@ def test_a_signal_keeps_the_run(
     phase: str,
 ) -> None:
     argv: tuple[str | Path, ...] = (command, "--history", tmp_path / "history")
-    if command == "matrix":
-        argv = (*MATRIX, "--report", runs)
-    elif command == "replay":
+    if command == "replay":
         run_rmqkit("drill", "--report", tmp_path / "first")
         argv += (tmp_path / "first", "--report", runs)
     interrupt_before(monkeypatch, PHASES[phase])
@@ -71,10 +67,7 @@ def test_a_signal_keeps_the_run(
     saved, is_complete = load(only_run(runs)), phase != "traffic"
     assert saved.recorded == (FAILED if is_complete else None)
     assert (only_run(runs) / "logs" / "n2" / "console.log").exists()
-    if command == "matrix":
-        results = json.loads((runs / "matrix.json").read_text(encoding="utf-8"))["runs"]
-        assert [(run["status"], runs / run["artifacts"]) for run in results] == [(FAILED, only_run(runs))] * is_complete
-    for history in (saved.history, *([] if command == "matrix" else [load_history(tmp_path / "history")])):
+    for history in (saved.history, load_history(tmp_path / "history")):
         assert (history.send_count, not history.incomplete) == (1, is_complete)
 
 
@@ -93,26 +86,6 @@ def test_a_run_under_nohup_survives_its_terminal(run_rmqkit: RunRmqkit, monkeypa
     for target in PHASES.values():
         interrupt_before(monkeypatch, target, signal.SIGHUP)
     assert run_rmqkit("drill")[0] == EXIT_FAILED
-
-
-def test_a_matrix_keeps_a_verdict_whose_metrics_cannot_be_computed(
-    run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch, runs: Path
-) -> None:
-    monkeypatch.setattr("rmqkit.runs.matrix.compute_metrics", raising(MachineError("the query ran out of memory")))
-    code, _, err = run_rmqkit(*MATRIX, "--report", runs)
-    assert code == EXIT_FAILED
-    assert "the query ran out of memory" in err
-    assert [run["status"] for run in json.loads((runs / "matrix.json").read_text(encoding="utf-8"))["runs"]] == [FAILED]
-
-
-def test_an_error_after_the_verdict_does_not_replace_it_in_a_matrix(
-    fake: FakeRuns, run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch, runs: Path
-) -> None:
-    fake.replica_stays_down = True  # so that the cluster is taken down at once
-    monkeypatch.setattr(fake, "stop", raising(ClusterError("it would not go down")))
-    code, _, err = run_rmqkit(*MATRIX, "--report", runs)
-    assert code == EXIT_FAILED
-    assert "it would not go down" in err
 
 
 @EACH_SIGNAL
@@ -148,7 +121,7 @@ def test_a_signal_keeps_a_load(
 # ---- settings and output
 
 
-@pytest.mark.parametrize("command", ["drill", "chaos", "replay", "matrix", "load"])
+@pytest.mark.parametrize("command", ["drill", "chaos", "replay", "load"])
 def test_an_invalid_query_memory_is_refused_before_a_cluster_starts(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:

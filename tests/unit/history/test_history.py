@@ -181,7 +181,7 @@ from pathlib import Path
 sys.modules["numpy"] = None  # any import of it fails
 import rmqkit
 for module in pkgutil.walk_packages(rmqkit.__path__, "rmqkit."):
-    if not module.name.startswith(("rmqkit.report.", "rmqkit.cli.matrix", "rmqkit.__main__")):
+    if not module.name.startswith(("rmqkit.report.", "rmqkit.__main__")):
         __import__(module.name)
 from rmqkit import cli
 from rmqkit.checks import judge, longest_gap_s, timelines

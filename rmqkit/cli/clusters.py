@@ -12,6 +12,7 @@ from typing import Annotated
 import typer
 
 from rmqkit.checks import timelines
+from rmqkit.cli.attach import announce, attach_own_cluster, choose_cluster, confirm, connect, started_here
 from rmqkit.cli.options import (
     AsJson,
     BackendName,
@@ -25,7 +26,6 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
-from rmqkit.cli.running import announce, attach_own_cluster, choose_cluster, confirm, connect, started_here
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import Feature

@@ -34,9 +34,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
     },
     "Test a failover": {
-        "drill": Subcommand("runs", "drill", "Start a cluster, kill its leader and check for lost messages."),
-        "chaos": Subcommand("runs", "chaos", "Inject random faults and check for lost messages."),
-        "rehearse": Subcommand("runs", "rehearse", "Upgrade a test cluster under traffic, and go back."),
+        "drill": Subcommand("drills", "drill", "Start a cluster, kill its leader and check for lost messages."),
+        "chaos": Subcommand("drills", "chaos", "Inject random faults and check for lost messages."),
+        "rehearse": Subcommand("drills", "rehearse", "Upgrade a test cluster under traffic, and go back."),
     },
     "Run a cluster": {
         "up": Subcommand("clusters", "up", "Start a cluster on this machine."),
@@ -53,7 +53,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "check": Subcommand("saved_runs", "check", "Check a saved run again."),
         "report": Subcommand("saved_runs", "report", "Create the HTML report of a saved run."),
         "sql": Subcommand("saved_runs", "sql", "Query the history of a saved run."),
-        "replay": Subcommand("runs", "replay", "Repeat a saved run on a new cluster."),
+        "replay": Subcommand("drills", "replay", "Repeat a saved run on a new cluster."),
         "shrink": Subcommand("shrink", "shrink", "Reduce a failed run to the fewest faults that reproduce it."),
         "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
     },

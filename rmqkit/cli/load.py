@@ -19,6 +19,7 @@ from rich.live import Live
 from rich.text import Text
 
 from rmqkit.checks import Timeline, timeline_lines
+from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.cli.options import (
     ClusterOptions,
     OutputOptions,
@@ -28,8 +29,7 @@ from rmqkit.cli.options import (
     with_option_groups,
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, say, show, show_json
-from rmqkit.cli.results import draw_page
-from rmqkit.cli.running import attach_own_cluster
+from rmqkit.cli.verdict_output import draw_page
 from rmqkit.client.access import access_of
 from rmqkit.drivers import BUILT_IN, JAVA, Target
 from rmqkit.errors import ReadOnlyClusterError, UsageError, plural, printable

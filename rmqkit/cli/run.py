@@ -27,7 +27,7 @@ from rmqkit.cli.output import (
     show_unwrapped,
     table,
 )
-from rmqkit.cli.results import append_markdown, check_markdown_file
+from rmqkit.cli.verdict_output import append_markdown, check_markdown_file
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import MachineError, marked_breaks
 from rmqkit.report import prepare_report, require_report_libraries

@@ -17,10 +17,10 @@ from rmqkit.artifacts.locate import locate as locate_messages
 from rmqkit.artifacts.run_folder import HISTORY, TRIALS, SavedRun, refuse_trials, render_markdown
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Verdict, lost_ids
+from rmqkit.cli.attach import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
-from rmqkit.cli.results import append_markdown, bug_lines, check_markdown_file, detail_lines, result_lines
-from rmqkit.cli.running import connect
+from rmqkit.cli.verdict_output import append_markdown, bug_lines, check_markdown_file, detail_lines, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
 from rmqkit.history import load_history, query

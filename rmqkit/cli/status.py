@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json
-from rmqkit.cli.running import choose_cluster, running_clusters
 from rmqkit.cli.status_table import show_overview, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec

@@ -17,7 +17,7 @@ from contextlib import suppress
 import pytest
 from audits import assert_nothing_lost, shortest_outage_s
 
-from rmqkit.cli.running import attach_own_cluster
+from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
@@ -201,7 +201,7 @@ def test_unrelated_firewall_rules_are_left_alone(healthy_cluster: Cluster) -> No
 
 KILLED = """
 import os, signal, sys
-from rmqkit.cli.running import attach_own_cluster
+from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.faults import CutNameServer
 from rmqkit.settings import Settings
 with attach_own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:

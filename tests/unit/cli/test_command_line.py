@@ -20,10 +20,10 @@ import typer
 from rmqkit import __version__
 from rmqkit.cli import main, output
 from rmqkit.cli.app import app
+from rmqkit.cli.attach import choose_cluster
 from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
-from rmqkit.cli.running import choose_cluster
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.errors import (
     BrokerExitedError,
@@ -393,7 +393,7 @@ def test_impossible_requests_are_refused_before_an_engine_is_needed(
 
 def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:
     clusters = [RunningCluster(name, "4.9.8", "", "", True, str) for name in ("ab", "a")]
-    monkeypatch.setattr("rmqkit.cli.running.running_clusters", lambda _settings: clusters)
+    monkeypatch.setattr("rmqkit.cli.attach.running_clusters", lambda _settings: clusters)
     assert choose_cluster("a") is clusters[1]
     with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:
         choose_cluster("b")

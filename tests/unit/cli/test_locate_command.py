@@ -16,7 +16,7 @@ import pytest
 from rmqkit.artifacts.locate import LocationReport, LogEntryLocation, ReplicaView, classify
 from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
 from rmqkit.checks import Thresholds, lost_ids
-from rmqkit.cli import running
+from rmqkit.cli import attach
 from rmqkit.cli import saved_runs as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE
 from rmqkit.cluster.peers import from_spec
@@ -72,7 +72,7 @@ def search(monkeypatch: pytest.MonkeyPatch) -> Search:
         yield found.cluster
 
     monkeypatch.setattr(command, "locate_messages", found)
-    monkeypatch.setattr(running, "attach_own_cluster", connect)
+    monkeypatch.setattr(attach, "attach_own_cluster", connect)
     monkeypatch.setattr(command.Cluster, "attach", connect)
     monkeypatch.delenv("RMQKIT_NAMESRV", raising=False)
     return found
@@ -186,7 +186,7 @@ def test_for_a_removed_cluster_the_recorded_locations_are_shown(
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(message_id, VIEWS["lost"]) for message_id in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
-    monkeypatch.setattr(running, "attach_own_cluster", gone(error))
+    monkeypatch.setattr(attach, "attach_own_cluster", gone(error))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err

@@ -224,7 +224,7 @@ def test_a_run_on_a_running_cluster_is_replayed_on_a_new_one(
         with fake.start_cluster(settings=Settings(version="4.9.7"), say=None, on_progress=None, peers=5) as cluster:
             yield cluster
 
-    monkeypatch.setattr("rmqkit.cli.runs.attach_own_cluster", attach)
+    monkeypatch.setattr("rmqkit.cli.drills.attach_own_cluster", attach)
     err = run_rmqkit("chaos", "--cluster", "mine", "--report", tmp_path)[2]
     assert repeat_command(err)[-2:] == ["--cluster", "mine"]
     assert run_rmqkit("replay", tmp_path)[0] == EXIT_OK

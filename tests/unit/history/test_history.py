@@ -162,7 +162,7 @@ def test_duckdb_is_not_imported_at_startup() -> None:
     """Neither `rmqkit status`, the plugin nor a new history needs DuckDB."""
     code = """
 import sys
-import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.runs, rmqkit.fixtures.plugin, rmqkit.runs.execution
+import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.drills, rmqkit.fixtures.plugin, rmqkit.runs.execution
 from rmqkit.history import History, Outcome, SendRecord
 history = History()
 history.add_fault_event("kill", "injected", "n0")

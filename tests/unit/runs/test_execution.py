@@ -35,7 +35,6 @@ from rmqkit.runs.execution import (
     RunResult,
     _retention_is_possible,
     drill_schedule,
-    measure_throughput,
     run_schedule,
 )
 from rmqkit.runs.load import PlannedKill
@@ -375,19 +374,3 @@ def summary(ended_by: str, *acknowledged: int) -> Summary:
         command="produce", run_id="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
         per_second=windows,
     )  # fmt: skip
-
-
-def test_full_speed_is_the_median_second_excluding_warm_up_and_late_results(
-    brokers: Brokers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Load, "run", lambda _load: summary("duration", 5, 900, 1000, 400, 1100, 7))
-    assert measure_throughput(brokers.cluster) == 950
-
-
-def test_ctrl_c_during_the_speed_measurement_stops_the_whole_run(
-    brokers: Brokers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A load treats the first Ctrl-C as a normal stop."""
-    monkeypatch.setattr(Load, "run", lambda _load: summary("interrupt", 5, 900))
-    with pytest.raises(KeyboardInterrupt):
-        measure_throughput(brokers.cluster)

@@ -12,10 +12,10 @@ from typing import Annotated, Any
 import typer
 
 from rmqkit.checks import VerdictStatus
+from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Trust, Verbose
 from rmqkit.cli.output import progress_printer, say, show, show_json
-from rmqkit.cli.results import bug_lines, detail_lines, draw_page, result_lines
-from rmqkit.cli.running import attach_own_cluster
+from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule

@@ -21,7 +21,7 @@ _EXPORTS = {
     "client.pull": ["FIRST", "LAST", "StartPosition", "read_queue", "read_topic_from"],
     "client.transactions": ["Decision", "TransactionProducer"],
     "cluster.backends.docker": ["DockerBackend"],
-    "cluster.backends.kubernetes": ["attach_namespace"],
+    "cluster.backends.kubernetes.attach": ["attach_namespace"],
     "cluster.cluster": ["Cluster"],
     "cluster.interception": ["intercept"],
     "cluster.start": ["attach_cluster", "start_cluster"],

@@ -12,7 +12,7 @@ from rmqkit.client.producer import PipelinedProducer, Producer
 from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.kubernetes import attach_namespace
+from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.start import attach_cluster, start_cluster

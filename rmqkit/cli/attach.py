@@ -110,7 +110,7 @@ def connect(options: ClusterOptions, settings: Settings, *, default_name: str = 
     from rmqkit.cluster.cluster import Cluster  # noqa: PLC0415 - `rmqkit status` does not need it
 
     if options.namespace:
-        return options.attach(settings=settings, say=say)
+        return options.attach(settings=settings)
     if settings.namesrv is None:
         return attach_own_cluster(options.cluster_name or default_name or None, settings, revert_faults=False)
     return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, security=access_of(settings))

@@ -267,7 +267,7 @@ def kill_leader(
     NamespaceFaultOptions(namespace=cluster.namespace, allow_faults=allow_faults).require_consent()
     with sigterm_as_exception(), ExitStack() as stack:
         if cluster.namespace:
-            context = cluster.attach(allow_faults=allow_faults, settings=settings, say=say)
+            context = cluster.attach(allow_faults=allow_faults, settings=settings)
         elif spec is not None:
             plan, engines = read_deployment(spec), parse_engines(engine)
             context = attach_deployment(
@@ -318,7 +318,7 @@ def logs(
         raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
     settings = ClusterOptions(cluster_name=cluster_name, namespace=kubernetes.namespace).settings()
     with (
-        kubernetes.attach(for_logs=True, settings=settings, say=say)
+        kubernetes.attach(for_logs=True, settings=settings)
         if kubernetes.namespace
         else attach_own_cluster(cluster_name, settings, revert_faults=False)
     ) as cluster:

@@ -41,7 +41,7 @@ class RunningCluster(NamespaceFaultOptions):
             raise UsageError("--cluster and --namespace name two clusters", hint="give one of them")
         reject_cluster_options(RunPlan, plan.changed(), "--namespace names a running cluster")
         self.require_consent()
-        return self.attach(allow_faults=self.allow_faults, settings=plan.settings(), say=say)
+        return self.attach(allow_faults=self.allow_faults, settings=plan.settings())
 
 
 def drill(*, plan: RunPlan, running: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:

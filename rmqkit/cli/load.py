@@ -202,7 +202,7 @@ def _run(
                 hint="start one with `rmqkit up`, and name it with --cluster",
             )
         elif settings.namesrv is None:
-            with options.attach(settings=settings, say=say) as cluster:
+            with options.attach(settings=settings) as cluster:
                 yield Target.of(cluster)
         else:
             yield Target(nameservers=tuple(split_addresses(settings.namesrv)), security=access_of(settings))

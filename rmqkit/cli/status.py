@@ -16,7 +16,7 @@ import typer
 from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, say, show, show_json
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_json
 from rmqkit.cli.status_table import show_overview, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
@@ -111,11 +111,9 @@ def _cluster_status(
     with ExitStack() as stack:
         running, nameservers = None, split_addresses(settings.namesrv or "")
         if options.namespace:
-            from rmqkit.cluster.backends.kubernetes import KubernetesBackend  # noqa: PLC0415 - rarely needed
+            from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend  # noqa: PLC0415 - rarely needed
 
-            backend = KubernetesBackend(
-                options.namespace, context=options.kube_context, selector=options.selector, say=say
-            )
+            backend = KubernetesBackend(options.namespace, context=options.kube_context, selector=options.selector)
             stack.enter_context(backend).undo_abandoned()
             nameservers, security = backend.nameservers(), backend.access(settings)
         if options.namespace or settings.namesrv is not None:

@@ -13,7 +13,7 @@ from rmqkit.faults.fault import Revert, UnderTest, apply_to_all, reverted_on_err
 from rmqkit.faults.process import ProcessFault
 
 if TYPE_CHECKING:
-    from rmqkit.cluster.backends.kubernetes import KubernetesBackend
+    from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class DeletePod(ProcessFault):
 
 @dataclass(frozen=True, slots=True)
 class Drain(DeletePod):
-    """Cordon the node of a peer, and evict the cluster's brokers and NameServers from it. The revert uncordons it.
+    """Taint the node of a peer, and evict the cluster's brokers and NameServers from it. The revert untaints it.
 
     As with ``kubectl drain``, disruption budgets apply. Other pods stay: the consent to faults does not cover them.
     """
@@ -61,11 +61,11 @@ class Drain(DeletePod):
         backend, nodes = _backend(cluster), sorted(set(map(cluster.host_of, targets)))
         nameservers = [name for name in cluster.nameserver_services if cluster.host_of(name) in nodes]
         movable = [name for name in nameservers if not cluster.obstacle(self.action, name)]
-        uncordon = apply_to_all(nodes, backend.cordon, backend.uncordon)
-        with reverted_on_error(uncordon):
+        untaint = apply_to_all(nodes, backend.taint, backend.untaint)
+        with reverted_on_error(untaint):
             for service in (*(peer.service for peer in targets), *movable):
                 backend.evict_pod(cluster.process_id_of(service), timeout_s=cluster.timeout_s)
-        return uncordon
+        return untaint
 
 
 def _backend(cluster: Cluster) -> KubernetesBackend:

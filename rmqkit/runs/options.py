@@ -55,7 +55,7 @@ class NamespaceOptions:
 
     def attach(self, **options: Any) -> AbstractContextManager[Cluster]:
         """Attach to the namespace. ``options`` are further arguments of ``attach_namespace``."""
-        from rmqkit.cluster.backends.kubernetes import attach_namespace  # noqa: PLC0415 - most commands do not need it
+        from rmqkit.cluster.backends.kubernetes.attach import attach_namespace  # noqa: PLC0415 - rarely needed
 
         assert self.namespace is not None
         return attach_namespace(self.namespace, context=self.kube_context, selector=self.selector, **options)

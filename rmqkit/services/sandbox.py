@@ -126,7 +126,7 @@ def start_sandbox(
         config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
     )
     if plan.namespace:
-        starting = plan.attach(allow_faults=plan.allow_faults, settings=settings, say=say)
+        starting = plan.attach(allow_faults=plan.allow_faults, settings=settings)
     with starting as cluster:
         for wait in (False, True):  # all topics are created first, so that the followers copy them in one round
             for topic in plan.topic:

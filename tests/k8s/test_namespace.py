@@ -96,7 +96,7 @@ class User:
             yield cluster
 
     def leftovers(self) -> list[str]:
-        """Return the lease, cordoned nodes and frozen pods, as kubectl sees them."""
+        """Return the lease, tainted nodes and frozen pods, as kubectl sees them."""
         names = kube.kubectl("-n", self.namespace, "get", "leases,pods", "-o", "name").split()
         states = ("sh", "-c", "cat /proc/[0-9]*/stat")
         found = [
@@ -105,7 +105,7 @@ class User:
             if name.startswith("lease")
             or "(java) T" in kube.kubectl("-n", self.namespace, "exec", name, "--", *states, check=False)
         ]
-        found += kube.kubectl("get", "nodes", "--field-selector=spec.unschedulable=true", "-o", "name").split()
+        found += ["node" for node in kube.get("nodes")["items"] if "drain.rmqkit/" in json.dumps(node["spec"])]
         return [re.split(r"[./]", name)[0] for name in found]
 
     @contextmanager
@@ -187,7 +187,7 @@ class TestOwnManifests:
             user.admin.shell(ALLOW_DRAIN)
             yield user
         finally:
-            kube.kubectl("delete", "clusterrole,clusterrolebinding", "rmqkit-cordon")
+            kube.kubectl("delete", "clusterrole,clusterrolebinding", "rmqkit-taint")
             kube.kubectl("-n", user.namespace, "delete", "role,rolebinding", "rmqkit-evict")
 
     def test_the_readme_test_passes_unchanged(self, user: User) -> None:

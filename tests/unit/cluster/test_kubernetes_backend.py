@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from rmqkit.cluster.backends.kubernetes import Inventory, attach_namespace, find_obstacles
+from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
+from rmqkit.cluster.backends.kubernetes.inventory import Inventory
+from rmqkit.cluster.backends.kubernetes.safety import find_obstacles
 from rmqkit.cluster.peers import from_configs
 from rmqkit.errors import MachineError
 

@@ -61,7 +61,7 @@ def measure(folder: Path, version: str, mode: str, seed: int) -> Run:
     if not path.exists():
         cluster = {"version": version, "mode": mode, "backend": "process", "timing": "stock"}
         plan = RunPlan(**cluster, workload="all", rate=32, timeout_s=150)
-        run_plan(plan, schedule(seed), folder=path, on_progress=print)
+        run_plan(plan, schedule(seed), folder=path)
     result = recheck_run(path)
     verdict, events = result.verdict, list(result.saved.history.fault_events)
     injected = [event.at_ns for event in events if event.step == INJECTED]

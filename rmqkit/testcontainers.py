@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
@@ -21,7 +22,7 @@ from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
-from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
@@ -29,6 +30,9 @@ from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 NAMESRV_PORT: Final = 9876
 
@@ -105,7 +109,7 @@ class RocketMQContainer(DockerContainer):
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""
         with DockerBackend.connect(**self._client_options) as backend:
-            build_if_missing(self._settings, backend=backend, say=print_to_stderr)
+            build_if_missing(self._settings, backend=backend)
             with suppress(EngineError):
                 backend.remove_stale()
             self._start_on(backend)
@@ -139,7 +143,7 @@ class RocketMQContainer(DockerContainer):
                 DockerContainer.start(self)
                 if host != LOOPBACK:
                     version = backend.build_info(self._settings.version).rocketmq_version
-                    print_to_stderr(exposure_warning({host}, version))
+                    logger.warning(exposure_warning({host}, version))
 
             try:
                 backend.publish(start, undo=self.stop)

@@ -13,6 +13,7 @@ from contextlib import redirect_stderr, redirect_stdout
 
 from rmqkit.cli.commands import HELP_OPTIONS, help_page
 from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, LossyStream, say, show
+from rmqkit.cli.progress import showing_progress
 from rmqkit.errors import RmqkitError, check_platform
 from rmqkit.signals import signals_deferred
 
@@ -21,7 +22,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. A traceback is only shown for a bug."""
     _replace_closed_streams()
     _print_in_any_encoding()
-    with redirect_stdout(LossyStream(sys.stdout)) as output, redirect_stderr(LossyStream(sys.stderr)):
+    with (
+        redirect_stdout(LossyStream(sys.stdout)) as output,
+        redirect_stderr(LossyStream(sys.stderr)),
+        showing_progress(),
+    ):
         code = _run(list(sys.argv[1:] if argv is None else argv))
         output.flush()
         # A reader that has closed its pipe or its terminal does not want the result.

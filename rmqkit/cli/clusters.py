@@ -26,6 +26,7 @@ from rmqkit.cli.options import (
     read_settings,
 )
 from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
+from rmqkit.cli.progress import showing_details
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import Feature
@@ -34,7 +35,7 @@ from rmqkit.cluster.backends.choice import (
     docker_backend,
     open_backends,
 )
-from rmqkit.cluster.build import BuildRequest, build_progress
+from rmqkit.cluster.build import BuildRequest
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.consumer_groups import MESSAGE_TYPE, Inspector
 from rmqkit.cluster.ownership import OwnedCluster
@@ -113,8 +114,8 @@ def build(
         if without_docker:
             # Images that the environment names are for Docker builds. Only options that were given are refused.
             request = replace(request, build_image=build_image, runtime_image=runtime_image)
-        with build_progress(say, verbose=verbose) as on_line:
-            info = selected_backend.build(request, on_line=on_line)
+        with showing_details("rmqkit.cluster.build", enabled=verbose):
+            info = selected_backend.build(request)
     # The note is read from the image, because a build from the cache prints nothing.
     note = [f"note: {info.note}"] if info.note else []
     show([f"{artifact}: {info}", *note, f"built in {time.monotonic() - started:.1f} s"])
@@ -155,8 +156,6 @@ def up(
     with start_cluster(
         settings=settings,
         keep=True,
-        say=say,
-        on_progress=say,
         config=broker_keys(config),
         peers=peers,
         groups=groups,
@@ -360,7 +359,7 @@ def down(
     if cluster_name is not None and Path(cluster_name).suffix in (".yaml", ".yml"):
         plan = read_deployment(Path(cluster_name), to_stop=True)
         with open_site(plan, engines=engine, security=access_of(read_settings())) as site:
-            hosts = take_down(site, volumes=volumes, on_progress=say)
+            hosts = take_down(site, volumes=volumes)
         show([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
         return EXIT_OK
     if engine or volumes:

@@ -187,7 +187,7 @@ def deploy(
     say(f"note: the ports are open on all addresses of the hosts. {open_port_risk(plan.deployment.version)}")
     with open_site(plan, engines=engine, security=security, folder=folder, force=force) as site:
         try:
-            result = roll_out(site, spec, on_progress=say, pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout)
+            result = roll_out(site, spec, pull=pull, remove=remove, dry_run=dry_run, timeout_s=timeout)
         except KeyboardInterrupt as error:
             raise StoppedError(
                 "interrupted; processes already started on the hosts are still running",
@@ -251,11 +251,10 @@ def upgrade(
     security = access_of(read_settings(client_config=client_config, timeout_s=timeout))  # also checks --timeout
     with open_site(upgrade.deployment_plan, engines=engine, security=security) as site:
         try:
-            review = partial(upgrade.review, dry_run=dry_run, on_progress=say)
+            review = partial(upgrade.review, dry_run=dry_run)
             result = roll_out(
                 site,
                 spec,
-                on_progress=say,
                 pull=pull,
                 dry_run=dry_run,
                 timeout_s=timeout,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import asdict, dataclass, replace
@@ -14,7 +15,7 @@ import typer
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Trust, Verbose
-from rmqkit.cli.output import progress_printer, say, show, show_json
+from rmqkit.cli.output import show, show_json
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
@@ -26,6 +27,8 @@ from rmqkit.runs.recorder import OnResult, RunRecorder
 from rmqkit.runs.rehearsal import Rehearsal
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.start import run_plan
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +92,7 @@ def rehearse(
     """
     from rmqkit.ops.upgrade import read_own_settings  # noqa: PLC0415 - the other commands need none of it
 
-    own = read_own_settings(file, say=say) if file else {}
+    own = read_own_settings(file) if file else {}
     if not version and "version" not in own:
         raise UsageError("--from is missing", hint="name the version that you run now, such as --from 4.9.8")
     # A plan cannot tell whether a number is its default or was asked for.
@@ -169,11 +172,11 @@ def _run(
         def on_result(cluster: Cluster, result: RunResult) -> None:
             _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
             if is_chaos or result.verdict.status is not VerdictStatus.PASSED:
-                say(f"to repeat this run: {repeat(recorder)}")
-            recorder.on_progress(last_step)
+                logger.warning("to repeat this run: %s", repeat(recorder))
+            logger.info(last_step)
 
         if is_chaos:
-            recorder.on_progress(f"to repeat this run: {repeat(recorder)}")
+            logger.info("to repeat this run: %s", repeat(recorder))
         try:
             yield on_result
         except Exception as error:
@@ -185,7 +188,7 @@ def _run(
                 draw_page(recorder.saved)
 
     saving = {"folder": output.report, "history_folder": output.history, "argv": output.context.obj}
-    return run(**saving, say=say, on_progress=progress_printer(), watch=watch).verdict.exit_code
+    return run(**saving, watch=watch).verdict.exit_code
 
 
 def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose: bool) -> None:

@@ -221,7 +221,6 @@ def _run(
         folder=output.report,
         history_folder=output.history,
         argv=output.context.obj,
-        say=say,
         on_result=show_result,
         on_saved=draw_page,
     )

@@ -8,8 +8,7 @@ import re
 import shutil
 import sys
 import textwrap
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import zip_longest
 from typing import Any, TextIO
@@ -76,24 +75,6 @@ class LossyStream:
 def say(text: str) -> None:
     """Print progress on standard error."""
     print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
-
-
-def progress_printer() -> Callable[[str], None]:
-    """Return a function that prints each step with the seconds since this call."""
-    started = time.monotonic()
-    return lambda text: say(f"[{time.monotonic() - started:6.1f} s] {text}")
-
-
-@contextmanager
-def live(name: str) -> Iterator[Callable[[str], None]]:
-    """Show the current step of one of many runs on one line of the terminal, until the run is over."""
-    if not sys.stderr.isatty():
-        yield lambda _text: None
-        return
-    from rich.console import Console  # noqa: PLC0415 - costs 80 ms
-
-    with Console(stderr=True, highlight=False, markup=False).status(name) as status:
-        yield lambda text: status.update(f"{name}: {text}")
 
 
 def show(lines: Sequence[str]) -> bool:

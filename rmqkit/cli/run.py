@@ -20,13 +20,13 @@ from rmqkit.cli.output import (
     EXIT_FAILED,
     EXIT_INCONCLUSIVE,
     EXIT_OK,
-    progress_printer,
     say,
     show,
     show_json,
     show_unwrapped,
     table,
 )
+from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import append_markdown, check_markdown_file
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import MachineError, marked_breaks
@@ -60,16 +60,17 @@ def run(
     report = report and prepare_report(report)
     shows_output = verbose or not plan.faults
     # The files go to their folder at the end, because the command may delete it, as `mvn clean` does.
-    with sigterm_as_exception(), artifact_folder() as files:
+    with (
+        sigterm_as_exception(),
+        artifact_folder() as files,
+        showing_details("rmqkit.services.command", enabled=shows_output),
+    ):
         runner = TrialRunner(
             argv=command,
             sandbox=sandbox,
             plan=plan,
             folder=files.folder,
             serve=_serve,
-            say=say,
-            on_progress=progress_printer(),
-            on_line=say if shows_output else lambda _line: None,
         )
         results = runner.results
         try:
@@ -120,5 +121,5 @@ def _save(results: TrialResults, attempts: Path, preferred: Path | None) -> None
             shutil.copytree(attempt, folder / attempt.name)
         return folder / list(texts)[-1]
 
-    if written := write_with_fallback(write, preferred, name=timestamped_name(f"run-{os.getpid()}"), say=say):
+    if written := write_with_fallback(write, preferred, name=timestamped_name(f"run-{os.getpid()}")):
         say(f"report: {written[1]}")

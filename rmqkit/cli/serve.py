@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import signal
 import threading
@@ -14,9 +15,11 @@ from typing import Annotated
 import typer
 
 from rmqkit.api import serve_api
-from rmqkit.cli.output import EXIT_OK, progress_printer, say, show_unwrapped
+from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import sigterm_as_exception
+
+logger = logging.getLogger(__name__)
 
 
 def serve(
@@ -28,19 +31,18 @@ def serve(
     ] = False,
 ) -> int:
     """Prints the addresses and the token as one line of JSON, and runs until Ctrl-C. See docs/http-api.md."""
-    on_progress = progress_printer()
     ending = threading.Event()
     with sigterm_as_exception():
         if until_stdin_closes:
             threading.Thread(target=_watch_stdin, args=(ending,), name="rmqkit-stdin", daemon=True).start()
-        with start_sandbox(plan, say=say, on_progress=on_progress) as cluster, serve_api(cluster, port=port) as api:
+        with start_sandbox(plan) as cluster, serve_api(cluster, port=port) as api:
             with suppress(KeyboardInterrupt):
-                on_progress(f"ready; master address: {api.addresses.addressing}")
+                logger.info("ready; master address: %s", api.addresses.addressing)
                 show_unwrapped([json.dumps({"url": api.url, "token": api.token, **asdict(api.addresses)})])
                 while True:
                     time.sleep(1)  # not signal.pause, which misses a signal that another thread receives
             ending.set()
-            on_progress("taking the cluster down")
+            logger.info("taking the cluster down")
     return EXIT_OK
 
 

@@ -9,7 +9,8 @@ from typing import Annotated
 import typer
 
 from rmqkit.cli.options import AsJson, BackendName, Trust, duration
-from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, live, progress_printer, say, show, show_json
+from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_OK, show, show_json
+from rmqkit.cli.progress import showing_outline
 from rmqkit.errors import marked_breaks, plural
 from rmqkit.runs.options import command_line
 from rmqkit.runs.shrink import DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S, DEFAULT_REPEAT, ShrinkResult, shrink_run
@@ -50,17 +51,20 @@ def shrink(
             lines += [] if result.finished else [f"not finished; to continue: {again}"]
         show(lines)
 
-    result = shrink_run(
-        directory,
-        repeat=repeat,
-        max_runs=max_runs,
-        max_time_s=max_time,
-        backend=backend,
-        trust=trust,
-        argv=context.obj,
-        say=say,
-        on_progress=progress_printer(),
-        live=live,
-        on_end=show_result,  # also after Ctrl-C, because the runs took a long time
-    )
+    results: list[ShrinkResult] = []
+    try:
+        with showing_outline("rmqkit.runs.shrink"):
+            result = shrink_run(
+                directory,
+                repeat=repeat,
+                max_runs=max_runs,
+                max_time_s=max_time,
+                backend=backend,
+                trust=trust,
+                argv=context.obj,
+                on_end=results.append,
+            )
+    finally:
+        if results:  # also after Ctrl-C, because the runs took a long time
+            show_result(results[0])
     return EXIT_OK if result.failures else EXIT_INCONCLUSIVE

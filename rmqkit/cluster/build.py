@@ -4,30 +4,29 @@ from __future__ import annotations
 
 import difflib
 import json
+import logging
 import os
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from rmqkit.errors import ImageError, RmqkitError, UsageError, without_secrets
 from rmqkit.resources import Closing, images_dir, keep_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.spec.versions import unavailable_reason
 
-E = TypeVar("E", bound=RmqkitError)
+logger = logging.getLogger(__name__)
 
-OnLine: TypeAlias = Callable[[str], None]
-"""A callback for each line of a build's output."""
+
+E = TypeVar("E", bound=RmqkitError)
 
 BUILD_INFO_PATH = "/opt/rocketmq/BUILD-INFO.json"
 
@@ -85,10 +84,6 @@ class BuildInfo:
             f"{self.version}: RocketMQ {self.rocketmq_version} from {sources}, "
             f"DLedger {self.dledger_version} ({self.facts.get('dledger_source', '?')}){f', JDK {jdk}' if jdk else ''}"
         )
-
-
-def ignore(_line: str) -> None:
-    """Do nothing with a line of output."""
 
 
 REPOSITORY = "rmqkit/rocketmq"
@@ -295,11 +290,14 @@ def build_failure(kind: type[E], what: str, lines: Sequence[str], *, log: Path) 
 
 
 class BuildLog(Closing):
-    """The output of a build: its last lines, and a file with all of them, which is removed unless it is kept."""
+    """The output of a build: its last lines, and a file with all of them, which is removed unless it is kept.
 
-    def __init__(self, on_line: OnLine) -> None:
+    It logs the build's progress, or every line if the level DEBUG is enabled.
+    """
+
+    def __init__(self) -> None:
         self.last_lines: deque[str] = deque(maxlen=400)
-        self._on_line = on_line
+        self._progress = SparseProgress()
         descriptor, name = tempfile.mkstemp(prefix=temp_prefix(), suffix=".log")
         self._path, self._file = Path(name), os.fdopen(descriptor, "w", encoding="utf-8")
 
@@ -307,7 +305,13 @@ class BuildLog(Closing):
         line = without_secrets(line)  # Maven prints the URL of each download
         self._file.write(f"{line}\n")
         self.last_lines.append(line)
-        self._on_line(line)
+        if logger.isEnabledFor(logging.DEBUG):
+            logger.debug(line)
+        elif message := script_message(line):
+            logger.info(message)
+        elif module := module_of(line):
+            name, number, count = module
+            self._progress.log(f"module {number} of {count}: {name}")
 
     def keep(self) -> Path:
         """Close the file and keep it. Returns its path."""
@@ -321,16 +325,25 @@ class BuildLog(Closing):
             self._path.unlink(missing_ok=True)
 
 
-PROGRESS_INTERVAL_S: Final = 30.0
-"""Without a progress bar, the current Maven module is printed after this time without output."""
+PROGRESS_INTERVAL_S: Final = 5.0
+
+
+class SparseProgress:
+    """Logs at most one of many short steps in each ``PROGRESS_INTERVAL_S``."""
+
+    def __init__(self) -> None:
+        self._logged_at = time.monotonic()
+
+    def log(self, step: str) -> None:
+        if time.monotonic() - self._logged_at >= PROGRESS_INTERVAL_S:
+            logger.info(step)
+            self._logged_at = time.monotonic()
+
 
 # A line of `docker build --progress=plain`: the step's number, the time in seconds, and the output.
 _SCRIPT_LINE = re.compile(r"#\d+ \d+\.\d+ \[rmqkit\] ")
-# Maven prints this for each module, with a counter unless the project has only one module. Downloads of jars do, too.
-_MODULE = re.compile(
-    r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] (?:Building|Downloaded) (?!\w+: )(\S.*?)(?:\s+\[(\d+)/(\d+)\])?\s*$"
-)
-_MODULE_DONE = re.compile(r"\[INFO\] BUILD (SUCCESS|FAILURE)")
+# Maven prints this for each module, with a counter unless the project has only one module.
+_MODULE = re.compile(r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] Building (?!\w+: )(\S.*?)(?:\s+\[(\d+)/(\d+)\])?\s*$")
 
 
 def script_message(line: str) -> str:
@@ -347,53 +360,3 @@ def module_of(line: str) -> tuple[str, int, int] | None:
     """Return the name, number and total of the Maven module that starts with this line; None for any other line."""
     match = _MODULE.match(line)
     return (match[1], int(match[2] or 1), int(match[3] or 1)) if match else None
-
-
-@contextmanager
-def build_progress(say: Callable[[str], None], *, verbose: bool = False, bar: bool = True) -> Iterator[OnLine]:
-    """Yield a function that takes each line of a build's output and shows the progress.
-
-    On a terminal and with ``bar``, this is a progress bar on standard error. Otherwise ``say`` is called with the
-    important lines, or with all lines if ``verbose``.
-    """
-    if verbose:
-        yield say
-        return
-    if not (bar and sys.stderr.isatty()):
-        yield _print_progress(say)
-        return
-    from rich.console import Console  # noqa: PLC0415 - costs 80 ms
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415
-
-    columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        # The build fetches the sources first, which takes an unknown time.
-        task = progress.add_task("fetching sources", total=None)
-
-        def on_line(line: str) -> None:
-            if message := script_message(line):
-                progress.console.print(f"  {message}", markup=False, highlight=False, soft_wrap=True)
-            elif module := module_of(line):
-                name, number, count = module
-                progress.update(task, description=name, completed=number - 1, total=count)
-            elif _MODULE_DONE.search(line):
-                progress.update(task, completed=progress.tasks[0].total or 0)
-
-        yield on_line
-
-
-def _print_progress(say: Callable[[str], None]) -> OnLine:
-    last = time.monotonic()
-
-    def on_line(line: str) -> None:
-        nonlocal last
-        message, module = script_message(line), module_of(line)
-        if not message and module and time.monotonic() - last > PROGRESS_INTERVAL_S:
-            name, number, count = module
-            kind = "file" if name.endswith((".jar", ".zip")) else "module"
-            message = f"{kind} {number} of {count}: {name}"
-        if message:
-            say(f"  {message}")
-            last = time.monotonic()
-
-    return on_line

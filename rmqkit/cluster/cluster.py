@@ -43,6 +43,8 @@ from rmqkit.waiting import Pending, wait_until
 if TYPE_CHECKING:
     from rmqkit.interceptor.server import Interceptor
 
+logger = logging.getLogger(__name__)
+
 
 @dataclass(frozen=True, slots=True)
 class StartTimes:
@@ -166,7 +168,7 @@ class Cluster:
             written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
             cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - started_at))
-            verify_access_control(spec, security, timeout_s=timeout_s, warn=logging.getLogger("rmqkit").warning)
+            verify_access_control(spec, security, timeout_s=timeout_s)
             if spec.proxy_port is not None:
                 cluster.start_process(PROXY_SERVICE)
                 cluster.wait_ready()
@@ -566,7 +568,7 @@ class Cluster:
 
     def _restart_out_of_sync(self, peer: Peer) -> None:
         reason = installed_paths("it is still not in the SyncStateSet, probably because of a bug (docs/known-bugs.md)")
-        logging.getLogger("rmqkit").warning("restarting %s: %s", peer, reason)
+        logger.warning("restarting %s: %s", peer, reason)
         with signals_deferred():  # Ctrl-C in between would leave the peer down in a cluster that keeps running
             # SIGTERM first: a broker that is killed soon after truncating its log can lose messages (rocketmq #10666).
             with suppress(EngineError):  # the peer may have exited

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Address
 from typing import Final
@@ -12,7 +13,6 @@ from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
-from rmqkit.cluster.start import print_to_stderr
 from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
@@ -23,6 +23,9 @@ from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
 from rmqkit.timing import FAST
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 _PORTS_PER_SERVER: Final = VIP_OFFSET + 1
 _POLL_INTERVAL_S: Final = 0.1
@@ -36,14 +39,12 @@ def intercept(
     stable_address: bool | None = None,
     advertise: str = LOOPBACK,
     grpc: bool = False,
-    say: Callable[[str], None] = print_to_stderr,
 ) -> Iterator[Interceptor]:
     """Run an interceptor in front of a cluster. During the block, it is also ``cluster.interceptor``.
 
     The traffic of clients that use its ``namesrv_addr`` is recorded in ``history``, and message faults can hit it.
     With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
     timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` starts a proxy for gRPC clients in front of it.
-    ``say`` is called with warnings.
 
     Raises UsageError for an invalid address or a second interceptor, and NotSupportedError for a cluster with TLS.
     """
@@ -56,7 +57,7 @@ def intercept(
         raise NotSupportedError("the interceptor cannot read TLS", hint=hint)
     if not check_advertise(advertise).is_loopback:
         info = cluster.build_info()
-        say(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
+        logger.warning(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
     is_stable = cluster.timing == FAST if stable_address is None else stable_address
     servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
     for group in cluster.peer_set.groups:
@@ -70,9 +71,7 @@ def intercept(
         ]
         has_acl = cluster.security.credentials is not None
         interceptor = stack.enter_context(
-            Interceptor(
-                endpoints, history=history or History(), say=say, access_control=has_acl, tunnel=cluster.security.tunnel
-            )
+            Interceptor(endpoints, history=history or History(), access_control=has_acl, tunnel=cluster.security.tunnel)
         )
         if any(len(endpoint.servers) > 1 for endpoint in endpoints):
             stack.enter_context(_following_masters(cluster, interceptor))

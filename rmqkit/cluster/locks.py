@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import logging
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -12,6 +13,9 @@ from typing import Final
 
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.waiting import Pending, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 LOCK_TIMEOUT_S: Final = 3600.0
 _LOCK_PORTS: Final = range(10_000, 20_000)  # below those of clusters
@@ -35,15 +39,15 @@ def try_lock(name: str) -> socket.socket:
 
 
 @contextmanager
-def locked_on_this_machine(name: str, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
+def locked_on_this_machine(name: str) -> Iterator[None]:
     """Hold a lock that excludes all other processes of this machine, of any user. It needs no file."""
     with ExitStack() as locks:
-        take_lock(lambda: locks.enter_context(try_lock(name)), label=name, on_wait=on_wait)
+        take_lock(lambda: locks.enter_context(try_lock(name)), label=name)
         yield
 
 
-def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], None]) -> None:
-    """Call ``take`` until it gets the lock. ``on_wait`` is called once if another process holds the lock."""
+def take_lock(take: Callable[[], object], *, label: str) -> None:
+    """Call ``take`` until it gets the lock."""
     waiting = False
 
     def attempt() -> bool | Pending:
@@ -54,7 +58,7 @@ def take_lock(take: Callable[[], object], *, label: str, on_wait: Callable[[], N
             if error.errno not in (errno.EWOULDBLOCK, errno.EADDRINUSE):
                 raise
             if not waiting:
-                on_wait()
+                logger.info("waiting for another process: %s", label)
             waiting = True
             return Pending("another process holds it")
         return True

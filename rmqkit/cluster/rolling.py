@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.peers import Peer
@@ -12,6 +13,8 @@ from rmqkit.errors import RemoteError, TransportError, WaitTimeoutError, plural
 from rmqkit.replication import Replication
 from rmqkit.spec.versions import BATCH_PUSH, supports_transfer
 from rmqkit.transport.pool import Requester
+
+logger = logging.getLogger(__name__)
 
 
 def rolling_stage(*, is_broker: bool, leads: bool, unhealthy: bool = False, moves: bool = False) -> tuple[bool, int]:
@@ -58,7 +61,6 @@ def try_leadership_transfer(
     successors: Sequence[Peer],
     *,
     replication: Replication,
-    on_progress: Callable[[str], None],
 ) -> None:
     """Transfer leadership to the first of ``successors`` that can take it.
 
@@ -79,6 +81,10 @@ def try_leadership_transfer(
         except (WaitTimeoutError, RemoteError, TransportError) as error:
             obstacle = error.what
             break
-        on_progress(f"{group.name}: {leader} transferred leadership to {successor} in {time.monotonic() - began:.1f} s")
+        logger.info(
+            "%s: %s transferred leadership to %s in %.1f s", group.name, leader, successor, time.monotonic() - began
+        )
         return
-    on_progress(f"{group.name}: stopping {leader} without a leadership transfer, so an election follows: {obstacle}")
+    logger.info(
+        "%s: stopping %s without a leadership transfer, so an election follows: %s", group.name, leader, obstacle
+    )

@@ -7,8 +7,9 @@ containers.
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -33,6 +34,9 @@ from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Pending, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 _LOGGED_ACL_FILE = re.compile(r"(plain acl conf data is :).*")
 _NOT_SECRET = ("", "true", "false", "{}", HIDDEN)
@@ -75,12 +79,11 @@ def verify_access_control(
     security: ClientSecurity,
     *,
     timeout_s: float,
-    warn: Callable[[str], None],
     services: Collection[str] | None = None,
 ) -> None:
     """Check that each broker that should require an account refuses a request without one. Raises ClusterError.
 
-    ``services`` limits the check to these brokers. ``warn`` is called if their access control works, but admits this
+    ``services`` limits the check to these brokers. A warning is logged if their access control works, but admits this
     machine by its address. Raises WaitTimeoutError if a broker does not answer.
     """
     addresses = [
@@ -105,7 +108,7 @@ def verify_access_control(
             "see docs/security.md",
         )
     if admitting:
-        warn(
+        logger.warning(
             f"clients on this machine need no account at {', '.join(admitting)}, "
             "because globalWhiteRemoteAddresses contains its address"
         )

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import os
-import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Any
@@ -13,7 +13,7 @@ from typing import Any
 from rmqkit.client.access import access_of
 from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
-from rmqkit.cluster.build import ignore, image_name
+from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning
 from rmqkit.errors import UsageError
@@ -22,10 +22,7 @@ from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import FAST
 from rmqkit.transport.connect import NO_SECURITY
 
-
-def print_to_stderr(line: str) -> None:
-    with suppress(OSError):  # progress that cannot be printed must not end a run
-        print(line, file=sys.stderr, flush=True)  # noqa: T201
+logger = logging.getLogger(__name__)
 
 
 @contextmanager
@@ -36,8 +33,6 @@ def start_cluster(
     backend: str | Backend | None = None,
     timeout_s: float | None = None,
     keep: bool = False,
-    say: Callable[[str], None] = print_to_stderr,
-    on_progress: Callable[[str], None] = ignore,
     settings: Settings | None = None,
     if_supported: Mapping[str, Any] = MappingProxyType({}),
     **spec_options: Any,
@@ -51,8 +46,7 @@ def start_cluster(
 
     ``backend`` is ``docker``, ``process``, ``auto`` (Docker if it is running, else Java processes) or an open backend.
     ``timeout_s`` limits each wait. With ``keep``, the cluster keeps running if the block ends without an error.
-    ``say`` is called with the progress of a build, and with a warning if other machines can reach the cluster.
-    ``on_progress`` is called when the start begins.
+    Progress goes to the logger ``rmqkit``, and so does a warning if other machines can reach the cluster.
 
     The ``RMQKIT_*`` environment variables set the default version, mode, timing, backend and timeout, and configure
     builds and Java. Others, such as ``RMQKIT_KEEP``, ``RMQKIT_NAMESRV`` and the credentials, have no effect here.
@@ -71,17 +65,17 @@ def start_cluster(
     planned = spec or ClusterSpec.local(**{"base_port": FIRST_PORT, **options})
     with nullcontext(opened) if opened else connect_backend(settings, planned.version) as chosen:
         if planned.image_ref == image_name(planned.version):  # rmqkit cannot build any other image
-            build_if_missing(replace(settings, version=planned.version), backend=chosen, say=say)
+            build_if_missing(replace(settings, version=planned.version), backend=chosen)
         for option, value in if_supported.items():
             if chosen.supports(Feature.DISKS if option == "store" else Feature.CONTAINERS):
                 options.setdefault(option, value)
-        on_progress(f"starting a cluster of {chosen.describe(planned.version)}")
+        logger.info("starting a cluster of %s", chosen.describe(planned.version))
         with Cluster.start(
             spec, backend=chosen, timeout_s=settings.timeout_s, keep=keep, spec_overrides={} if spec else options
         ) as cluster:
             if addresses := chosen.open_addresses(cluster.name):
                 info = cluster.build_info()
-                say(exposure_warning(addresses, info.rocketmq_version if info else planned.version))
+                logger.warning(exposure_warning(addresses, info.rocketmq_version if info else planned.version))
             yield cluster
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from collections import Counter
@@ -38,6 +39,9 @@ from rmqkit.history.history import (
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 T = TypeVar("T")
 WATCH_INTERVAL_S = 0.02
@@ -309,14 +313,13 @@ def inject(
     timeout_s: float | None = None,
     watch: bool = False,
     failover: bool = False,
-    on_event: Callable[[str], None] = lambda _text: None,
     wait: bool = True,
 ) -> Iterator[Injection]:
     """Inject a fault into a healthy cluster, revert it at the end of the block, and wait for the recovery.
 
     Every step is recorded in ``history``. ``watch`` also records each change of leader, which sends up to 50 requests
     per second to each process. With ``failover`` the block starts when a new leader has acknowledged a message; until
-    then changes of leader are recorded, and ``on_event`` is called with a line of text for each event. ``timeout_s``
+    then changes of leader are recorded, and each step of a failover is logged. ``timeout_s``
     limits the failover and the recovery separately. Without ``wait``, the next fault or ``Cluster.wait_recovered``
     waits for the recovery.
 
@@ -346,7 +349,7 @@ def inject(
                 # A host may have no leader at all. Other faults of followers can cause an election.
                 hit = [leader.group for leader in leaders if leader in targets]
                 if hit or not getattr(fault, "target", "").startswith(HOST):
-                    _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s, on_event=on_event)
+                    _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s)
             yield injection
             injection.wait_before_revert(cluster)
         for group in groups if wait else []:
@@ -391,7 +394,6 @@ def kill_leader(
     group: str | None = None,
     history: History | None = None,
     timeout_s: float | None = None,
-    on_event: Callable[[str], None] = lambda _text: None,
     wait: bool = True,
 ) -> AbstractContextManager[Injection]:
     """Kill the leader of ``group`` with SIGKILL. The block starts when its successor has acknowledged a message.
@@ -399,7 +401,7 @@ def kill_leader(
     At the end the killed peer is started again. See :func:`inject` for the parameters and the errors.
     """
     fault = Kill("leader", group=group)
-    return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, on_event=on_event, wait=wait)
+    return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, wait=wait)
 
 
 def stop_leader(
@@ -408,12 +410,11 @@ def stop_leader(
     group: str | None = None,
     history: History | None = None,
     timeout_s: float | None = None,
-    on_event: Callable[[str], None] = lambda _text: None,
     wait: bool = True,
 ) -> AbstractContextManager[Injection]:
     """Stop the leader of ``group`` with SIGTERM; otherwise the same as :func:`kill_leader`."""
     fault = Stop("leader", group=group)
-    return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, on_event=on_event, wait=wait)
+    return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, wait=wait)
 
 
 def _wait_failover(
@@ -423,7 +424,6 @@ def _wait_failover(
     *,
     groups: Sequence[str],
     timeout_s: float | None,
-    on_event: Callable[[str], None],
 ) -> None:
     """Wait until a new leader serves, is registered and has acknowledged a message. Then stop watching.
 
@@ -437,7 +437,7 @@ def _wait_failover(
         nonlocal reported
         while reported < len(injection.events):
             event = injection.events[reported]
-            on_event(f"{injection.seconds(event):.3f} s: {event}")
+            logger.info("  %.3f s: %s", injection.seconds(event), event)
             reported += 1
 
     def probe() -> bool | Pending:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -84,8 +83,7 @@ class Upgrade(Fault):
         changed = [view.peer.id for view in group.peers if cluster.version_of(view.peer.service) == self.version]
         successors = transfer_targets(group, stopping={peer.id}, changed=changed)
         if successors and not replication.lossy_transfer:
-            log = logging.getLogger("rmqkit").warning
-            try_leadership_transfer(cluster.pool, group, successors, replication=replication, on_progress=log)
+            try_leadership_transfer(cluster.pool, group, successors, replication=replication)
             cluster.wait_caught_up(peer.group)
         return bool(successors and replication.lossy_transfer)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import struct
 import threading
@@ -25,6 +26,9 @@ from rmqkit.signals import signals_deferred
 from rmqkit.transport.connect import Tunnel, parse_address
 from rmqkit.waiting import Pending, wait_until
 
+logger = logging.getLogger(__name__)
+
+
 T = TypeVar("T")
 
 NAMESRV_VARIABLES: Final = ("NAMESRV_ADDR", "ROCKETMQ_NAME_SERVER", "SPRING_CLOUD_STREAM_ROCKETMQ_BINDER_NAME_SERVER")
@@ -40,7 +44,7 @@ _MAX_WARNINGS: Final = 10
 class Interceptor(Closing):
     """Stands between clients and a cluster. Get one from ``intercept``. Any thread may call its methods.
 
-    ``say`` is called with the reason if a connection is closed because its bytes cannot be read.
+    It logs a warning if a connection is closed because its bytes cannot be read.
     """
 
     def __init__(
@@ -48,7 +52,6 @@ class Interceptor(Closing):
         endpoints: Sequence[Endpoint],
         *,
         history: History,
-        say: Callable[[str], None],
         access_control: bool = False,
         tunnel: Tunnel | None = None,
     ) -> None:
@@ -62,7 +65,7 @@ class Interceptor(Closing):
         self._dispatcher = Dispatcher(endpoints, self._loop, history)
         self._shared, self._groups = self._dispatcher.shared, self._dispatcher.groups
         self._shared.checks_signatures = access_control
-        self._listeners = [_Listener(endpoint, self._dispatcher, say, tunnel) for endpoint in endpoints]
+        self._listeners = [_Listener(endpoint, self._dispatcher, tunnel) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
         self._thread.start()
         try:
@@ -279,13 +282,10 @@ class _Socket(asyncio.Protocol):
 class _Listener:
     """Accepts the clients of one endpoint, and gives each its own connection to the server."""
 
-    def __init__(
-        self, endpoint: Endpoint, dispatcher: Dispatcher, say: Callable[[str], None], tunnel: Tunnel | None
-    ) -> None:
+    def __init__(self, endpoint: Endpoint, dispatcher: Dispatcher, tunnel: Tunnel | None) -> None:
         self.endpoint = endpoint
         self._tunnel = tunnel
         self._dispatcher = dispatcher
-        self._say = say
         self._warnings: set[str] = set()
         self._server_address = endpoint.servers[0]
         self._ports: list[asyncio.Server] = []
@@ -408,4 +408,4 @@ class _Listener:
             client.reset()
             if reason not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
                 self._warnings.add(reason)
-                self._say(f"warning: the interceptor closed a connection: {printable(reason)}")
+                logger.warning("warning: the interceptor closed a connection: %s", printable(reason))

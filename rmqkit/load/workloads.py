@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -28,6 +29,9 @@ from rmqkit.protocol.messages import StoredMessage
 from rmqkit.transport.connect import ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
+
+logger = logging.getLogger(__name__)
+
 
 QUEUES: Final = 8
 ALL: Final = "all"
@@ -436,7 +440,6 @@ def supported_workloads(
     config: Mapping[str, str],
     *,
     driver: str = BUILT_IN,
-    say: Callable[[str], None] = lambda _text: None,
 ) -> list[type[Workload]]:
     """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one is an error."""
     if driver == GRPC and (needs := Pop.unsupported_reason(version, config)):
@@ -447,7 +450,7 @@ def supported_workloads(
         if not (needs := other_driver or kind.unsupported_reason(version, config)):
             supported.append(kind)
         elif names == ALL:
-            say(f"the workload {kind.name} is left out: it needs {needs}")
+            logger.warning("the workload %s is left out: it needs %s", kind.name, needs)
         else:
             raise NotSupportedError(f"the workload {kind.name} needs {needs}")
     return supported
@@ -456,10 +459,10 @@ def supported_workloads(
 class Workloads:
     """The clients of several workloads. ``timeout_s`` limits each wait."""
 
-    def __init__(self, workloads: Sequence[Workload], *, timeout_s: float, on_progress: Callable[[str], None]) -> None:
+    def __init__(self, workloads: Sequence[Workload], *, timeout_s: float) -> None:
         self.workloads, self.clients = workloads, workloads[0].clients
         self.topics = [topic for workload in workloads for topic in workload.topics]
-        self._timeout_s, self._on_progress = timeout_s, on_progress
+        self._timeout_s = timeout_s
         self._senders: list[SteadyTraffic] = []
         self._consumers: list[SteadyConsumer] = []
 
@@ -505,7 +508,7 @@ class Workloads:
                 yield
                 deadline = Deadline.after(self._timeout_s)
                 if not all(sender.wait_all_served(timeout_s=max(deadline.left_s, 1)) for sender in self._senders):
-                    self._on_progress(f"some clients are still not served after {self._timeout_s:g} s")
+                    logger.info("some clients are still not served after %g s", self._timeout_s)
             finally:
                 for sender in self._senders:
                     sender.stop()
@@ -571,11 +574,11 @@ class Workloads:
             if not (waiting := [workload for workload in self.workloads if self._consumers and workload.outstanding]):
                 return
             limit_s = min(max(workload.wait_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
-            self._on_progress(f"waiting up to {limit_s:g} s for the messages that the brokers hold back")
+            logger.info("waiting up to %g s for the messages that the brokers hold back", limit_s)
             try:
                 wait_until(probe, label="every message has arrived", timeout_s=limit_s, interval_s=1)
             except WaitTimeoutError as error:
-                self._on_progress(f"messages that did not arrive: {error.last_seen}")
+                logger.info("messages that did not arrive: %s", error.last_seen)
             # An official client may be stuck for minutes. If it has only just come back, its retries are not due yet.
             if all(time.monotonic() - item.finished_s >= item.clients.recovery_s for item in waiting):
                 return
@@ -585,4 +588,4 @@ class Workloads:
         since_s, deadline = time.monotonic(), Deadline.after(self._timeout_s)
         for consumer in self._consumers:
             if not consumer.drain(timeout_s=max(deadline.left_s, 1), since_s=since_s):
-                self._on_progress(f"{consumer.consumer_group} did not receive everything in time")
+                logger.info("%s did not receive everything in time", consumer.consumer_group)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -59,6 +60,9 @@ from rmqkit.spec.layout import HA_OFFSET, VIP_OFFSET
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
+logger = logging.getLogger(__name__)
+
+
 LEADER_TIMEOUT_S: Final = 30.0
 """Longer than an election takes."""
 
@@ -77,7 +81,6 @@ class HealthMonitor:
     inventory: HostInventory
     changes: Sequence[Change]
     timeout_s: float
-    on_progress: Callable[[str], None]
     serving_at_start: Collection[str] = ()
     """The groups that had a leader before the first step."""
 
@@ -194,9 +197,7 @@ class HealthMonitor:
     def verify_access_control(self, changes: Sequence[Change]) -> None:
         """Raise ClusterError if one of these brokers should require an account, but serves clients without one."""
         site, services = self.site, [change.service for change in changes if change.desired is not None]
-        verify_access_control(
-            site.plan.spec, site.security, services=services, timeout_s=self.timeout_s, warn=self.on_progress
-        )
+        verify_access_control(site.plan.spec, site.security, services=services, timeout_s=self.timeout_s)
 
     def wait_after(self, batch: Batch) -> None:
         """Wait until the groups of ``batch`` are healthy, except for peers that their leader cannot reach yet."""
@@ -346,7 +347,7 @@ class HealthMonitor:
             if behind and lag_tracker.is_overdue(group.name) and group.name not in hints:
                 hint = f"{group.name}: {refill_hint(group, behind, list(self.nameservers))}"
                 if not self.may_send:
-                    self.on_progress(hint)
+                    logger.info(hint)
                 if not self.may_send or trigger_replication(self.pool, group):  # a new leader may refuse it at first
                     hints[group.name] = hint
             return [f"{group.name}: {line}" for line in describe_behind(behind)]
@@ -441,9 +442,7 @@ def _is_excused(group: GroupStatus, peer: str, excused: ProcessKeys) -> bool:
     return (group.name, peer) in excused and not leads
 
 
-def create_stores(
-    site: Site, changes: Iterable[Change], *, on_progress: Callable[[str], None]
-) -> frozenset[ProcessKey]:
+def create_stores(site: Site, changes: Iterable[Change]) -> frozenset[ProcessKey]:
     """Create missing store directories, and return all processes that start with an empty store.
 
     Hosts on which every store stays where it is are not asked. Raises MachineError if a directory belongs to another
@@ -466,7 +465,7 @@ def create_stores(
             users = {store: int(process.user) for store, process in places.items()}
             new = set(prepare_stores(engine, users, image=site.plan.spec.image_ref))
             for store in sorted(new):
-                on_progress(f"{host.name}: {store} starts empty")
+                logger.info("%s: %s starts empty", host.name, store)
         empty.update(places[store].key for store in new)
     return frozenset(empty)
 
@@ -648,7 +647,6 @@ def roll_out(
     site: Site,
     spec_file: Path,
     *,
-    on_progress: Callable[[str], None],
     pull: bool = False,
     remove: bool = False,
     dry_run: bool = False,
@@ -671,10 +669,10 @@ def roll_out(
     text = read_text(spec_file) if spec_text is None else spec_text
     snapshot = build_snapshot([Document(str(spec_file), FileKind.SPEC, text)])
     for line in _warnings_or_raise(diagnose(snapshot), where=str(spec_file)):
-        on_progress(line)
+        logger.info(line)
     inventory = fetch_inventory(site).require_all()
     inventory.refuse_foreign(site.project)
-    on_progress(f"connected to {plural(len(site.engines), 'engine')}: {', '.join(site.engines)}")
+    logger.info("connected to %s: %s", plural(len(site.engines), "engine"), ", ".join(site.engines))
     image, engines = site.plan.spec.image_ref, list(site.engines.values())
     transfer = None
     images: Mapping[str, str] = {}
@@ -682,7 +680,7 @@ def roll_out(
         transfer = plan_image_transfer(image, engines)
         images = transfer.image_ids
     elif not dry_run:
-        images = pull_image(image, engines, on_progress=on_progress)
+        images = pull_image(image, engines)
     all_changes = compare(inventory.desired, inventory.present, images)
     not_removed = tuple(change for change in all_changes if change.action is Action.REMOVE and not remove)
     changes = tuple(change for change in all_changes if change not in not_removed)
@@ -696,16 +694,16 @@ def roll_out(
                 hint="a broker stays where it is if `on` of its group names that host, and moves with --remove; for "
                 "a different number of peers, create a new group and let clients drain the old one",
             )
-        monitor = HealthMonitor(site, pool, inventory, changes, timeout_s=timeout_s, on_progress=on_progress)
+        monitor = HealthMonitor(site, pool, inventory, changes, timeout_s=timeout_s)
         rollback = "deploy the specification as it was before" if review is None else review(plan_rollout(monitor))
         if dry_run:
             return DeployResult(changes, image_targets, None, not_removed)
         if transfer is not None:
-            transfer_image(transfer, on_progress=on_progress)
+            transfer_image(transfer)
         if image_targets or pull:
             _check_nothing_started(site, since=inventory)
         for line in examine_hosts(site, snapshot, inventory.hosts, changes, where=str(spec_file)):
-            on_progress(line)
+            logger.info(line)
         return DeployResult(changes, image_targets, _apply_batches(monitor, rollback=rollback), not_removed)
 
 
@@ -733,11 +731,11 @@ def plan_rollout(monitor: HealthMonitor) -> RolloutPlan:
 
 def _apply_batches(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     """Make the changes batch by batch, and wait until the cluster is healthy."""
-    planned, on_progress = plan_rollout(monitor).batches, monitor.on_progress
+    planned = plan_rollout(monitor).batches
     for change in monitor.changes:
         if change.action is not Action.KEEP:
-            on_progress(str(change))
-    empty = create_stores(monitor.site, monitor.changes, on_progress=on_progress)
+            logger.info(str(change))
+    empty = create_stores(monitor.site, monitor.changes)
     group_sizes = {group.name: len(group.peers) for group in monitor.site.plan.spec.groups}
     if abandoned := abandoned_stores(planned, empty, group_sizes):
         raise UsageError(
@@ -750,7 +748,7 @@ def _apply_batches(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     order = split_for_empty_stores(planned, empty, group_sizes)
     for number, batch in enumerate(order):
         if len(order) > 1:
-            on_progress(f"step {number + 1} of {len(order)}: {batch}")
+            logger.info("step %s of %s: %s", number + 1, len(order), batch)
         try:
             _apply_batch(monitor, batch)
         except RmqkitError as error:
@@ -766,7 +764,7 @@ def _apply_batches(monitor: HealthMonitor, *, rollback: str) -> ClusterStatus:
     except ClusterError as error:
         error.add_note("The brokers are still running. To stop them, run `rmqkit down` on the specification.")
         raise
-    on_progress(f"all views agree, {time.monotonic() - began:.1f} s after the last step")
+    logger.info("all views agree, %.1f s after the last step", time.monotonic() - began)
     return status
 
 
@@ -788,7 +786,7 @@ def _apply_batch(monitor: HealthMonitor, batch: Batch) -> None:
     # Docker does not restart a container that was killed or stopped. Ctrl-C must wait until it has been replaced.
     with signals_deferred():
         for master in masters:
-            monitor.on_progress(f"{master.group}: kill {master.key.name}, so that another master is elected at once")
+            logger.info(f"{master.group}: kill {master.key.name}, so that another master is elected at once")
             site.engines[master.host].run("kill", master.id, doing=f"kill {master.service}")
         for change in batch.changes:
             if change.action in (Action.MOVE, Action.REMOVE) and (old := change.before) is not None:
@@ -821,9 +819,7 @@ def _replace_leaders(monitor: HealthMonitor, batch: Batch, status: ClusterStatus
         if not successors or group.reported_leader is None:
             continue
         if not replication.lossy_transfer:
-            try_leadership_transfer(
-                monitor.pool, group, successors, replication=replication, on_progress=monitor.on_progress
-            )
+            try_leadership_transfer(monitor.pool, group, successors, replication=replication)
             status = monitor.wait_before(batch)  # also if it failed: the reason may be that the successor has died
         elif master := stopping[group.reported_leader.id]:
             to_kill.append(master)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import tempfile
 import threading
 import time
@@ -35,6 +36,9 @@ from rmqkit.spec.compose import volume_name
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool, Requester
+
+logger = logging.getLogger(__name__)
+
 
 T = TypeVar("T")
 
@@ -496,7 +500,7 @@ def fetch_overview(site: Site, *, status: ClusterStatus | None = None) -> Overvi
     return Overview(tuple(sorted(rows, key=lambda row: order.index(row.host))), status)
 
 
-def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) -> list[str]:
+def take_down(site: Site, *, volumes: bool) -> list[str]:
     """Stop and remove the deployment's containers on every host, and return the hosts that had any.
 
     Stores are kept. ``volumes`` removes named volumes too, but never directories. If one host cannot be reached, the
@@ -520,7 +524,7 @@ def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) 
         if host not in containers:
             return
         if not containers[host] and not volumes:
-            on_progress(f"{host}: no containers of {site.project}")
+            logger.info("%s: no containers of %s", host, site.project)
             return
         try:
             site.down(host, volumes=volumes)
@@ -528,7 +532,7 @@ def take_down(site: Site, *, volumes: bool, on_progress: Callable[[str], None]) 
             errors.append(error)
             return
         stores = "volumes removed" if volumes else "stores kept"
-        on_progress(f"{host}: {plural(len(containers[host]), 'container')} removed, {stores}")
+        logger.info("%s: %s removed, %s", host, plural(len(containers[host]), "container"), stores)
 
     site.map_engines(stop_host)  # in parallel, because a broker takes 5 s to stop
     for further in errors[1:]:
@@ -599,7 +603,7 @@ def plan_image_transfer(image: str, engines: Sequence[Engine]) -> ImageTransfer:
     return ImageTransfer(image, original, source, tuple(engine for engine in engines if engine not in same), ids)
 
 
-def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None]) -> None:
+def transfer_image(transfer: ImageTransfer) -> None:
     """Copy the image to every target, one after the other. Raises ImageError that names the host that failed."""
     image, source = transfer.image, transfer.source
     for target in transfer.targets:
@@ -612,10 +616,10 @@ def transfer_image(transfer: ImageTransfer, *, on_progress: Callable[[str], None
                 details=[f"sent: {transfer.original}", f"there: {arrived}"],
                 hint="does another process use that image name there? Deploy again, or use a registry (--pull)",
             )
-        on_progress(f"{target.host}: image {image} copied from {source.host} in {time.monotonic() - began:.1f} s")
+        logger.info("%s: image %s copied from %s in %.1f s", target.host, image, source.host, time.monotonic() - began)
 
 
-def pull_image(image: str, engines: Sequence[Engine], *, on_progress: Callable[[str], None]) -> dict[str, str]:
+def pull_image(image: str, engines: Sequence[Engine]) -> dict[str, str]:
     """Pull the image on every host. Return host -> image id.
 
     Raises ImageError that names the host that failed, or all ids if the hosts got different images.
@@ -632,7 +636,7 @@ def pull_image(image: str, engines: Sequence[Engine], *, on_progress: Callable[[
                 "copied from this machine",
             )
         images[engine.host] = pulled
-        on_progress(f"{engine.host}: image {image} pulled")
+        logger.info("%s: image %s pulled", engine.host, image)
     ids = {host: pulled.id for host, pulled in images.items()}
     if len({pulled.content for pulled in images.values()}) > 1:
         raise ImageError(

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
-from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,8 @@ from rmqkit.ops.doctor.parsers import read_properties
 from rmqkit.replication import detect_replication
 from rmqkit.resources import replacing
 from rmqkit.spec.versions import with_version
+
+logger = logging.getLogger(__name__)
 
 
 class Upgrade:
@@ -48,13 +50,13 @@ class Upgrade:
         self.deployment_plan: DeploymentPlan = load_deployment(self.text, source=str(spec))
         self.rollback = ""
 
-    def review(self, rollout: RolloutPlan, *, dry_run: bool, on_progress: Callable[[str], None]) -> str:
+    def review(self, rollout: RolloutPlan, *, dry_run: bool) -> str:
         """Report the plan, and return rollback instructions. Raises UsageError if the upgrade is refused."""
         deployment = self.deployment_plan.deployment
         plan = self.upgrade_plan = UpgradePlan(deployment.name, self.version, rollout)
         self.rollback = rollback_command(plan, str(self.spec), preferred=(self.original_version,), engines=self.engines)
         for line in plan.lines() if not dry_run else ():
-            on_progress(line)
+            logger.info(line)
         objections = plan.objections(
             group_sizes={group.name: len(group.peers) for group in self.deployment_plan.spec.groups},
             allow_untested=self.allow_untested,
@@ -69,7 +71,7 @@ class Upgrade:
             )
         if not self.rollback:
             return "tag the previous image with its name again, and upgrade to it"
-        on_progress(f"to roll back at any time: {self.rollback}")
+        logger.info("to roll back at any time: %s", self.rollback)
         return f"`{self.rollback}`"
 
     def save_version(self) -> bool:
@@ -96,7 +98,7 @@ class Upgrade:
         }
 
 
-def read_own_settings(path: Path, *, say: Callable[[str], None]) -> dict[str, Any]:
+def read_own_settings(path: Path) -> dict[str, Any]:
     """Read a ``cluster.yaml`` or ``broker.conf`` for a rehearsal, as arguments of ``ClusterSpec.local``.
 
     The keys in ``config`` and ``nameserver_config`` may still name the user's hosts and paths. Raises UsageError.
@@ -110,9 +112,9 @@ def read_own_settings(path: Path, *, say: Callable[[str], None]) -> dict[str, An
         return {"mode": mode.name, "config": config, "peers": (len(own.peers) or None) if mode.has_raft else None}
     spec = load_deployment(text, source=str(path)).spec
     first = spec.groups[0]
-    say(f"not taken from {path}: hosts, ports, stores, names, memory, JVM options, image, acl and tls")
+    logger.warning("not taken from %s: hosts, ports, stores, names, memory, JVM options, image, acl and tls", path)
     if any((len(g.peers), g.peers[0].config) != (len(first.peers), first.peers[0].config) for g in spec.groups):
-        say(f"every group gets the size and the keys of {first.name}")
+        logger.warning("every group gets the size and the keys of %s", first.name)
     return {
         **{name: getattr(spec, name) for name in ("version", "mode", "timing", "nameserver_config")},
         "config": {**spec.config, **first.peers[0].config},

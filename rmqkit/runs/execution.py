@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import secrets
 import time
@@ -49,9 +50,11 @@ from rmqkit.load import read_back
 from rmqkit.load.official_clients import open_clients
 from rmqkit.load.recording import CommittedOffsets
 from rmqkit.load.workloads import Workloads, supported_workloads
-from rmqkit.runs.plan import OnProgress, RunPlan
+from rmqkit.runs.plan import RunPlan
 from rmqkit.signals import signals_deferred
 from rmqkit.waiting import wait_until
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -148,7 +151,6 @@ def run_schedule(
     *,
     plan: RunPlan = RunPlan(),
     history: History | None = None,
-    on_progress: OnProgress = lambda _text: None,
     on_recorded: Callable[[], object] = lambda: None,
     on_verdict: Callable[[RunResult], object] = lambda _result: None,
 ) -> RunResult:
@@ -178,13 +180,13 @@ def run_schedule(
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, service)
-        on_progress(text)
+        logger.info(text)
 
     with (
         cluster.auto_restart(exited),
         recording_restarts(cluster, history),
-        _nameservers_for_clients(cluster, schedule, history=history, on_progress=on_progress) as servers,
-        _workloads(cluster, servers, group=name, plan=plan, history=history, on_progress=on_progress) as traffic,
+        _nameservers_for_clients(cluster, schedule, history=history) as servers,
+        _workloads(cluster, servers, group=name, plan=plan, history=history) as traffic,
         ExitStack() as consuming,
     ):
         log_starts = _log_starts(cluster, peers)
@@ -196,11 +198,11 @@ def run_schedule(
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             traffic.clients.wait_receiving(timeout_s=cluster.timeout_s)
             traffic.wait_stored_in(groups, cluster.nameservers)
-            injections, not_recovered = _inject_all(cluster, schedule, traffic, history, on_progress)
+            injections, not_recovered = _inject_all(cluster, schedule, traffic, history)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 traffic.wait_stored_in(groups, cluster.nameservers)
-        unread = _read_all_back(cluster, peers, traffic=traffic, history=history, on_progress=on_progress)
+        unread = _read_all_back(cluster, peers, traffic=traffic, history=history)
         with signals_deferred():
             shortened = {item.replica for item in history.ranges if item.log_start}
             hours = (time.monotonic_ns() - history.start_ns) / 3600e9
@@ -218,7 +220,7 @@ def run_schedule(
             result = RunResult(",".join(groups), schedule, tuple(injections), verdict, history, unread)
             on_verdict(result)
         # This must happen before the topic is deleted, because its consume queues are deleted with it.
-        result = replace(result, locations=find_lost(cluster, verdict, history, group=name, on_progress=on_progress))
+        result = replace(result, locations=find_lost(cluster, verdict, history, group=name))
         on_verdict(result)
         if verdict.violations or verdict.doubts:
             result = replace(result, circumstances=read_circumstances(cluster, history, result.locations))
@@ -227,12 +229,12 @@ def run_schedule(
 
 
 def _inject_all(
-    cluster: Cluster, schedule: Schedule, traffic: Workloads, history: History, on_progress: OnProgress
+    cluster: Cluster, schedule: Schedule, traffic: Workloads, history: History
 ) -> tuple[list[Injection], NotReadyError | None]:
     """Inject the faults one by one. If the cluster does not recover from one, stop and also return that error."""
     injections: list[Injection] = []
     for number, step in enumerate(schedule.steps, 1):
-        on_progress(f"{number}/{len(schedule.steps)} {step}")
+        logger.info("%s/%s %s", number, len(schedule.steps), step)
         traffic.run_for(step.gap_s)
         cluster.check_alive()
         try:
@@ -243,19 +245,18 @@ def _inject_all(
                 allow_quorum_loss=step.allow_quorum_loss,
                 watch=True,
                 failover=step.failover,
-                on_event=lambda text: on_progress(f"  {text}"),
             ) as injection:
                 injections.append(injection)
                 traffic.run_for(step.hold_s)
         except NotReadyError as error:
-            on_progress(f"{error.what}; no further faults are injected")
+            logger.info("%s; no further faults are injected", error.what)
             return injections, error
         except ReplacementError as error:
-            on_progress(f"{error.what}; the remaining steps are left out")
+            logger.info("%s; the remaining steps are left out", error.what)
             history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, error.what)
             break
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
-        on_progress(f"{injection}; {hits}{traffic.acknowledged} sends acknowledged so far")
+        logger.info("%s; %s%s sends acknowledged so far", injection, hits, traffic.acknowledged)
     traffic.run_for(schedule.quiet_s)
     return injections, None
 
@@ -266,7 +267,6 @@ def find_lost(
     history: History,
     *,
     group: str | None = None,
-    on_progress: OnProgress = lambda _text: None,
 ) -> LocationReport | None:
     """Search the replicas for lost messages. Returns None if the verdict found none.
 
@@ -275,24 +275,22 @@ def find_lost(
     if not any(violation.kind in LOST for violation in verdict.violations):
         return None
     lost = lost_ids(history)
-    on_progress(f"{plural(len(lost), 'message')} missing; searching every replica and its files")
+    logger.info("%s missing; searching every replica and its files", plural(len(lost), "message"))
     return locate(cluster, lost, history, group=group)
 
 
 @contextmanager
-def _nameservers_for_clients(
-    cluster: Cluster, schedule: Schedule, *, history: History, on_progress: OnProgress
-) -> Iterator[Sequence[str]]:
+def _nameservers_for_clients(cluster: Cluster, schedule: Schedule, *, history: History) -> Iterator[Sequence[str]]:
     """Yield the cluster's NameServers, or those of an interceptor if the schedule needs one."""
     if not schedule.has_message_fault:
         yield cluster.nameservers
         return
-    starting = intercept(cluster, stable_address=False, say=on_progress)  # a stable one would change the outages
+    starting = intercept(cluster, stable_address=False)  # a stable one would change the outages
     with ExitStack() as stack:
         interceptor = cluster.interceptor or stack.enter_context(starting)
         stack.callback(interceptor.record_to, interceptor.history)
         interceptor.record_to(history)
-        on_progress(f"the traffic goes through the interceptor; master address: {interceptor.addressing}")
+        logger.info("the traffic goes through the interceptor; master address: %s", interceptor.addressing)
         yield interceptor.namesrv_addr.split(";")
 
 
@@ -304,7 +302,6 @@ def _workloads(
     group: str | None,
     plan: RunPlan,
     history: History,
-    on_progress: OnProgress,
 ) -> Iterator[Workloads]:
     """Create the topics and consumer groups of the workloads on every replica, and delete them after the block."""
     leader = cluster.broker(wait_leaders(cluster, [group or cluster.peer_set.groups[0]])[0])
@@ -317,7 +314,7 @@ def _workloads(
         what = "a verdict needs to read every replica, but the followers of this cluster refuse reads"
         raise NotSupportedError(what, hint="set slaveReadEnable=true; `rmqkit kill-leader` needs no reads")
     prefix = f"rmqkit_run_{secrets.token_hex(4)}"
-    kinds = supported_workloads(plan.workload, version, config, driver=plan.driver, say=on_progress)
+    kinds = supported_workloads(plan.workload, version, config, driver=plan.driver)
     with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:
         workloads = [kind(prefix, clients=clients, history=history, broker_config=config) for kind in kinds]
         for workload in workloads:
@@ -332,9 +329,9 @@ def _workloads(
                 if settings := clients.group_settings(workload):
                     create_consumer_group(cluster, name, group=group, settings=settings, wait=False)
                 prepare_consumer_group(cluster, name, topic=workload.topic)
-        traffic = Workloads(workloads, timeout_s=cluster.timeout_s, on_progress=on_progress)
+        traffic = Workloads(workloads, timeout_s=cluster.timeout_s)
         created = f"topic {traffic.topics[0]}" if len(traffic.topics) == 1 else f"topics {prefix}_*"
-        on_progress(f"created {created}; waiting until the followers have a copy")
+        logger.info("created %s; waiting until the followers have a copy", created)
         for topic in traffic.topics:
             wait_topic_everywhere(cluster, topic, group=group)
         for workload in filter(clients.group_settings, workloads):
@@ -348,25 +345,24 @@ def _read_all_back(
     *,
     traffic: Workloads,
     history: History,
-    on_progress: OnProgress,
 ) -> dict[str, str]:
     """Wait until the consumers have every message, then read every replica. Returns the unread replicas and why.
 
     A replica that has not caught up is not read, because its missing messages are not lost.
     """
     traffic.settle()
-    on_progress("traffic ended; waiting until every replica has caught up")
+    logger.info("traffic ended; waiting until every replica has caught up")
     unread = {
         cluster.peer_set.name_of(group, peer_id): reason
         for group in dict.fromkeys(peer.group for peer in peers.values())
         for peer_id, reason in _lagging_replicas(cluster, group).items()
     }
     for replica, reason in unread.items():
-        on_progress(f"{replica} has not caught up, and is not read: {reason}")
+        logger.info("%s has not caught up, and is not read: %s", replica, reason)
         history.add_read_end(replica, reached_end=False, reason=reason, address=peers[replica].address or "")
     traffic.drain()
     replicas = {name: peer.address for name, peer in peers.items() if peer.address and name not in unread}
-    on_progress(f"reading {plural(len(replicas), 'replica')} back")
+    logger.info("reading %s back", plural(len(replicas), "replica"))
     for topic in traffic.topics:
         unread |= read_back(cluster.pool, replicas, topic=topic, history=history, id_of=traffic.clients.id_of)
     return unread

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
@@ -22,10 +23,12 @@ from rmqkit.history import History, query_memory
 from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan, prepare_load
 from rmqkit.load.runner import Load, LoadConfig, Progress
 from rmqkit.load.statistics import Summary
-from rmqkit.runs.plan import OnProgress
 from rmqkit.runs.recorder import recording_history, save_run, timestamped_name, unfinished
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
+
+logger = logging.getLogger(__name__)
+
 
 _MIN_CLIENT_THREADS: Final = 32
 """An abandoned send may still occupy a thread of its client."""
@@ -40,7 +43,7 @@ class PlannedKill:
     at_s: float
     group: str | None = None
 
-    def apply(self, cluster: Cluster, load: Load, *, say: OnProgress) -> None:
+    def apply(self, cluster: Cluster, load: Load) -> None:
         """Wait for the time, kill the leader and restart it. The fault is recorded in the load's history.
 
         Raises the errors of :func:`~rmqkit.faults.kill_leader`, and FaultError if the traffic ends earlier.
@@ -48,10 +51,12 @@ class PlannedKill:
         if not load.wait_for(self.at_s):
             what = f"the traffic ended before {self.at_s:g} s: no leader was killed"
             raise FaultError(what, hint="let it run for longer")
-        say("killing the leader")
+        logger.warning("killing the leader")
         with kill_leader(cluster, group=self.group, history=load.history) as failover:
-            say(f"{failover.successor} serves {failover.failover_s:.1f} s later; starting {failover.victim} again")
-        say(f"{failover.victim} has caught up")
+            logger.warning(
+                "%s serves %.1f s later; starting %s again", failover.successor, failover.failover_s, failover.victim
+            )
+        logger.warning("%s has caught up", failover.victim)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +78,7 @@ class LoadRecorder:
     """Executes one load. With a ``folder``, it is saved even after an error or a signal, unless it never began.
 
     ``on_result`` is called before the load is saved, and ``on_saved`` afterwards. ``run_plan`` describes
-    ``history_folder``, ``argv`` and ``say``.
+    ``history_folder`` and ``argv``.
     """
 
     command: str
@@ -83,7 +88,6 @@ class LoadRecorder:
     folder: Path | None
     history_folder: Path | None
     argv: Sequence[str]
-    say: OnProgress
     on_result: Callable[[LoadResult], object]
     on_saved: Callable[[RunFolder | None], object]
 
@@ -126,9 +130,9 @@ class LoadRecorder:
             stack.enter_context(self._consumer_group(pool, target, self.receive.consumer_group, topic=plan.topic))
         kill = None
         if cluster is not None and self.kill is not None:
-            self.say(f"waiting until every follower has copied {plan.topic}")
+            logger.warning("waiting until every follower has copied %s", plan.topic)
             topics.wait_topic_everywhere(cluster, plan.topic, group=self.kill.group)
-            kill = partial(self.kill.apply, cluster, say=self.say)
+            kill = partial(self.kill.apply, cluster)
         # A missing client library is found here, before anything is sent.
         threads = max(send.threads if send else 0, _MIN_CLIENT_THREADS)
         drivers = [name for name in (send.drivers if send else ()) if name != BUILT_IN]
@@ -145,7 +149,7 @@ class LoadRecorder:
         on_progress = stack.enter_context(display)
         history = None if self.folder is None else History()
         if self.history_folder is not None:
-            history = stack.enter_context(recording_history(self.history_folder, self.say))
+            history = stack.enter_context(recording_history(self.history_folder))
         if history is not None:
             for address, group in facts.peers.items():
                 history.add_peer(address, group)
@@ -161,7 +165,9 @@ class LoadRecorder:
             with _attach(target) as cluster:  # first, because the group cannot be deleted without it
                 groups = [group for group in cluster.peer_set.groups if group in lacking]
                 try:
-                    self.say(f"creating consumer group {name} for this load; waiting until the followers have it")
+                    logger.warning(
+                        "creating consumer group %s for this load; waiting until the followers have it", name
+                    )
                     topics.prepare_consumer_group(cluster, name, topic=topic)
                     yield
                 finally:
@@ -177,7 +183,7 @@ class LoadRecorder:
         with signals_deferred():
             summary = record | {"notes": [*record["notes"], *collector.problems]}
             data = {"history": history, "summary": summary, "beside": collector.folder}
-            saved = save_run(self.folder, name=timestamped_name("load"), argv=self.argv, say=self.say, **data)
+            saved = save_run(self.folder, name=timestamped_name("load"), argv=self.argv, **data)
         self.on_saved(saved)
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from itertools import cycle
 from typing import Annotated, Any, Final, Self, get_args, get_origin
@@ -24,9 +24,8 @@ from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, Option, broker_keys,
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 
-OnProgress = Callable[[str], None]
-LiveProgress = Callable[[str], AbstractContextManager[OnProgress]]
-"""Takes the name of one of many runs. During the block, the function that it yields is called with each step."""
+logger = logging.getLogger(__name__)
+
 _DEFAULTS: Final = Settings()
 
 
@@ -217,7 +216,7 @@ class RandomFaults:
         """Return the chosen faults. A control run has none."""
         return () if self.faults == "none" else parse_faults(self.faults, UnderTest.CLUSTER)
 
-    def draw(self, cluster: Cluster, plan: RunPlan, *, on_progress: OnProgress) -> tuple[Self, Schedule]:
+    def draw(self, cluster: Cluster, plan: RunPlan) -> tuple[Self, Schedule]:
         """Return a copy without the faults that the cluster does not support, and its schedule. The seed must be set.
 
         A seed's schedule depends on the faults, so only the copy gives the same schedule on every cluster. Raises
@@ -229,7 +228,7 @@ class RandomFaults:
         group, messages = plan.group, plan.rate * self.duration_s
         supported, left_out = split_supported(cluster, self.choices(), self.seed, group=group, messages=messages)
         for line in left_out:
-            on_progress(line)
+            logger.info(line)
         if not supported:
             what = "this cluster supports none of the chosen faults"
             raise FaultError(what, details=left_out, hint="choose other faults with --faults")
@@ -241,7 +240,7 @@ class RandomFaults:
             if scope in getattr(step.fault, "scopes", ("group",)):
                 unused.discard(scope)
         for scope in sorted(unused):
-            on_progress(f"the scope {scope} is left out: no fault was drawn for it; use a longer --duration")
+            logger.info("the scope %s is left out: no fault was drawn for it; use a longer --duration", scope)
         return replace(self, faults=",".join(choice.name for choice in supported)), schedule
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import shutil
 import sys
@@ -24,9 +25,12 @@ from rmqkit.errors import MachineError, RmqkitError, error_summary
 from rmqkit.history import History, record_history, save_history
 from rmqkit.runs.execution import RunResult, drill_schedule, run_schedule
 from rmqkit.runs.options import command_line
-from rmqkit.runs.plan import Faults, OnProgress, RandomFaults, RunPlan
+from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.security import hide_secrets
+
+logger = logging.getLogger(__name__)
+
 
 T = TypeVar("T")
 
@@ -49,8 +53,6 @@ class RunRecorder:
     plan: RunPlan
     faults: Faults
     """Random faults get a seed here. Once the cluster runs, those that it does not support are left out."""
-    say: OnProgress
-    on_progress: OnProgress
     folder: Path | None = None
     history_folder: Path | None = None
     argv: Sequence[str] = ()
@@ -96,7 +98,7 @@ class RunRecorder:
         peers, info = cluster.peer_set.named(self.plan.group), cluster.build_info()
         groups = dict.fromkeys(peer.group for peer in peers.values())
         for group in groups:
-            self.on_progress(f"{cluster.status().group(group).summary} ({cluster.describe_build()})")
+            logger.info("%s (%s)", cluster.status().group(group).summary, cluster.describe_build())
         self.title += f" on {info.short}" if info else ""
         self._cluster = {
             "version": info.version if info else "unknown",
@@ -116,16 +118,16 @@ class RunRecorder:
             "config": tuple(map(hide_secrets, self.plan.config)),
         }
         if isinstance(self.faults, RandomFaults):
-            self.faults, schedule = self.faults.draw(cluster, self.plan, on_progress=self.on_progress)
+            self.faults, schedule = self.faults.draw(cluster, self.plan)
             self._options |= asdict(self.faults)
         else:
             schedule = self.faults or drill_schedule(cluster, self.plan.group)
         self._has_faults = bool(schedule.steps)
         for line in schedule.lines() if self.command == "chaos" else ():
-            self.on_progress(f"  {line}")
+            logger.info("  %s", line)
         with ExitStack() as stack:
             if self.history_folder is not None:
-                self._history = stack.enter_context(recording_history(self.history_folder, self.say, needs_sends=True))
+                self._history = stack.enter_context(recording_history(self.history_folder, needs_sends=True))
             stack.enter_context(collecting_artifacts(cluster, collector, schedule=schedule, logs_wanted=self._is_kept))
             try:
                 self.result = run_schedule(
@@ -133,7 +135,6 @@ class RunRecorder:
                     schedule,
                     plan=self.plan,
                     history=self._history,
-                    on_progress=self.on_progress,
                     on_recorded=self._on_recorded,
                     on_verdict=self._on_verdict,
                 )
@@ -141,7 +142,7 @@ class RunRecorder:
                 if not self._is_recorded:
                     self._history.incomplete = unfinished(self.command, error)
                 elif self.result is not None:
-                    self.say(f"the verdict is {self.result.verdict.status}")
+                    logger.warning("the verdict is %s", self.result.verdict.status)
                 raise
         return self.result
 
@@ -182,7 +183,6 @@ class RunRecorder:
             self.folder,
             name=timestamped_name(self._cluster["name"] or self.command, began),
             argv=self.argv,
-            say=self.say,
             history=self._history,
             summary=summary,
             thresholds=self.plan.thresholds(len(self._cluster["peers"]), fault_required=self._has_faults),
@@ -199,7 +199,7 @@ def unfinished(command: str, error: BaseException) -> str:
 
 
 @contextmanager
-def recording_history(folder: Path, say: OnProgress, *, needs_sends: bool = False) -> Iterator[History]:
+def recording_history(folder: Path, *, needs_sends: bool = False) -> Iterator[History]:
     """Record a history in ``folder`` during the block. If that disk is full, save it elsewhere at the end."""
     with ExitStack() as stack:
         history = stack.enter_context(record_history(folder))
@@ -212,39 +212,35 @@ def recording_history(folder: Path, say: OnProgress, *, needs_sends: bool = Fals
                     if needs_sends and not history.send_count:
                         shutil.rmtree(folder, ignore_errors=True)
                     else:
-                        say(f"history saved to {folder}")
+                        logger.warning("history saved to %s", folder)
                 except MachineError as error:
-                    say(f"rmqkit: {error.what}")
+                    logger.warning("rmqkit: %s", error.what)
                     name = timestamped_name("history")
-                    if other := write_with_fallback(lambda to: save_history(history, to), None, name=name, say=say):
-                        say(f"history saved to {other[0]}")
+                    if other := write_with_fallback(lambda to: save_history(history, to), None, name=name):
+                        logger.warning("history saved to %s", other[0])
 
 
-def save_run(
-    preferred: Path | None, *, name: str, argv: Sequence[str], say: OnProgress, **artifacts: Any
-) -> RunFolder | None:
+def save_run(preferred: Path | None, *, name: str, argv: Sequence[str], **artifacts: Any) -> RunFolder | None:
     """Save a run as :func:`write_with_fallback` does. ``artifacts`` are passed to ``write_artifacts``."""
     command = argv or [Path(sys.argv[0]).name]  # the arguments of another program may contain secrets
     written = write_with_fallback(
-        lambda to: write_artifacts(unused_folder(to), command=command, **artifacts), preferred, name=name, say=say
+        lambda to: write_artifacts(unused_folder(to), command=command, **artifacts), preferred, name=name
     )
     if written is None:
         if (beside := artifacts.get("beside")) is None or not (beside / LOGS).exists():
             return None
-        say("rmqkit: trying again without the logs, which take the most space")
+        logger.warning("rmqkit: trying again without the logs, which take the most space")
         shutil.rmtree(beside / LOGS, ignore_errors=True)
         summary = artifacts["summary"]
         artifacts["summary"] = {**summary, "notes": [*summary.get("notes", ()), LOGS_LEFT_OUT]}
-        return None if (beside / LOGS).exists() else save_run(preferred, name=name, argv=argv, say=say, **artifacts)
+        return None if (beside / LOGS).exists() else save_run(preferred, name=name, argv=argv, **artifacts)
     if preferred is None:
         kept = written[1].directory
-        say(f"the run is kept in {kept}; for details: {command_line('check', '-v', kept)}")
+        logger.warning("the run is kept in %s; for details: %s", kept, command_line("check", "-v", kept))
     return written[1]
 
 
-def write_with_fallback(
-    write: Callable[[Path], T], preferred: Path | None, *, name: str, say: OnProgress
-) -> tuple[Path, T] | None:
+def write_with_fallback(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> tuple[Path, T] | None:
     """Call ``write`` with ``preferred``, else with ``name`` in :data:`RUNS_FOLDER`, else in a temporary folder.
 
     Returns the path and the result of the first call that succeeds, None if none does. Never raises: the exit code of a
@@ -269,12 +265,12 @@ def write_with_fallback(
             if path is not None and path != preferred:
                 with suppress(OSError):  # it is not empty
                     path.parent.rmdir()
-            say(f"rmqkit: {error.what if isinstance(error, RmqkitError) else error}")
+            logger.warning("rmqkit: %s", error.what if isinstance(error, RmqkitError) else error)
         else:
             if failed:
-                say(f"rmqkit: kept in {path} instead")
+                logger.warning("rmqkit: kept in %s instead", path)
             return path, written
-    say("rmqkit: the run could not be written anywhere")
+    logger.warning("rmqkit: the run could not be written anywhere")
     return None
 
 

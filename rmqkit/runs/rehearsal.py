@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import secrets
 from collections.abc import Iterator, Mapping
@@ -19,13 +20,16 @@ from rmqkit.faults.upgrade import Rollback, Upgrade
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import Option, broker_keys, check_duration, declared_options
-from rmqkit.runs.plan import OnProgress, RandomFaults, RunPlan
+from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.recorder import RunRecorder
 from rmqkit.runs.start import new_cluster
 from rmqkit.runs.trust import is_harmless_key
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.rules import check_mode
 from rmqkit.spec.spec import BROKER_OWNED_KEYS, NAMESERVER_OWNED_KEYS
+
+logger = logging.getLogger(__name__)
+
 
 _SET_BY_TEST_CLUSTER: Final = re.compile(
     "|".join([*BROKER_OWNED_KEYS, *NAMESERVER_OWNED_KEYS, r"brokerRole|slaveReadEnable|aclEnable|auth\w+Enabled"])
@@ -51,45 +55,43 @@ class Rehearsal:
         if self.faults and self.seed is None:
             object.__setattr__(self, "seed", secrets.randbelow(2**31))
 
-    def run(
-        self, plan: RunPlan, own: Mapping[str, Any], *, say: OnProgress, on_progress: OnProgress, **recording: Any
-    ) -> RunResult:
+    def run(self, plan: RunPlan, own: Mapping[str, Any], **recording: Any) -> RunResult:
         """Start a cluster, rehearse the upgrade and judge the run. ``recording`` has arguments of ``RunRecorder``.
 
         ``own`` is as for :func:`with_own_settings`. Raises UsageError if ``rmqkit upgrade`` would refuse the upgrade.
         """
-        plan, spec_options = with_own_settings(plan, own, say=say)
+        plan, spec_options = with_own_settings(plan, own)
         target = replace(plan, version=self.to).settings()
         _check_upgrade(plan, target.version, peers=spec_options.get("peers"))
         random = RandomFaults(seed=self.seed, faults=self.faults) if self.faults else None
         faults = random or Schedule((Step(Upgrade(target.version)),))
-        recorder = RunRecorder(plan, faults, say, on_progress, command="rehearse", **recording)
-        new_cluster(replace(plan, version=self.to), faults, say=say, on_progress=on_progress)  # only for its checks
-        starting = new_cluster(plan, faults, say=say, on_progress=on_progress, timer_wheel=True, **spec_options)
+        recorder = RunRecorder(plan, faults, command="rehearse", **recording)
+        new_cluster(replace(plan, version=self.to), faults)  # only for its checks
+        starting = new_cluster(plan, faults, timer_wheel=True, **spec_options)
 
         @contextmanager
         def opening() -> Iterator[Cluster]:
             with connect_backend(target, target.version) as backend:
-                build_if_missing(target, backend=backend, say=say)
+                build_if_missing(target, backend=backend)
             with starting as cluster:
                 assert cluster.spec is not None
                 keys = broker_config(cluster.spec, *cluster.spec.all_peers()[0]).items()
                 added = [f"{key}={value}" for key, value in keys if _is_usable(key, value)]
                 if own:
-                    say(f"the test cluster also sets: {', '.join(key for key in added if key not in plan.config)}")
-                recorder.faults = Schedule(tuple(self._steps(cluster, plan, random, on_progress)), self.seed)
+                    logger.warning(
+                        "the test cluster also sets: %s", ", ".join(key for key in added if key not in plan.config)
+                    )
+                recorder.faults = Schedule(tuple(self._steps(cluster, plan, random)), self.seed)
                 yield cluster
 
         return recorder.run(opening())
 
-    def _steps(
-        self, cluster: Cluster, plan: RunPlan, random: RandomFaults | None, on_progress: OnProgress
-    ) -> Iterator[Step]:
+    def _steps(self, cluster: Cluster, plan: RunPlan, random: RandomFaults | None) -> Iterator[Step]:
         ways = [Upgrade(str(self.to)), *([Rollback(plan.settings().version)] if self.rollback else [])]
         faults: Iterator[Step] = iter(())
         if random is not None:
             enough = replace(random, duration_s=_LONGEST_RANDOM_STEP_S * len(ways) * len(cluster.peers))
-            faults = iter(enough.draw(cluster, plan, on_progress=on_progress)[1].steps)
+            faults = iter(enough.draw(cluster, plan)[1].steps)
         for step in (Step(way, gap_s=self.gap_s, hold_s=0) for way in ways):
             yield from [step] * len(cluster.nameservers)
             for _ in cluster.peers:
@@ -107,7 +109,7 @@ def _check_upgrade(plan: RunPlan, version: str, *, peers: int | None) -> None:
         raise UsageError(f"{settings.version} cannot be upgraded to {version}", details=objections, hint=hint)
 
 
-def with_own_settings(plan: RunPlan, own: Mapping[str, Any], *, say: OnProgress) -> tuple[RunPlan, dict[str, Any]]:
+def with_own_settings(plan: RunPlan, own: Mapping[str, Any]) -> tuple[RunPlan, dict[str, Any]]:
     """Return the completed plan, and further options of its cluster. Options that the plan sets override ``own``.
 
     ``own`` has arguments of ``ClusterSpec.local`` from a user's file. Of its keys, only those that a replay trusts are
@@ -118,7 +120,7 @@ def with_own_settings(plan: RunPlan, own: Mapping[str, Any], *, say: OnProgress)
         options[name] = {key: value for key, value in own.get(name, {}).items() if _is_usable(key, value)}
         left_out |= own.get(name, {}).keys() - options[name].keys()
     if left_out:
-        say(f"keys that the test cluster does not take from your file: {', '.join(sorted(left_out))}")
+        logger.warning("keys that the test cluster does not take from your file: %s", ", ".join(sorted(left_out)))
     given = {name: options.pop(name) for name in declared_options(RunPlan) if name in options}
     config = tuple(f"{key}={value}" for key, value in (given["config"] | broker_keys(plan.config)).items())
     return RunPlan(**{**given, **plan.changed(), "config": config}).complete(), options

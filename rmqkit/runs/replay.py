@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shlex
 from collections.abc import Mapping, Sequence
@@ -13,9 +14,8 @@ from rmqkit.artifacts.collect import SCHEDULE, SPEC
 from rmqkit.artifacts.run_folder import SUMMARY, load
 from rmqkit.cluster.backends.backend import DOCKER, PROCESS
 from rmqkit.cluster.backends.choice import connect_backend
-from rmqkit.cluster.build import ignore
 from rmqkit.cluster.ports import on_free_ports
-from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.cluster.start import start_cluster
 from rmqkit.drivers import GRPC
 from rmqkit.errors import MachineError, SpecError, UsageError, marked_breaks
 from rmqkit.faults import Schedule
@@ -24,7 +24,7 @@ from rmqkit.history import History
 from rmqkit.load.official_clients import check_client
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import reject_cluster_options
-from rmqkit.runs.plan import OnProgress, RunPlan
+from rmqkit.runs.plan import RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.runs.trust import untrusted_settings
 from rmqkit.settings import BUILD_NEVER, DEFAULT_VERSION
@@ -33,6 +33,8 @@ from rmqkit.spec.security import HIDDEN
 from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.spec.versions import release
 
+logger = logging.getLogger(__name__)
+
 
 def replay_run(
     directory: Path,
@@ -40,8 +42,6 @@ def replay_run(
     folder: Path | None = None,
     history_folder: Path | None = None,
     argv: Sequence[str] = (),
-    say: OnProgress = print_to_stderr,
-    on_progress: OnProgress = ignore,
     watch: Watch | None = None,
     trust: bool = False,
     **changes: Any,
@@ -52,8 +52,8 @@ def replay_run(
     are those of ``run_plan``. Also raises UsageError if the folder does not say how to repeat the run, or if it
     has settings that could run code or reach files, such as JVM options. ``trust`` allows these settings.
     """
-    replay = read_replay_plan(directory, changes, say=say, trust=trust)
-    return replay.run(say, on_progress, folder=folder, history_folder=history_folder, argv=argv, watch=watch)
+    replay = read_replay_plan(directory, changes, trust=trust)
+    return replay.run(folder=folder, history_folder=history_folder, argv=argv, watch=watch)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,17 +65,15 @@ class ReplayPlan:
     schedule: Schedule
     spec: ClusterSpec
 
-    def run(self, say: OnProgress, on_progress: OnProgress, **recording: Any) -> RunResult:
+    def run(self, **recording: Any) -> RunResult:
         """Repeat the run on free ports. ``recording`` has further arguments of :class:`RunRecorder`."""
-        recorder = RunRecorder(self.plan, self.schedule, say, on_progress, command=self.command, **recording)
+        recorder = RunRecorder(self.plan, self.schedule, command=self.command, **recording)
         settings = replace(self.plan.settings(), build=BUILD_NEVER)  # a saved run must not choose code to build
         with on_free_ports(self.spec) as spec:
-            return recorder.run(start_cluster(spec, settings=settings, say=say, on_progress=on_progress))
+            return recorder.run(start_cluster(spec, settings=settings))
 
 
-def read_replay_plan(
-    directory: Path, changes: Mapping[str, Any], *, say: OnProgress, trust: bool = False
-) -> ReplayPlan:
+def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, trust: bool = False) -> ReplayPlan:
     """Read the folder of a run, and warn if its version is now built from another commit.
 
     ``changes`` replace fields of its plan. Raises UsageError, or MachineError if the backend or the build is missing.
@@ -92,7 +90,7 @@ def read_replay_plan(
     for name in (SPEC, SCHEDULE):
         if not (directory / name).is_file():
             raise UsageError(f"{directory} has no {name}", hint=hint)
-    spec = _read_spec(directory / SPEC, say)
+    spec = _read_spec(directory / SPEC)
     try:
         plan = RunPlan.parse(saved.summary.get("options"))
     except UsageError as error:
@@ -119,7 +117,7 @@ def read_replay_plan(
         raise
     _check_driver(plan, spec)
     if (recorded := saved.about_cluster("build")) and recorded != build:
-        say(f"rmqkit: the run was recorded with {marked_breaks(recorded)}; the new cluster runs {build}")
+        logger.warning("rmqkit: the run was recorded with %s; the new cluster runs %s", marked_breaks(recorded), build)
     return ReplayPlan(command=command, plan=plan, schedule=schedule, spec=spec)
 
 
@@ -135,12 +133,12 @@ def _backend_of_environment() -> dict[str, Any]:
     return {"backend": name} if name in (DOCKER, PROCESS) else {}
 
 
-def _read_spec(path: Path, say: OnProgress) -> ClusterSpec:
+def _read_spec(path: Path) -> ClusterSpec:
     """Read a saved specification without its address, which the backend chooses again."""
     try:
         spec = ClusterSpec.from_json(path.read_text(encoding="utf-8", errors="replace"))
         if HIDDEN in spec.to_json():
-            say(f"rmqkit: {path} has {HIDDEN} in place of a secret; if the brokers need it, put it back")
+            logger.warning("rmqkit: %s has %s in place of a secret; if the brokers need it, put it back", path, HIDDEN)
         return spec.advertising(LOOPBACK) if spec.topology is Topology.LOCAL else spec
     except SpecError as error:
         raise UsageError(f"{path} is not the specification of a cluster: {error.what}", hint=error.hint) from error

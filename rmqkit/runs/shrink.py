@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
-from functools import cache
 from pathlib import Path
 
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Finding, Verdict, VerdictStatus
-from rmqkit.cluster.build import ignore
-from rmqkit.cluster.start import print_to_stderr
 from rmqkit.errors import ImpossibleScheduleError, MachineError, RmqkitError, UsageError, marked_breaks, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.runs.options import command_line
-from rmqkit.runs.plan import LiveProgress, OnProgress
 from rmqkit.runs.replay import read_replay_plan
 from rmqkit.signals import sigterm_as_exception
+
+logger = logging.getLogger(__name__)
+
 
 Steps = tuple[Step, ...]
 DEFAULT_REPEAT, DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S = 5, 100, 7200.0
@@ -60,15 +59,12 @@ def shrink_run(
     backend: str | None = None,
     trust: bool = False,
     argv: Sequence[str] = (),
-    say: OnProgress = print_to_stderr,
-    on_progress: OnProgress = ignore,
-    live: LiveProgress = lambda _name: nullcontext(ignore),
     on_end: Callable[[ShrinkResult], object] = lambda _result: None,
 ) -> ShrinkResult:
     """Find the fewest and shortest faults of the saved run in ``directory`` that still break the same rule.
 
     Each schedule is tried up to ``repeat`` times, each time on a new cluster. No run starts after ``max_runs`` runs or
-    ``max_time_s`` seconds. ``on_progress`` is called with the outcome of each run, and ``on_end`` with the result, even
+    ``max_time_s`` seconds. The outcome of each run is logged. ``on_end`` is called with the result, even
     after an error or Ctrl-C. Raises UsageError if the run passed or cannot be replayed, FaultError if a fault is not
     possible here, and MachineError. If no run of the smallest schedule has a result, raises the last error.
     ``trust`` is as for ``replay_run``.
@@ -76,10 +72,9 @@ def shrink_run(
     if repeat < 1 or max_runs < 1:
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
     failure, known_bugs = _failure(directory)
-    replay = read_replay_plan(directory, {"backend": backend} if backend else {}, say=say, trust=trust)
+    replay = read_replay_plan(directory, {"backend": backend} if backend else {}, trust=trust)
     all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
     folders, bugs = {all_steps: directory}, {all_steps: known_bugs}
-    say_once = cache(say)  # every cluster has the same warnings
     errors: dict[Steps, RmqkitError] = {}
 
     def fails(candidate: Steps, *, again: bool = False) -> bool | None:
@@ -88,36 +83,33 @@ def shrink_run(
             raise _LimitReachedError
         name = f"run {number}, {len(candidate)} of {plural(len(all_steps), 'fault')}"
         try:
-            with live(name) as on_step:
-                result = replace(replay, schedule=replace(replay.schedule, steps=candidate)).run(
-                    say_once, on_step, argv=argv
-                )
+            result = replace(replay, schedule=replace(replay.schedule, steps=candidate)).run(argv=argv)
         except MachineError as error:
             if again:
                 raise  # the next run would end in the same way
-            on_progress(f"{name}: {error.what}; trying it once more")
+            logger.info("%s: %s; trying it once more", name, error.what)
             return fails(candidate, again=True)
         except ImpossibleScheduleError:
             raise
         except RmqkitError as error:
-            on_progress(f"{name}: not counted, because it has no verdict: {error.what}")
+            logger.info("%s: not counted, because it has no verdict: %s", name, error.what)
             errors[candidate] = error
             return None
         failed, text = _shows(result.verdict, failure.kind)
-        on_progress(f"{name}: {text}")
+        logger.info("%s: %s", name, text)
         if failed and result.folder is not None:
             folders[candidate], bugs[candidate] = result.folder, result.known_bugs
         return failed
 
     groups = [group.name for group in replay.spec.groups]
     shrinker, finished = Shrinker(all_steps, fails, repeat=repeat, groups=groups), False
-    on_progress(f"looking for the faults that cause this: {marked_breaks(failure.text)}")
+    logger.info("looking for the faults that cause this: %s", marked_breaks(failure.text))
     try:
         with sigterm_as_exception():  # also between two runs
             shrinker.shrink()
         finished = shrinker.runs[shrinker.smallest] > 0
     except _LimitReachedError:
-        on_progress("the search stops because it has reached --max-runs or --max-time")
+        logger.info("the search stops because it has reached --max-runs or --max-time")
     finally:
         smallest = shrinker.smallest
         found = ShrinkResult(

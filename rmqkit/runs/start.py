@@ -8,11 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.cluster.backends.choice import connect_backend
-from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.ports import FIRST_PORT
-from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.cluster.start import start_cluster
 from rmqkit.drivers import GRPC
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
@@ -21,7 +20,7 @@ from rmqkit.load.workloads import Pop, supported_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import broker_keys, reject_cluster_options
-from rmqkit.runs.plan import Faults, OnProgress, RandomFaults, RunPlan
+from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.versions import DLEDGER_BRANCH, release
@@ -36,8 +35,6 @@ def run_plan(
     folder: Path | None = None,
     history_folder: Path | None = None,
     argv: Sequence[str] = (),
-    say: OnProgress = print_to_stderr,
-    on_progress: OnProgress = ignore,
     watch: Watch | None = None,
 ) -> RunResult:
     """Start a cluster, inject faults under traffic, judge the run, and take the cluster down, as the commands do.
@@ -45,8 +42,8 @@ def run_plan(
     ``faults`` is a ``Schedule`` or ``RandomFaults``; by default the leader is killed once. ``cluster``, such as
     ``attach_cluster(name)``, replaces the new cluster. The run is saved in the new ``folder``, with the command line
     ``argv``. Without a folder, only a run that did not pass is saved, below ``rmqkit-runs``. ``history_folder`` gets
-    the history while it grows. ``on_progress`` is called with each step, and ``say`` with warnings and the output of a
-    build. ``watch`` lets the commands print the result. Raises the errors of ``start_cluster`` and ``run_schedule``.
+    the history while it grows. Each step is logged. ``watch`` lets the commands print the result. Raises the errors of
+    ``start_cluster`` and ``run_schedule``.
     """
     if cluster is not None:
         reject_cluster_options(RunPlan, plan.changed(), "--cluster names a running cluster")
@@ -54,12 +51,12 @@ def run_plan(
         what = f"--scope {faults.scope} would hit other groups than --group {plan.group}"
         raise UsageError(what, hint="leave one of these options out")
     plan = plan.complete(new_cluster=cluster is None)
-    recorder = RunRecorder(plan, faults, say, on_progress, folder, history_folder, argv, watch)
-    return recorder.run(cluster or new_cluster(plan, faults, say=say, on_progress=on_progress))
+    recorder = RunRecorder(plan, faults, folder, history_folder, argv, watch)
+    return recorder.run(cluster or new_cluster(plan, faults))
 
 
 def new_cluster(
-    plan: RunPlan, faults: Faults, *, say: OnProgress, on_progress: OnProgress, timer_wheel: bool = False, **more: Any
+    plan: RunPlan, faults: Faults, *, timer_wheel: bool = False, **more: Any
 ) -> AbstractContextManager[Cluster]:
     """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
 
@@ -93,8 +90,6 @@ def new_cluster(
         defaults |= {**workload.config, **(workload.fast_config if settings.timing == FAST else {})}
     return start_cluster(
         settings=settings,
-        say=say,
-        on_progress=on_progress,
         if_supported={name: value for fault in planned for name, value in fault.spec_overrides.items()},
         config={**defaults, **broker_keys(plan.config)},
         timing=settings.timing or STOCK,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import logging
 import os
 import re
 import shutil
@@ -20,6 +21,9 @@ from typing import Final, Self
 
 from rmqkit import guard
 from rmqkit.signals import INTERRUPTS, Terminated, signals_handled
+
+logger = logging.getLogger(__name__)
+
 
 TAIL_LINES: Final = 20
 _MAX_TEXT: Final = 300
@@ -40,12 +44,10 @@ _XML_FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
 class Command:
     """A running command, whose output goes to the file ``log``. Its process tree ends with the ``with`` block.
 
-    It has a session of its own, so Ctrl-C reaches it only through this class. ``on_line`` gets each line of output.
+    It has a session of its own, so Ctrl-C reaches it only through this class. Its output is logged as DEBUG.
     """
 
-    def __init__(
-        self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float, on_line: Callable[[str], None]
-    ) -> None:
+    def __init__(self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float) -> None:
         self.timed_out = False
         self.was_aborted = False
         """Whether the output shows that some tests may not have run."""
@@ -53,7 +55,8 @@ class Command:
         self.tail: deque[str] = deque(maxlen=TAIL_LINES)
         self.failed_tests: dict[str, str] = {}
         """The failures that pytest or ``go test`` printed, with their messages."""
-        self._on_line, self._limit_s, self._started = on_line, limit_s, time.monotonic()
+        self._limit_s = limit_s
+        self._started = time.monotonic()
         with log.open("ab") as output:
             self._guard = subprocess.Popen(
                 [sys.executable, "-I", "-S", guard.__file__, *argv],
@@ -118,7 +121,7 @@ class Command:
 
     def _add_line(self, data: bytes) -> None:
         line = _COLOUR.sub("", data.decode(errors="replace")).rstrip()
-        self._on_line(line)
+        logger.debug(line)
         if self.tail and _GO_MESSAGE.match(line) and (test := _GO_FAILURE.fullmatch(self.tail[-1])):
             self.failed_tests[test[1]] = _one_line(line)
         self.tail.append(line[:_MAX_TEXT])

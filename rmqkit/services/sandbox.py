@@ -8,17 +8,15 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, fields, replace
 from typing import Annotated, Any, Final, Self
 
-from rmqkit.cluster.build import ignore
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
-from rmqkit.cluster.start import print_to_stderr, start_cluster
+from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_topic, parse_topic
 from rmqkit.faults import Fault, MessageFault
 from rmqkit.faults.process import NameServerFault
 from rmqkit.history import History
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import BACKEND, NamespaceFaultOptions, Option, broker_keys, reject_cluster_options
-from rmqkit.runs.plan import OnProgress
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.timing import FAST, heartbeat_ms
@@ -108,8 +106,6 @@ def start_sandbox(
     *,
     faults: Sequence[Fault] = (),
     history: History | None = None,
-    say: OnProgress = print_to_stderr,
-    on_progress: OnProgress = ignore,
 ) -> Iterator[Cluster]:
     """Start a cluster with the plan's topics and an interceptor, and remove it at the end of the block.
 
@@ -120,8 +116,6 @@ def start_sandbox(
     settings = plan.settings(faults)
     starting: AbstractContextManager[Cluster] = start_cluster(
         settings=settings,
-        say=say,
-        on_progress=on_progress,
         if_supported={name: value for fault in faults for name, value in fault.spec_overrides.items()},
         config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
     )
@@ -133,7 +127,5 @@ def start_sandbox(
                 create_topic(cluster, topic, wait=wait)
         # A single broker has no timing profiles, so the settings decide for a new cluster.
         is_fast = (cluster.timing if plan.namespace else settings.timing) == FAST
-        with intercept(
-            cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy, say=say
-        ):
+        with intercept(cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy):
             yield cluster

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 import shlex
@@ -26,7 +27,6 @@ from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import History, save_history
 from rmqkit.history.history import NO_EFFECT
 from rmqkit.runs.options import Option, check_duration, command_line
-from rmqkit.runs.plan import OnProgress
 from rmqkit.runs.recorder import unfinished, unused_folder
 from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
 from rmqkit.services.results import EXIT_CODE, FAILED, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults
@@ -34,6 +34,9 @@ from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.waiting import Deadline
+
+logger = logging.getLogger(__name__)
+
 
 ACCEPTED_FILE: Final = "rmqkit-accepted.txt"
 OUTPUT: Final = "output.log"
@@ -131,9 +134,6 @@ class TrialRunner:
     plan: TrialPlan
     folder: Path
     serve: Callable[[Cluster], AbstractContextManager[Mapping[str, str]]]
-    say: OnProgress
-    on_progress: OnProgress
-    on_line: OnProgress
 
     def __post_init__(self) -> None:
         if not shutil.which(self.argv[0]):
@@ -175,7 +175,7 @@ class TrialRunner:
                 self._try(trial, fault, replace(choice, nth=choice.nth or middle_send(history)))
             except RmqkitError as error:
                 trial.error = error_summary(error)
-                self.say(f"rmqkit: {error}")
+                logger.warning("rmqkit: %s", error)
 
     def _try(self, trial: Trial, fault: Fault | None, choice: FaultChoice | None) -> History:
         """Make the attempts of a trial, and return the history of the last."""
@@ -185,10 +185,10 @@ class TrialRunner:
         trial.accepted |= self.results.accepted.get(trial.fault, set())
         self.results.trials.append(trial)
         when = f"under {trial.fault}" if fault else "without a fault"
-        self.on_progress(f"running the command {when}")
+        logger.info("running the command %s", when)
         history = self._attempt(trial, fault, choice)
         if self.plan.faults and trial.status is FAILED and not trial.has_violation:
-            self.on_progress(f"it failed; running it again {when}")
+            logger.info("it failed; running it again %s", when)
             history = self._attempt(trial, fault, choice)
         if self.plan.accept and not trial.missed and not any(attempt.doubts for attempt in trial.attempts):
             self._accept(trial)
@@ -200,13 +200,13 @@ class TrialRunner:
                 file.write("\n" if file.tell() else "# Failures that rmqkit run accepts: FAULT TEST\n")
                 file.writelines(f"{trial.fault} {name}\n" for name in names)
             trial.accepted.update(names)
-            self.say(f"accepted in {self._accepted_file}: {', '.join(names)}")
+            logger.warning("accepted in %s: %s", self._accepted_file, ", ".join(names))
 
     def _attempt(self, trial: Trial, fault: Fault | None, choice: FaultChoice | None) -> History:
         folder = unused_folder(self.folder / (fault.kind if fault else NO_FAULT))
         folder.mkdir(exist_ok=True)
         history, old_reports = History(), find_reports(self.plan.junit)
-        with start_sandbox(self.sandbox, faults=[fault] if fault else [], history=history, say=self.say) as cluster:
+        with start_sandbox(self.sandbox, faults=[fault] if fault else [], history=history) as cluster:
             assert cluster.interceptor is not None
             self.results.build, self.results.addressing = cluster.describe_build(), cluster.interceptor.addressing
             try:
@@ -251,7 +251,7 @@ class TrialRunner:
         with self.serve(cluster) as api:
             addresses = interceptor.environment() | dict.fromkeys(self.plan.namesrv_env, interceptor.namesrv_addr)
             env = {**self._environment, **addresses, **api}
-            start = partial(Command, self.argv, env=env, log=log, limit_s=self._limit_s, on_line=self.on_line)
+            start = partial(Command, self.argv, env=env, log=log, limit_s=self._limit_s)
             if fault is None or choice is None:
                 with start() as command:
                     command.wait()

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from audits import assert_nothing_lost, shortest_outage_s, term_of
+from logged import each_message
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli import main
@@ -232,9 +233,8 @@ def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: 
             # Cluster.kill would tell the cluster that this broker is down on purpose.
             healthy_cluster.backend.kill(healthy_cluster.process_id_of(follower))
 
-    result = run_schedule(
-        healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)), on_progress=on_progress
-    )
+    with each_message(on_progress):
+        result = run_schedule(healthy_cluster, Schedule((Step(Kill("leader"), gap_s=1, hold_s=0),)))
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert f"{follower.service} exited by itself" in str(result.verdict)
 
@@ -258,7 +258,8 @@ def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
                 cut.close()
 
         schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
-        verdict = run_schedule(healthy_cluster, schedule, on_progress=cut_clients_off_at_the_end).verdict
+        with each_message(cut_clients_off_at_the_end):
+            verdict = run_schedule(healthy_cluster, schedule).verdict
     assert "some clients are still not served after 5 s" in progress
     assert not verdict.violations, str(verdict)
     assert verdict.counts["read"] >= 3 * verdict.counts["acknowledged"] > 0

@@ -15,6 +15,7 @@ from rmqkit.cluster.backends import docker
 from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
+from rmqkit.logs import redirect_logs
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 
@@ -73,7 +74,7 @@ def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest
     result = pytester.runpytest_subprocess("-p", "quick_build", "-n", "2", "--rmq-version", version, timeout=300)
     result.assert_outcomes(passed=2)
     assert len((pytester.path / "builds").read_text().splitlines()) == 1
-    result.stderr.fnmatch_lines_random([f"RocketMQ {version} is not built yet: *", f"  building {version}"])
+    result.stderr.fnmatch_lines_random([f"RocketMQ {version} is not built yet: *", f"building {version}"])
 
 
 def test_concurrent_requests_for_a_version_build_it_once(
@@ -83,21 +84,19 @@ def test_concurrent_requests_for_a_version_build_it_once(
     monkeypatch.setattr(docker, "images_dir", lambda: pytester.path)
     gate = pytester.path / "gate"
     os.mkfifo(gate)
-    first: list[str] = []
-    second: list[str] = []
+    lines: list[str] = []
 
-    def build(lines: list[str]) -> None:
-        build_if_missing(Settings(version=version), backend=rmq_backend, say=lines.append, bar=False)
+    def build() -> None:
+        build_if_missing(Settings(version=version), backend=rmq_backend)
 
-    with ThreadPoolExecutor(2) as both:
-        builds = [both.submit(build, first)]
+    with redirect_logs(lambda record: lines.append(record.getMessage())), ThreadPoolExecutor(2) as both:
+        builds = [both.submit(build)]
         wait_until(lambda: (pytester.path / "builds").exists() or Pending("not yet"), label="it builds", timeout_s=60)
-        builds.append(both.submit(build, second))
-        waiting = "  waiting for another process that is building this image"
-        wait_until(lambda: waiting in second or Pending(f"{second}"), label="the second one waits", timeout_s=60)
+        builds.append(both.submit(build))
+        waiting = f"waiting for another process: build of {image_name(version)}"
+        wait_until(lambda: waiting in lines or Pending(f"{lines}"), label="the second one waits", timeout_s=60)
         gate.write_text("go on\n")
         for thread in builds:
             thread.result(60)
     assert len((pytester.path / "builds").read_text().splitlines()) == 1
-    assert f"  building {version}" in first
-    assert f"  building {version}" not in second
+    assert lines.count(f"building {version}") == 1

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 from git_host import BRANCH, WARNING, make_repositories, redirect
+from logged import each_message
 from process_parts import fake_java
 
 from rmqkit.cluster.backends import distribution
@@ -126,7 +127,8 @@ REQUEST = BuildRequest(version="4.9.8")
 def test_a_build_is_stored_in_the_cache_by_version(machine: Machine, tmp_path: Path) -> None:
     java, cache = machine()
     lines: list[str] = []
-    made = build_distribution(REQUEST, cache=cache, javas=[java], on_line=lines.append)
+    with each_message(lines.append):
+        made = build_distribution(REQUEST, cache=cache, javas=[java])
     assert find_distribution(cache, "4.9.8") == made
     assert made.info.rocketmq_version == "4.9.8"
     assert made.info.facts["source"] == "release"
@@ -220,15 +222,14 @@ def test_a_killed_build_stops_maven_and_the_next_build_cleans_up(
     assert not cache.staging.exists()
 
 
-def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
+def test_concurrent_builds_run_one_after_the_other(machine: Machine, caplog: pytest.LogCaptureFixture) -> None:
     java, cache = machine()
-    output: dict[str, list[str]] = {"4.9.8": [], "other": []}
     requests = [REQUEST, BuildRequest(version="other", source="release", release="4.9.8")]
     failures: list[BaseException] = []
 
     def build(request: BuildRequest) -> None:
         try:
-            build_distribution(request, cache=cache, javas=[java], on_line=output[request.version].append)
+            build_distribution(request, cache=cache, javas=[java])
         except BaseException as error:  # noqa: BLE001 - looked at below
             failures.append(error)
 
@@ -236,12 +237,12 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine) -> None:
         threads = [threading.Thread(target=build, args=(request,)) for request in requests]
         for thread in threads:
             thread.start()
-        wait_until(lambda: all(output.values()) or Pending("not yet"), label="both wait", timeout_s=60)
-        assert all(lines == ["[rmqkit] waiting for another process that is building"] for lines in output.values())
+        wait_until(lambda: len(caplog.messages) == 2 or Pending("not yet"), label="both wait", timeout_s=60)
+        assert set(caplog.messages) == {f"waiting for another process: build in {cache.root}"}
     for thread in threads:
         thread.join(60)
     assert not failures
-    assert {find_distribution(cache, version).version for version in output} == {"4.9.8", "other"}
+    assert {find_distribution(cache, request.version).version for request in requests} == {"4.9.8", "other"}
 
 
 WRITES_A_CLASS = 'until [ "$1" = -d ]; do shift; done; : >"$2/Launcher.class"'
@@ -366,7 +367,8 @@ def fallback_reason(machine: Machine) -> str:
     """Build the default version, assert that it is the release and says so once, and return the reason."""
     java, cache = machine()
     lines: list[str] = []
-    info = build_distribution(DEFAULT, cache=cache, javas=[java], on_line=lines.append).info
+    with each_message(lines.append):
+        info = build_distribution(DEFAULT, cache=cache, javas=[java]).info
     assert [line for line in lines if "WARNING" in line] == [f"[rmqkit] WARNING: {info.note}"]
     assert not [line for line in lines if line.startswith(("[rmqkit] ERROR", "[ERROR]"))]
     assert (info.version, info.source, info.facts["rocketmq_ref"]) == (BRANCH, "release", "4.5.1")
@@ -511,6 +513,9 @@ def test_a_token_in_a_url_is_not_shown(machine: Machine) -> None:
     java, cache = machine()
     request = BuildRequest(version=BRANCH, rocketmq_url="http://user:to%40ken@127.0.0.1:1/rocketmq.git")
     lines: list[str] = []
-    with pytest.raises(DistributionError, match=r"cannot list http://127\.0\.0\.1:1/rocketmq\.git"):
-        build_distribution(request, cache=cache, javas=[java], on_line=lines.append)
+    with (
+        pytest.raises(DistributionError, match=r"cannot list http://127\.0\.0\.1:1/rocketmq\.git"),
+        each_message(lines.append),
+    ):
+        build_distribution(request, cache=cache, javas=[java])
     assert not [line for line in lines if "user" in line or "ken" in line]

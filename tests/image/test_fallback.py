@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from git_host import BRANCH, WARNING, make_repositories
 from image_builds import CONTEXT, BuildResult, base_and_secrets, build, build_info, context_with_host, docker, fetched
+from logged import each_message
 
 from rmqkit.cluster.backends import docker as docker_backend
 from rmqkit.cluster.build import BuildRequest, image_name
@@ -64,8 +65,8 @@ def with_rmqkit(folder: Path, image: str, monkeypatch: pytest.MonkeyPatch) -> Bu
     names = ("build_image", "runtime_image", "ca_bundle", "maven_settings")
     request = BuildRequest(version=BRANCH, tag=image, **{name: getattr(settings, name) for name in names})
     lines: list[str] = []
-    with docker_backend.DockerBackend.connect() as backend:
-        backend.build(request, on_line=lines.append)
+    with docker_backend.DockerBackend.connect() as backend, each_message(lines.append):
+        backend.build(request)
     return BuildResult(ok=True, output="\n".join(lines))
 
 

@@ -183,7 +183,7 @@ def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path:
 @pytest.mark.long
 def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     engine, image = Engine("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
-    site.transfer_image(site.plan_image_transfer(image, [engine]), on_progress=print)
+    site.transfer_image(site.plan_image_transfer(image, [engine]))
     fresh, used = tmp_path / "fresh" / "n0", tmp_path / "used"
     assert prepare_stores(engine, {str(fresh): 21101}, image=image) == [str(fresh)]
     assert fresh.stat().st_uid == 21101

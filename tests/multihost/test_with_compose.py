@@ -76,7 +76,6 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
             attached,
             drill_schedule(attached, GROUPS[0]),
             plan=RunPlan(group=GROUPS[0], rate=100),
-            on_progress=print,
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
@@ -91,7 +90,7 @@ def test_a_killed_host_loses_nothing_in_any_group(running: Path, three_hosts: tu
         victim.connect() as engine,
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
     ):
-        result = run_schedule(attached, schedule, plan=RunPlan(rate=50), on_progress=print)
+        result = run_schedule(attached, schedule, plan=RunPlan(rate=50))
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert len(result.injections[0].target.split(",")) == 3, "two brokers and a NameServer"
 

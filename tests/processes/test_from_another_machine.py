@@ -100,7 +100,7 @@ def neighbour() -> Iterator[Neighbour]:
 def test_processes_of_an_ordinary_user_with_a_chinese_home_and_no_locale(
     neighbour: Neighbour, machine: ProcessBackend, tmp_path: Path, version: str, options: dict[str, object]
 ) -> None:
-    build_if_missing(Settings(version=version), backend=machine, say=print)
+    build_if_missing(Settings(version=version), backend=machine)
     built, home = find_distribution(machine.cache, version), tmp_path / "张 三"
     cache = Cache(home / ".cache" / "rmqkit")
     shutil.copytree(built.folder, cache.distributions / built.folder.name)
@@ -133,13 +133,17 @@ def test_a_container_of_testcontainers(neighbour: Neighbour, monkeypatch: pytest
 
 
 @pytest.mark.long
-def test_an_advertised_address_is_reached_after_a_warning(neighbour: Neighbour) -> None:
-    said: list[str] = []
+def test_an_advertised_address_is_reached_after_a_warning(
+    neighbour: Neighbour, caplog: pytest.LogCaptureFixture
+) -> None:
     options = {"mode": "single", "advertise": neighbour.ours}
-    with start_cluster(version="4.5.1", backend="process", timeout_s=180, say=said.append, **options) as cluster:  # type: ignore[arg-type]
+    with start_cluster(version="4.5.1", backend="process", timeout_s=180, **options) as cluster:  # type: ignore[arg-type]
         assert cluster.spec is not None
         assert neighbour.connects_to(cluster.spec.ports()) == list(cluster.spec.ports())
-    assert "all addresses of its machine. On RocketMQ 4.5.1, anyone who can reach them can run commands" in said[-1]
+    assert (
+        "all addresses of its machine. On RocketMQ 4.5.1, anyone who can reach them can run commands"
+        in caplog.messages[-1]
+    )
 
 
 @pytest.mark.long

@@ -83,7 +83,7 @@ def test_a_leader_stays_in_office_if_every_answer_takes_longer_than_a_heartbeat(
 
     monkeypatch.setitem(MODES, DLedger.name, ThroughSlowPorts())
     monkeypatch.setattr(process, "network_unsupported_reason", lambda _advertise: "the slow ports are out here")
-    build_if_missing(Settings(version=release), backend=machine, say=print)
+    build_if_missing(Settings(version=release), backend=machine)
     with Cluster.start(version=release, backend=machine, timeout_s=60, spec_overrides={"timing": "fast"}) as cluster:
         create_topic(cluster, "Orders", wait=False)
         leader = cluster.leader()

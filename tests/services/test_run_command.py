@@ -121,7 +121,7 @@ def test_go_tests_are_not_cached_and_their_failures_are_named() -> None:
     Path("shop_test.go").write_text(f'package shop\nimport ("os/exec"; "testing")\n{test}\n')
     for number, expected in enumerate([{}, {"TestBill": "shop_test.go:3: twice"}]):
         log = Path(f"{number}.log")
-        with Command(["go", "test", "."], env=uncached_environment(), log=log, limit_s=300, on_line=print) as command:
+        with Command(["go", "test", "."], env=uncached_environment(), log=log, limit_s=300) as command:
             command.wait()
         assert (command.exit_code, command.failed_tests) == (number, expected)
         Path("fault").touch()

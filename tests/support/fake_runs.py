@@ -74,8 +74,6 @@ class FakeRuns:
         spec: ClusterSpec | None = None,
         *,
         settings: Settings,
-        say: object,
-        on_progress: object,
         if_supported: Mapping[str, Any] | None = None,
         **options: Any,
     ) -> Iterator[Cluster]:

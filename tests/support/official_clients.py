@@ -47,7 +47,7 @@ def command_of(language: str, version: str) -> tuple[str, ...]:
     if language == GO:
         return (_built(store, GO, lambda output: ["go", "build", "-buildvcs=false", "-o", output, "."]),)
     with connect_backend(settings, version) as backend:
-        build_if_missing(settings, backend=backend, say=print)
+        build_if_missing(settings, backend=backend)
     jars = f"{find_distribution(store, version).home}/lib/*"
     classes = _built(store, version, lambda output: ["javac", "-proc:none", "-cp", jars, "-d", output, "Client.java"])
     return "java", "-cp", f"{classes}:{jars}", "Client"

@@ -49,7 +49,7 @@ def test_every_workload_passes_without_faults(version: str, mode: str, left_out:
 @pytest.fixture(scope="module")
 def broker() -> Iterator[Cluster]:
     plan = replace(PLAN, version="4.9.8", mode="single")
-    with new_cluster(plan, RandomFaults(faults="none"), say=print, on_progress=print) as cluster:
+    with new_cluster(plan, RandomFaults(faults="none")) as cluster:
         yield cluster
 
 

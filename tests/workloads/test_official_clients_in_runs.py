@@ -23,7 +23,7 @@ CLIENTS = {"java": "rocketmq-client {}", "native": "rocketmq 0.4.4", "grpc": "ro
 
 def passed(plan: RunPlan, faults: Faults, folder: Path) -> dict[str, dict[str, int]]:
     """Do a run, check that its saved history passes and names the client, and return its counts."""
-    run_plan(plan, faults, folder=folder, on_progress=print)
+    run_plan(plan, faults, folder=folder)
     verdict = recheck_run(folder).verdict
     print(verdict)
     assert verdict.status is VerdictStatus.PASSED

@@ -59,7 +59,7 @@ def test_no_message_is_lost_with_all_leaders_or_a_host(tmp_path: Path) -> None:
     plan = RunPlan(version="4.9.8", backend="process", timing="fast", groups=2, nameservers=3, rate=60)
     faults = (Kill(group="all"), Kill("host:0"), Pause("host:1"))
     steps = tuple(Step(fault, gap_s=1, hold_s=1, failover=True) for fault in faults)
-    result = run_plan(plan, Schedule(steps), folder=tmp_path / "run", on_progress=print)
+    result = run_plan(plan, Schedule(steps), folder=tmp_path / "run")
     assert result.verdict.status is VerdictStatus.PASSED, result.verdict
     assert len(result.injections[0].successors) == 2
     assert result.injections[1].target == "RaftNode00/n0,RaftNode01/n0,namesrv0"
@@ -74,7 +74,7 @@ def test_a_drill_on_two_groups(tmp_path: Path) -> None:
 
 def test_fixtures_locate_and_load_tell_two_groups_apart(tmp_path: Path) -> None:
     plan = RunPlan(version="4.9.8", backend="process", mode="single", groups=2)
-    with new_cluster(plan, RandomFaults(faults="none"), say=print, on_progress=print) as cluster:
+    with new_cluster(plan, RandomFaults(faults="none")) as cluster:
         create_topic(cluster, "orders", queues=2, group=GROUPS[0], wait=False)
         create_topic(cluster, "orders", queues=4, group=GROUPS[1], wait=False)
         history = History()

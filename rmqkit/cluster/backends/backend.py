@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import IO, Any, ClassVar, Final
 
-from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore
+from rmqkit.cluster.build import BuildInfo, BuildRequest
 from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.errors import NotSupportedError
 from rmqkit.resources import Closing
@@ -229,8 +229,8 @@ class Backend(Closing):
         """Return whether a cluster of ``version`` can be started without a build."""
         raise self._unsupported("building a version")
 
-    def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
-        """Build RocketMQ from source. ``on_line`` is called with each line of output.
+    def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
+        """Build RocketMQ from source.
 
         Waits if another process is building the same version. ``only_if_missing`` then uses that build.
         """

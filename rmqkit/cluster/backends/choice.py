@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import sys
@@ -15,13 +16,15 @@ from rmqkit.cluster.backends import docker_command, java, process
 from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feature, RunningCluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.cluster.build import BuildRequest, build_progress
+from rmqkit.cluster.build import BuildRequest
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, Settings
 from rmqkit.signals import sigterm_as_exception
 
 if TYPE_CHECKING:
     from rmqkit.cluster.backends.docker import DockerBackend
+
+logger = logging.getLogger(__name__)
 
 
 def docker_backend(_settings: Settings | None = None) -> DockerBackend:
@@ -138,11 +141,10 @@ def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> Proc
         ) from no_engine
 
 
-def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str], None], bar: bool = True) -> None:
+def build_if_missing(settings: Settings, *, backend: Backend) -> None:
     """Build the version that the settings name, unless it is built already or the settings forbid it.
 
-    ``say`` and ``bar`` are passed to :func:`~rmqkit.cluster.build.build_progress`. Raises UsageError for a version that
-    does not exist, and the errors of :meth:`Backend.build`.
+    Raises UsageError for a version that does not exist, and the errors of :meth:`Backend.build`.
     """
     version = settings.version
     if settings.build == BUILD_NEVER or backend.is_built(version):
@@ -155,10 +157,10 @@ def build_if_missing(settings: Settings, *, backend: Backend, say: Callable[[str
     )
     if backend.supports(Feature.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
-    say(f"RocketMQ {version} is not built yet: this takes up to three minutes")
+    logger.warning("RocketMQ %s is not built yet: this takes up to three minutes", version)
     started = time.monotonic()
-    with sigterm_as_exception(), build_progress(say, bar=bar) as on_line:
-        info = backend.build(request, on_line=on_line, only_if_missing=True)
-    say(f"{info} (built in {time.monotonic() - started:.0f} s)")
+    with sigterm_as_exception():
+        info = backend.build(request, only_if_missing=True)
+    logger.info("%s (built in %.0f s)", info, time.monotonic() - started)
     if info.note:
-        say(f"note: {info.note}")
+        logger.warning("note: %s", info.note)

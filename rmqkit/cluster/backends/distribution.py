@@ -12,6 +12,7 @@ import errno
 import fcntl
 import hashlib
 import json
+import logging
 import os
 import re
 import shlex
@@ -23,7 +24,7 @@ import threading
 import urllib.error
 import urllib.request
 import zipfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -42,13 +43,12 @@ from rmqkit.cluster.build import (
     BuildInfo,
     BuildLog,
     BuildRequest,
-    OnLine,
     Sources,
+    SparseProgress,
     build_failure,
     check_git_ref,
     dockerfile_defaults,
     failure_hint,
-    ignore,
     stage_checkout,
     tag_of,
 )
@@ -59,6 +59,9 @@ from rmqkit.resources import images_dir, replacing, temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
+
+logger = logging.getLogger(__name__)
+
 
 FORMAT: Final = "v1"
 """The version of the cache's layout."""
@@ -113,11 +116,11 @@ class Cache:
         return self.root / FORMAT / "building"
 
     @contextmanager
-    def locked(self, *, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """Exclude the builds of other processes of this user. ``on_wait`` is called once if one is building."""
+    def locked(self) -> Iterator[None]:
+        """Exclude the builds of other processes of this user."""
         (self.root / FORMAT).mkdir(parents=True, exist_ok=True)
         with (self.root / FORMAT / "build.lock").open("w", encoding="utf-8") as file:
-            take_lock(lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=file.name, on_wait=on_wait)
+            take_lock(lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=f"build in {self.root}")
             yield
 
 
@@ -211,12 +214,11 @@ def build_distribution(
     *,
     cache: Cache,
     javas: Sequence[Java],
-    on_line: OnLine = ignore,
     only_if_missing: bool = False,
 ) -> Distribution:
     """Build a version from source with this machine's Maven and JDK, or from published jars, and put it into the cache.
 
-    ``on_line`` is called with each line of output. If another process is building, this waits for it; with
+    If another process is building, this waits for it; with
     ``only_if_missing`` an existing distribution is then used, whatever it was built from.
 
     Raises UsageError for options that only images have, JavaError if no JDK is suitable, and DistributionError if Maven
@@ -232,27 +234,26 @@ def build_distribution(
     if sources.kind == "git" and not sources.fallback:
         _find_program("git", "apt-get install git")
     key = _cache_key(request, {**request.arguments(), "JARS": published}, java)
-    waiting = "[rmqkit] waiting for another process that is building"
-    with disk_errors(cache.root), cache.locked(on_wait=lambda: on_line(waiting)):
+    with disk_errors(cache.root), cache.locked():
         _remove(cache.staging)  # left by a killed build
         if only_if_missing and folders_of(cache, request.version):
             return find_distribution(cache, request.version)
         if (existing := _built_before(cache, request, key)) is not None:
-            on_line(f"[rmqkit] nothing has changed since {existing.folder.name} was built")
+            logger.info("nothing has changed since %s was built", existing.folder.name)
             return existing
         check_git_ref(request)
         cache.downloads.mkdir(exist_ok=True)
         try:
             if not published:
                 try:
-                    folder = _from_source(request, cache=cache, java=java, maven=maven, on_line=on_line)
+                    folder = _from_source(request, cache=cache, java=java, maven=maven)
                 except DistributionError as error:
                     if not sources.fallback:
                         raise
                     # The release has failed too, so this machine's JDK or Maven is probably the cause.
                     published, note = sources.fallback, _jars_note(sources, error.what)
             if published:
-                folder = _from_jars(published, request, note=note, cache=cache, java=java, on_line=on_line)
+                folder = _from_jars(published, request, note=note, cache=cache, java=java)
             (folder / BUILT_FROM_FILE).write_text(f"{key}\n", encoding="ascii")
             return publish(cache, request.version, folder)
         finally:
@@ -286,10 +287,10 @@ def _jars_note(sources: Sources, reason: str) -> str:
     return f"using the published jars of release {sources.fallback} instead of the branch {sources.ref}: {reason}"
 
 
-def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, java: Java, on_line: OnLine) -> Path:
+def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, java: Java) -> Path:
     folder = cache.staging / "distribution"
     home = folder / "rocketmq"
-    facts = unpack_jars(release, home, request=request, downloads=cache.downloads, on_line=on_line)
+    facts = unpack_jars(release, home, request=request, downloads=cache.downloads)
     launcher = compile_launcher(home, downloads=cache.downloads, java=java, jar=folder / "launcher.jar")
     # The script needs sed and awk, which may be missing in the PATH of a service or a test.
     path = os.pathsep.join([os.environ.get("PATH", ""), os.defpath])
@@ -360,7 +361,7 @@ def _remove(folder: Path) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str, on_line: OnLine) -> Path:
+def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str) -> Path:
     """Make the folder of a distribution from source, below a folder with the same layout as the image's build."""
     staging = cache.staging
     staging.mkdir(mode=0o700)  # Maven's settings may contain the password of a proxy
@@ -384,7 +385,7 @@ def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str,
     wrapper.chmod(0o755)
     if request.checkout is not None:
         stage_checkout(request.checkout, staging / "checkout")
-    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as link_folder, BuildLog(on_line) as log:
+    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as link_folder, BuildLog() as log:
         # The scripts reach the folder through a link, because they need a path without spaces.
         root = Path(link_folder) / "work"
         root.symlink_to(staging, target_is_directory=True)
@@ -399,14 +400,14 @@ def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str,
             "RMQKIT_PROGRAMS": "launcher",  # the Java driver runs in images
         }
         for stage in ("fetch", "compile", "driver"):
-            if _run_stage(stage, root, log.add, environment=environment) != 0:
+            if _run_stage(stage, root, log, environment=environment) != 0:
                 if shutil.disk_usage(staging).free < MIN_FREE_BYTES:  # Maven cannot write this to its log
                     log.add("[ERROR] No space left on device")
                 raise build_failure(DistributionError, f"RocketMQ {request.version}", log.last_lines, log=log.keep())
     return _collect(staging, request.version, environment=environment)
 
 
-def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[str, str]) -> int:
+def _run_stage(name: str, root: Path, log: BuildLog, *, environment: Mapping[str, str]) -> int:
     temporary = root / "run" / "rmqkit"
     shutil.rmtree(temporary)
     temporary.mkdir()
@@ -414,7 +415,7 @@ def _run_stage(name: str, root: Path, on_line: OnLine, *, environment: Mapping[s
     # The supervisor's guard command kills Maven if this process is killed.
     guard = [*supervisor.PYTHON, supervisor.__file__, "guard", pid, started, "--"]
     command = [*guard, "sh", f"{root}/rmqkit/build/{name}.sh"]
-    return run_lines(command, on_line, stdin=subprocess.DEVNULL, cwd=root, env=environment, start_new_session=True)
+    return run_lines(command, log.add, stdin=subprocess.DEVNULL, cwd=root, env=environment, start_new_session=True)
 
 
 def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
@@ -527,12 +528,10 @@ def download(
     into: Path,
     repository: Repository,
     ca_bundle: Path | None,
-    on_file: Callable[[str, int], None],
 ) -> None:
     """Download files of a Maven repository, several at once, unless they are there already.
 
-    ``files`` has the SHA-256 checksum of each path. ``on_file`` is called with the name of each finished file and how
-    many are finished. Raises DistributionError.
+    ``files`` has the SHA-256 checksum of each path. Raises DistributionError.
     """
     context = _tls_context(ca_bundle)
     opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=context), _Login(repository))
@@ -540,6 +539,7 @@ def download(
     waiting: SimpleQueue[str] = SimpleQueue()
     results: SimpleQueue[tuple[str, bytes] | Exception] = SimpleQueue()
     stopped = threading.Event()
+    progress = SparseProgress()
 
     def work() -> None:
         try:
@@ -568,7 +568,7 @@ def download(
             file.parent.mkdir(parents=True, exist_ok=True)
             with replacing(file) as unfinished:
                 unfinished.write_bytes(result[1])
-            on_file(file.name, number)
+            progress.log(f"file {number} of {len(files)}: {file.name}")
     finally:
         stopped.set()
 
@@ -617,9 +617,7 @@ def _download(opener: urllib.request.OpenerDirector, url: str, digest: str, stop
     return content
 
 
-def unpack_jars(
-    release: str, home: Path, *, request: BuildRequest, downloads: Path, on_line: OnLine
-) -> Mapping[str, str]:
+def unpack_jars(release: str, home: Path, *, request: BuildRequest, downloads: Path) -> Mapping[str, str]:
     """Put the jars of a release into ``home/lib`` and its log configuration into ``home/conf``.
 
     Returns their entries for the build information.
@@ -627,13 +625,12 @@ def unpack_jars(
     repository = Repository.configured(_maven_settings(request))
     text = jar_list(release).read_bytes()
     files = {path: digest for digest, path in (line.split() for line in text.decode().splitlines())}
-    on_line(f"[rmqkit] downloading the {len(files)} published files of RocketMQ {release}")
+    logger.info("downloading the %s published files of RocketMQ %s", len(files), release)
     download(
         {**files, COMPILER[1]: COMPILER[0]},
         into=downloads,
         repository=repository,
         ca_bundle=request.ca_bundle,
-        on_file=lambda name, number: on_line(f"[INFO] Downloaded {name} [{number}/{len(files) + 1}]"),
     )
     (home / "lib").mkdir(parents=True)
     (home / "conf").mkdir()
@@ -705,7 +702,6 @@ def fetch_compiler(cache: Cache) -> Path:
             into=cache.downloads,
             repository=Repository.configured(_maven_settings(settings)),
             ca_bundle=settings.ca_bundle,
-            on_file=lambda *_: None,
         )
     return jar.absolute()
 

@@ -48,11 +48,9 @@ from rmqkit.cluster.build import (
     BuildInfo,
     BuildLog,
     BuildRequest,
-    OnLine,
     build_failure,
     check_git_ref,
     dockerfile_defaults,
-    ignore,
     image_name,
     stage_checkout,
 )
@@ -580,15 +578,14 @@ class DockerBackend(Backend):
     def is_built(self, version: str) -> bool:
         return self.image_id(image_name(version)) is not None
 
-    def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
+    def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
         """Build an image. Raises ImageError with the lines that explain a failure, and the path of the full log."""
-        waiting = "[rmqkit] waiting for another process that is building this image"
-        with locked_on_this_machine(f"build of {request.image}", on_wait=lambda: on_line(waiting)):
+        with locked_on_this_machine(f"build of {request.image}"):
             if not only_if_missing or self.image_id(request.image) is None:
-                self._build(request, on_line)
+                self._build(request)
         return self.build_info(request.version, image=request.image)
 
-    def _build(self, request: BuildRequest, on_line: OnLine) -> None:
+    def _build(self, request: BuildRequest) -> None:
         with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
         if any("Podman" in str(part.get("Name")) for part in parts):
@@ -615,7 +612,7 @@ class DockerBackend(Backend):
             options += [f"--secret=id={name},src={path}" for name, path in files.items() if path]
             options += [f"--network={request.network}"] if request.network else []
             command = LOCAL.command("build", "--progress=plain", f"--tag={request.image}", *options, str(context))
-            log = undo.enter_context(BuildLog(on_line))
+            log = undo.enter_context(BuildLog())
             try:
                 code = run_lines(command, log.add, env={**LOCAL.environment(), "DOCKER_BUILDKIT": "1"})
             except (FileNotFoundError, PermissionError) as error:

@@ -55,7 +55,7 @@ from rmqkit.cluster.backends.java import (
     properties_text,
     required_java,
 )
-from rmqkit.cluster.build import BuildInfo, BuildRequest, OnLine, ignore, image_name
+from rmqkit.cluster.build import BuildInfo, BuildRequest, image_name
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, check_ports
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
@@ -790,10 +790,8 @@ class ProcessBackend(Backend):
     def is_built(self, version: str) -> bool:
         return bool(folders_of(self.cache, version))
 
-    def build(self, request: BuildRequest, *, on_line: OnLine = ignore, only_if_missing: bool = False) -> BuildInfo:
-        return build_distribution(
-            request, cache=self.cache, javas=self.javas, on_line=on_line, only_if_missing=only_if_missing
-        ).info
+    def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
+        return build_distribution(request, cache=self.cache, javas=self.javas, only_if_missing=only_if_missing).info
 
     def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:  # noqa: ARG002
         """Return what a distribution was built from, and the version of the Java that runs it."""

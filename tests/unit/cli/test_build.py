@@ -13,13 +13,13 @@ import pytest
 from process_parts import fake_distribution
 
 from rmqkit.cli import main
-from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_USAGE, say
+from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_USAGE
 from rmqkit.cluster import build
 from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.cluster.build import BuildInfo, build_progress
+from rmqkit.cluster.build import BuildInfo, BuildLog
 from rmqkit.settings import Settings
 
 NOTE = "using release 4.5.1 instead of the branch store_with_dledger: there is no git in the PATH"
@@ -51,9 +51,10 @@ class AnyEngine(DockerBackend):
 @pytest.fixture
 def built(monkeypatch: pytest.MonkeyPatch) -> Callable[[list[str], str], None]:
     def prepare(lines: list[str], note: str) -> None:
-        def build(_self: Any, _request: Any, *, on_line: Callable[[str], None], **_: Any) -> BuildInfo:
-            for line in lines:
-                on_line(line)
+        def build(_self: Any, _request: Any, **_: Any) -> BuildInfo:
+            with BuildLog() as log:
+                for line in lines:
+                    log.add(line)
             facts = {"note": note} if note else {}
             return BuildInfo("store_with_dledger", "release", "4.5.1", "0.1", facts)
 
@@ -69,24 +70,24 @@ def test_a_fallback_to_a_release_is_reported_once(
     built(LINES, NOTE)
     assert main(["build"]) == 0
     out, err = capsys.readouterr()
-    assert err.splitlines()[1:] == [f"  {STEP}"]
+    assert [line.partition(" s] ")[2] for line in err.splitlines()[1:]] == [STEP]
     assert out.splitlines()[1] == f"note: {NOTE}"
 
 
 def test_a_missing_image_is_built_unless_turned_off(
-    built: Callable[[list[str], str], None], capsys: pytest.CaptureFixture[str]
+    built: Callable[[list[str], str], None], caplog: pytest.LogCaptureFixture
 ) -> None:
     built(LINES, "")
     engine = AnyEngine.connect()
-    build_if_missing(Settings(version="4.9.8"), backend=engine, say=say)
-    assert capsys.readouterr().err == ""
-    build_if_missing(Settings(version="5.3.2"), backend=engine, say=say)
-    first, second, last = capsys.readouterr().err.splitlines()
+    build_if_missing(Settings(version="4.9.8"), backend=engine)
+    build_if_missing(Settings(version="5.3.2", build="never"), backend=engine)
+    assert caplog.messages == []
+    build_if_missing(Settings(version="5.3.2"), backend=engine)
+    first, second, last = caplog.messages
     assert first.startswith("RocketMQ 5.3.2 is not built yet")
-    assert second == f"  {STEP}"
+    assert caplog.records[0].levelname == "WARNING", "a program without a handler shows it, too"
+    assert second == STEP
     assert "(built in 0 s)" in last
-    build_if_missing(Settings(version="5.3.2", build="never"), backend=engine, say=say)
-    assert capsys.readouterr().err == ""
 
 
 def test_an_unknown_release_is_refused_before_the_build(
@@ -135,7 +136,7 @@ def test_a_terminated_build_leaves_nothing_behind(
     assert not Path(f"/proc/{building.read_text().strip()}").exists()
 
 
-# ---- progress bar -------------------------------------------------------------------------------------------------
+# ---- progress -----------------------------------------------------------------------------------------------------
 
 MAVEN = [
     "[rmqkit] RocketMQ: mvn clean install",
@@ -145,15 +146,16 @@ MAVEN = [
 ]
 
 
-def test_without_a_progress_bar_a_line_is_logged_regularly(monkeypatch: pytest.MonkeyPatch) -> None:
-    lines: list[str] = []
-    with build_progress(lines.append, bar=False) as see:
+def test_the_current_module_is_logged_regularly(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with BuildLog() as log:
         for line in MAVEN:
-            see(line)
+            log.add(line)
         monkeypatch.setattr(build, "PROGRESS_INTERVAL_S", 0.0)
         for line in MAVEN[2:]:
-            see(line)
-    assert lines == ["  RocketMQ: mvn clean install", "  module 13 of 19: rocketmq-broker 4.9.8"]
+            log.add(line)
+    assert caplog.messages == ["RocketMQ: mvn clean install", "module 13 of 19: rocketmq-broker 4.9.8"]
 
 
 def test_the_process_backend_only_builds_what_is_missing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -166,7 +168,7 @@ def test_the_process_backend_only_builds_what_is_missing(monkeypatch: pytest.Mon
     monkeypatch.setattr("rmqkit.cluster.backends.process.build_distribution", build)
     machine = ProcessBackend(cache=Cache(tmp_path), javas=[])
     for _ in range(2):
-        build_if_missing(Settings(version="4.9.8"), backend=machine, say=lambda _line: None)
+        build_if_missing(Settings(version="4.9.8"), backend=machine)
     assert asked == ["4.9.8"]
 
 

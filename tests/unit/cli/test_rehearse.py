@@ -53,7 +53,7 @@ def test_an_impossible_upgrade_starts_nothing(
     assert "starting" not in err
 
 
-def test_a_broker_conf_gives_no_address_path_or_class(tmp_path: Path) -> None:
+def test_a_broker_conf_gives_no_address_path_or_class(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     left_out = {
         "enableDLegerCommitLog": "true",
         "dLegerPeers": ";".join(f"n{n}-10.0.0.{n}:40911" for n in range(5)),
@@ -65,26 +65,24 @@ def test_a_broker_conf_gives_no_address_path_or_class(tmp_path: Path) -> None:
     }
     keys = {**left_out, "flushDiskType": "SYNC_FLUSH", "fileReservedTime": "48"}
     (file := tmp_path / "broker.conf").write_text("\n".join(map("=".join, keys.items())), encoding="utf-8")
-    said: list[str] = []
 
-    own = read_own_settings(file, say=said.append)
-    plan, options = with_own_settings(RunPlan(config=("fileReservedTime=1",)), own, say=said.append)
+    own = read_own_settings(file)
+    plan, options = with_own_settings(RunPlan(config=("fileReservedTime=1",)), own)
 
     assert (plan.mode, plan.config) == ("dledger", ("flushDiskType=SYNC_FLUSH", "fileReservedTime=1"))
     assert options == {"peers": 5, "nameserver_config": {}}
-    assert said[-1].endswith(", ".join(sorted(left_out)))
+    assert caplog.messages[-1].endswith(", ".join(sorted(left_out)))
 
 
-def test_a_cluster_yaml_gives_its_shape_but_no_hosts(tmp_path: Path) -> None:
+def test_a_cluster_yaml_gives_its_shape_but_no_hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (file := tmp_path / "cluster.yaml").write_text(CLUSTER_YAML, encoding="utf-8")
-    said: list[str] = []
 
-    plan, options = with_own_settings(RunPlan(), read_own_settings(file, say=said.append), say=said.append)
+    plan, options = with_own_settings(RunPlan(), read_own_settings(file))
 
     assert (plan.version, plan.mode, plan.groups, plan.nameservers) == ("5.4.0", "controller", 2, 3)
     assert plan.config == ("flushDiskType=SYNC_FLUSH", "sendMessageThreadPoolNums=auto")
     assert options == {"peers": 3, "nameserver_config": {}}
-    assert said[-1].endswith("kvConfigPath, storePathEpochFile")
+    assert caplog.messages[-1].endswith("kvConfigPath, storePathEpochFile")
 
 
 def test_a_fault_follows_each_broker_and_a_replay_repeats_the_steps(
@@ -123,7 +121,7 @@ def test_the_help_of_replay_names_rehearse(run_rmqkit: Callable[..., tuple[int, 
 def test_nameservers_come_first_and_the_leader_last(fake: FakeRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fake.engine, "set_version", lambda process_id, _version: process_id)
     step, order = Upgrade("5.3.2"), []
-    with fake.start_cluster(settings=RunPlan().settings(), say=None, on_progress=None) as cluster:
+    with fake.start_cluster(settings=RunPlan().settings()) as cluster:
         for _ in range(4):
             order.append(step.target_text(cluster, step.targets(cluster)).split()[0])
             cluster.set_version(order[-1], "5.3.2")

@@ -154,7 +154,7 @@ def test_python_removes_a_limit_for_a_replay(fake: FakeRuns, tmp_path: Path) -> 
 
 
 def test_python_runs_on_its_own_cluster_and_writes_a_history(fake: FakeRuns, tmp_path: Path) -> None:
-    cluster = fake.start_cluster(settings=Settings(version="4.9.7"), say=None, on_progress=None)
+    cluster = fake.start_cluster(settings=Settings(version="4.9.7"))
     rmqkit.run_plan(cluster=cluster, history_folder=tmp_path / "history")
     assert [spec.version for spec in fake.started] == ["4.9.7"]
     assert load_history(tmp_path / "history").send_count == 1
@@ -221,7 +221,7 @@ def test_a_run_on_a_running_cluster_is_replayed_on_a_new_one(
 ) -> None:
     @contextmanager
     def attach(_name: str, _settings: Settings) -> Iterator[Cluster]:
-        with fake.start_cluster(settings=Settings(version="4.9.7"), say=None, on_progress=None, peers=5) as cluster:
+        with fake.start_cluster(settings=Settings(version="4.9.7"), peers=5) as cluster:
             yield cluster
 
     monkeypatch.setattr("rmqkit.cli.drills.attach_own_cluster", attach)

@@ -61,8 +61,7 @@ def test_jars_come_from_the_mirror_in_mavens_settings_and_are_checked(
     monkeypatch.setenv("MIRROR_PASSWORD", "secret")
     settings = tmp_path / "settings.xml"
 
-    def fetch(digest: str) -> list[tuple[str, int]]:
-        finished: list[tuple[str, int]] = []
+    def fetch(digest: str) -> None:
         repository = Repository.configured(settings)
         into = tmp_path / "downloads"
         download(
@@ -70,10 +69,8 @@ def test_jars_come_from_the_mirror_in_mavens_settings_and_are_checked(
             into=into,
             repository=repository,
             ca_bundle=None,
-            on_file=lambda name, number: finished.append((name, number)),
         )
         assert (into / PATH).read_bytes() == CONTENT
-        return finished
 
     assert Repository.configured(settings).url == MAVEN_CENTRAL
     settings.write_text(SETTINGS.replace("URL", mirror).replace("MIRROR_OF", "*,!central"))
@@ -82,9 +79,9 @@ def test_jars_come_from_the_mirror_in_mavens_settings_and_are_checked(
     with pytest.raises(DistributionError, match="does not have the expected checksum"):
         fetch("0" * 64)
     digest = hashlib.sha256(CONTENT).hexdigest()
-    assert fetch(digest) == [("example-1.jar", 1)]
-    assert fetch(digest) == [], "it was downloaded again"
+    fetch(digest)
     monkeypatch.setenv("MIRROR_PASSWORD", "wrong")
+    fetch(digest)  # it is not downloaded again
     (tmp_path / "downloads" / PATH).unlink()
     with pytest.raises(DistributionError, match="cannot be downloaded: HTTP Error 401"):
         fetch(digest)
@@ -101,7 +98,7 @@ def fetch_from(url: str, folder: Path, *, mirror_id: str = "other", ca_bundle: P
     settings.write_text(f'<?xml version="1.0" encoding="GBK"?><!-- 镜像 -->{text}', encoding="gbk")
     (folder / PATH).unlink(missing_ok=True)
     files = {PATH: hashlib.sha256(CONTENT).hexdigest()}
-    download(files, into=folder, repository=Repository.configured(settings), ca_bundle=ca_bundle, on_file=print)
+    download(files, into=folder, repository=Repository.configured(settings), ca_bundle=ca_bundle)
 
 
 def test_the_login_goes_only_to_the_host_of_the_mirror(
@@ -142,7 +139,7 @@ def test_ctrl_c_does_not_wait_for_a_mirror_that_does_not_answer(tmp_path: Path) 
         code = (
             "import signal; signal.signal(signal.SIGINT, signal.default_int_handler);"
             "from rmqkit.cluster.backends.distribution import *;"
-            f"download({{'a': ''}}, into=Path({str(tmp_path)!r}), ca_bundle=None, on_file=print,"
+            f"download({{'a': ''}}, into=Path({str(tmp_path)!r}), ca_bundle=None,"
             f"repository=Repository('http://127.0.0.1:{silent.getsockname()[1]}'))"
         )
         with subprocess.Popen([sys.executable, "-c", code], stderr=subprocess.DEVNULL) as process:

@@ -115,9 +115,8 @@ def test_a_scope_never_reaches_beyond_the_chosen_group(cluster: Any) -> None:
         run_plan(RunPlan(groups=2, group="RaftNode01"), RandomFaults(scope="group,groups"))
 
 
-def test_a_scope_without_a_fault_is_named(cluster: Any) -> None:
-    lines: list[str] = []
+def test_a_scope_without_a_fault_is_named(cluster: Any, caplog: pytest.LogCaptureFixture) -> None:
     cluster.services, cluster.unsupported_reason = ["namesrv"], lambda _feature: ""
     faults = RandomFaults(faults="kill", scope="groups,host", seed=1, duration_s=1)
-    faults.draw(cluster, RunPlan(), on_progress=lines.append)
-    assert [line.partition(":")[0] for line in lines] == ["the scope host is left out"]
+    faults.draw(cluster, RunPlan())
+    assert [line.partition(":")[0] for line in caplog.messages] == ["the scope host is left out"]

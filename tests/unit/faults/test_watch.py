@@ -126,13 +126,12 @@ def observed(
     *,
     timeout_s: float = 20,
     while_killing: Callable[[ScriptedGroup], None] = wait,
-    on_event: Callable[[str], None] = lambda _text: None,
 ) -> Injection:
     """Kill the leader, and return when the failover has been seen."""
     cluster = fake_cluster(group, engine=KillingEngine(group, while_killing))
     with (
         patch("rmqkit.faults.injection.ChannelPool", lambda **_: group.pool),
-        kill_leader(cluster, history=history, timeout_s=timeout_s, on_event=on_event, wait=False) as failover,
+        kill_leader(cluster, history=history, timeout_s=timeout_s, wait=False) as failover,
     ):
         return replace(failover, events=list(failover.events))
 

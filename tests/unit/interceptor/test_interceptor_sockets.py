@@ -24,7 +24,7 @@ from rmqkit.transport.connect import parse_address
 def in_front_of(behave: Behaviour) -> Iterator[Interceptor]:
     with closing(LoopbackPeer(behave)) as peer, reserve_block(1) as ports:
         endpoint = Endpoint("127.0.0.1", ports.base, (peer.address,))
-        with Interceptor([endpoint], history=History(), say=print) as interceptor:
+        with Interceptor([endpoint], history=History()) as interceptor:
             yield interceptor
         assert not ports_in_use([ports.base])
 

@@ -145,7 +145,7 @@ class Hosts:
         self.containers |= {name: replace(self.containers[name], **fields) for name in services or self.containers}
 
     def deploy(self, **options: Any) -> DeployResult:
-        options |= {"spec_text": self.spec, "on_progress": self.progress.append, "timeout_s": SHORT_S}
+        options |= {"spec_text": self.spec, "timeout_s": SHORT_S}
         return roll_out(self.site, Path("cluster.yaml"), **options)
 
     def monitor(self, *services: str) -> HealthMonitor:

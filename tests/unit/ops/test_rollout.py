@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from fake_hosts import CONTROLLED, NEW_IMAGE, OLD_IMAGE, THREE_HOSTS, Hosts
+from logged import each_message
 from scripted_group import GROUP, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 from transferring import Transferring
 
@@ -164,7 +165,8 @@ def transfer(group: Transferring, *, stopping: str = "n0", changed: tuple[str, .
     now = group_status(group)
     successors = transfer_targets(now, stopping={stopping}, changed=changed)
     if successors:
-        try_leadership_transfer(pool, now, successors, replication=DLEDGER, on_progress=messages.append)
+        with each_message(messages.append):
+            try_leadership_transfer(pool, now, successors, replication=DLEDGER)
     return any("transferred leadership" in line for line in messages), messages
 
 

@@ -72,7 +72,7 @@ def begins(present: list[Container], text: str, *, docker: str, tmp_path: Path, 
         if "store" not in text
         else BROKERS
     )
-    found = create_stores(site(text), compare(wanted, present, {}), on_progress=lambda _line: None)
+    found = create_stores(site(text), compare(wanted, present, {}))
     return " ".join(sorted(peer for _, peer in found))
 
 

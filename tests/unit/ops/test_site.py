@@ -150,17 +150,16 @@ def test_the_local_image_is_copied_to_hosts_without_it(docker: Docker) -> None:
     assert plan.image_ids == {"a": "id1", "b": "id1", "c": "id1"}
 
 
-def test_the_same_image_with_another_id_is_not_copied(docker: Docker) -> None:
+def test_the_same_image_with_another_id_is_not_copied(docker: Docker, caplog: pytest.LogCaptureFixture) -> None:
     """New installations of Docker 29 hash the manifest, while other engines hash the configuration."""
     docker(ids(here="id1 layers", a="id1 layers", b="id9 layers"))
     plan = site.plan_image_transfer("i:1", ENGINES)
     assert [engine.host for engine in plan.targets] == ["c"]
     assert plan.image_ids == {"a": "id1", "b": "id9", "c": "id1"}
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 layers;; esac""")
-    messages: list[str] = []
-    site.transfer_image(plan, on_progress=messages.append)
-    assert "c: image i:1 copied from this machine" in messages[0]
-    assert site.pull_image("i:1", ENGINES, on_progress=messages.append) == {"a": "id9", "b": "id9", "c": "id9"}
+    site.transfer_image(plan)
+    assert "c: image i:1 copied from this machine" in caplog.messages[0]
+    assert site.pull_image("i:1", ENGINES) == {"a": "id9", "b": "id9", "c": "id9"}
 
 
 def test_missing_and_different_images_are_reported_by_host(docker: Docker) -> None:
@@ -177,7 +176,7 @@ def test_a_failed_image_copy_names_the_host(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) echo 'no space left on device' >&2; exit 1;; esac""")
     plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL_ENGINE, (Engine("rmq-b", "b"),))
     with pytest.raises(ImageError) as caught:
-        site.transfer_image(plan, on_progress=lambda _text: None)
+        site.transfer_image(plan)
     text = str(caught.value)
     assert text.startswith("rmq-b (b): image i:1 could not be copied from this machine")
     assert "load: no space left on device" in text
@@ -187,16 +186,16 @@ def test_a_copied_image_must_be_the_expected_one(docker: Docker) -> None:
     docker("""case $all in save*) echo bytes;; *load) cat > /dev/null;; *inspect*) echo id9 others;; esac""")
     plan = site.ImageTransfer("i:1", Image("id1", "layers"), LOCAL_ENGINE, (Engine("rmq-b", "b"),))
     with pytest.raises(ImageError, match="differs from the one that was sent"):
-        site.transfer_image(plan, on_progress=lambda _text: None)
+        site.transfer_image(plan)
 
 
 def test_failed_and_different_pulls_are_reported_by_host(docker: Docker) -> None:
     docker("echo 'pull access denied' >&2; exit 1")
     with pytest.raises(ImageError, match=r"a \(a\): could not pull image i:1"):
-        site.pull_image("i:1", ENGINES, on_progress=lambda _text: None)
+        site.pull_image("i:1", ENGINES)
     docker("""case $all in *"--context c image"*) echo id2 others;; *inspect*) echo id1 layers;; esac""")
     with pytest.raises(ImageError) as caught:
-        site.pull_image("i:1", ENGINES, on_progress=lambda _text: None)
+        site.pull_image("i:1", ENGINES)
     assert caught.value.details == ("a: id1", "b: id1", "c: id2")
 
 

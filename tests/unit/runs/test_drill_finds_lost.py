@@ -26,14 +26,13 @@ def test_without_lost_messages_nothing_is_searched() -> None:
     assert find_lost(cast("Cluster", None), judge(made), made) is None
 
 
-def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_lost_message_is_located(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     made = acknowledged(30)
     made.add_read_end("n0", reached_end=True)
     asked: list[tuple[str, ...]] = []
     monkeypatch.setattr(
         "rmqkit.runs.execution.locate", lambda _cluster, ids, *_, **__: asked.append(ids) or LocationReport(())
     )
-    steps: list[str] = []
-    assert find_lost(cast("Cluster", None), judge(made), made, on_progress=steps.append) == LocationReport(())
+    assert find_lost(cast("Cluster", None), judge(made), made) == LocationReport(())
     assert [set(ids) for ids in asked] == [{f"m{number}" for number in range(30)}]
-    assert steps == ["30 messages missing; searching every replica and its files"]
+    assert caplog.messages == ["30 messages missing; searching every replica and its files"]

@@ -25,14 +25,14 @@ from rmqkit.runs.start import new_cluster
 )
 def test_an_unsupported_combination_is_refused(plan: RunPlan, faults: str, text: str) -> None:
     with pytest.raises(UsageError, match=text):
-        new_cluster(plan, RandomFaults(faults=faults), say=print, on_progress=print)
+        new_cluster(plan, RandomFaults(faults=faults))
 
 
 def test_a_missing_client_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "rocketmq.py").touch()
     monkeypatch.setenv("RMQKIT_GRPC_PATH", str(tmp_path))
     with pytest.raises(DriverMissingError, match="is not the gRPC client"):
-        new_cluster(RunPlan(version="5.5.1", driver="grpc"), None, say=print, on_progress=print)
+        new_cluster(RunPlan(version="5.5.1", driver="grpc"), None)
 
 
 def test_the_java_driver_needs_containers() -> None:

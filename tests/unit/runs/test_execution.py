@@ -13,6 +13,7 @@ from typing import cast
 import pytest
 from fake_engine import fake_cluster
 from interrupts import interrupt_before
+from logged import each_message
 from loopback_group import LoopbackGroup
 from memory_broker import stored
 from scripted_group import GROUP, N2, ControlledGroup, ScriptedGroup
@@ -321,7 +322,8 @@ def run_without_n2(brokers: Brokers, *, back_at_last: bool = False) -> RunResult
             cluster.timeout_s = 0.2
 
     cluster.backend.start = start
-    result = run_schedule(cluster, KILLS, plan=replace(PLAN, consume=False), on_progress=on_progress)
+    with each_message(on_progress):
+        result = run_schedule(cluster, KILLS, plan=replace(PLAN, consume=False))
     assert cluster.backend.calls == ["kill n2"], "no further fault"
     return result
 
@@ -355,7 +357,7 @@ def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
             return False
 
     with pytest.raises(FaultError, match="the traffic ended before 20 s: no leader was killed"):
-        PlannedKill(20.0).apply(cast("Cluster", None), cast("Load", Ended()), say=print)
+        PlannedKill(20.0).apply(cast("Cluster", None), cast("Load", Ended()))
 
 
 @pytest.mark.parametrize(("bound_s", "status"), [(None, "PASSED"), (60.0, "PASSED"), (2.0, "FAILED")])

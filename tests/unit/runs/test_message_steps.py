@@ -27,7 +27,7 @@ from rmqkit.runs.start import new_cluster
 )
 def test_a_fault_that_does_not_fit_is_refused_before_the_cluster_starts(faults: Faults, reason: str) -> None:
     with pytest.raises(UsageError, match=reason):
-        new_cluster(RunPlan(consume=False), faults, say=print, on_progress=print)
+        new_cluster(RunPlan(consume=False), faults)
 
 
 def test_all_has_no_message_fault_so_that_seeds_keep_their_meaning() -> None:

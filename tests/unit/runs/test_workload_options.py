@@ -21,7 +21,7 @@ def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def config_of(faults: str = "none", **options: Any) -> Any:
-    return new_cluster(RunPlan(**options), RandomFaults(faults=faults), say=print, on_progress=print)
+    return new_cluster(RunPlan(**options), RandomFaults(faults=faults))
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def start(*argv: str, limit_s: float = 60) -> Command:
-    return Command(argv, env=os.environ, log=Path("log"), limit_s=limit_s, on_line=lambda _line: None)
+    return Command(argv, env=os.environ, log=Path("log"), limit_s=limit_s)
 
 
 def finish(script: str, *, limit_s: float = 60) -> Command:

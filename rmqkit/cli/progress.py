@@ -1,0 +1,57 @@
+"""Prints what rmqkit logs on standard error."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+
+from rmqkit.errors import printable
+from rmqkit.logs import log_level, redirect_logs
+
+
+def showing_progress() -> AbstractContextManager[None]:
+    """Print warnings as they are, and progress with the seconds since this call."""
+    started = time.monotonic()
+    return redirect_logs(lambda record: _print(record, started))
+
+
+def showing_details(name: str, *, enabled: bool = True) -> AbstractContextManager[None]:
+    """Also print the details that the module ``name`` logs."""
+    return log_level(name, logging.DEBUG) if enabled else nullcontext()
+
+
+@contextmanager
+def showing_outline(name: str) -> Iterator[None]:
+    """For a command with many runs: print only the progress of the module ``name``, and each warning once.
+
+    A terminal also shows the current step, on a line that is overwritten.
+    """
+    from rich.console import Console  # noqa: PLC0415 - costs 80 ms
+    from rich.text import Text  # noqa: PLC0415
+
+    started = time.monotonic()
+    warnings: set[str] = set()
+    status = Console(stderr=True).status("")
+
+    def show(record: logging.LogRecord) -> None:
+        message = record.getMessage()
+        if record.name == name:
+            _print(record, started)
+        elif record.levelno < logging.WARNING:
+            status.update(Text(printable(message)))
+        elif message not in warnings:
+            warnings.add(message)
+            _print(record, started)
+
+    with status if sys.stderr.isatty() else nullcontext(), redirect_logs(show):
+        yield
+
+
+def _print(record: logging.LogRecord, started: float) -> None:
+    text = printable(record.getMessage())
+    if record.levelno == logging.INFO:
+        text = f"[{time.monotonic() - started:6.1f} s] {text}"
+    print(text, file=sys.stderr, flush=True)  # noqa: T201

@@ -43,8 +43,9 @@ from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
+from rmqkit.ops.attach import attach_deployment
 from rmqkit.ops.deployment import read_deployment
-from rmqkit.ops.site import attach_deployment, open_site, parse_engines, take_down
+from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
 from rmqkit.runs.options import ALLOW_FAULTS, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
@@ -337,7 +338,7 @@ def down(
         str | None,
         typer.Argument(
             metavar="[NAME]",
-            help="name of the cluster, or a cluster.yaml (default: the cluster you started from this folder)",
+            help="name of the cluster (default: the cluster you started from this folder)",
         ),
     ] = None,
     *,
@@ -348,22 +349,10 @@ def down(
         bool, typer.Option("--stale", help="remove only the leftovers of killed tests and drills")
     ] = False,
     yes: Yes = False,
-    engine: Engines = None,
-    volumes: Annotated[
-        bool, typer.Option("--volumes", help="also delete the volumes of a staging deployment, with its messages")
-    ] = False,
 ) -> int:
-    """A test cluster loses its messages. A deployment (cluster.yaml) keeps them."""
+    """The messages of the cluster are deleted with it."""
     if sum((everything, stale, cluster_name is not None)) > 1:
         raise UsageError("give one of NAME, --all and --stale", hint="rmqkit down --help")
-    if cluster_name is not None and Path(cluster_name).suffix in (".yaml", ".yml"):
-        plan = read_deployment(Path(cluster_name), to_stop=True)
-        with open_site(plan, engines=engine, security=access_of(read_settings())) as site:
-            hosts = take_down(site, volumes=volumes)
-        show([f"removed {site.project} from {', '.join(hosts)}" if hosts else f"{site.project} is not running"])
-        return EXIT_OK
-    if engine or volumes:
-        raise UsageError("--engine and --volumes need a cluster.yaml", hint="rmqkit down cluster.yaml --volumes")
     with open_backends(read_settings()) as backends:
         if stale:
             with signals_deferred():

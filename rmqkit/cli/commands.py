@@ -57,11 +57,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "shrink": Subcommand("shrink", "shrink", "Reduce a failed run to the fewest faults that reproduce it."),
         "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
     },
-    "Deploy to hosts": {
-        "doctor": Subcommand("deployments", "doctor", "Check configuration files and suggest fixes."),
-        "deploy": Subcommand("deployments", "deploy", "Deploy a cluster to several hosts (experimental)."),
-        "upgrade": Subcommand("deployments", "upgrade", "Upgrade a deployment host by host (experimental)."),
-        "render": Subcommand("deployments", "render", "Generate Compose or Kubernetes files (experimental)."),
+    "Prepare production": {
+        "doctor": Subcommand("doctor", "doctor", "Check configuration files and suggest fixes."),
+        "render": Subcommand("render", "render", "Generate Compose or Kubernetes files (experimental)."),
     },
 }
 """Each command under its heading in ``rmqkit --help``."""

@@ -87,10 +87,10 @@ def rehearse(
     output: OutputOptions,
     verbose: Verbose = False,
 ) -> int:
-    """Replaces one process at a time, in the order of `rmqkit upgrade`, and then reads every replica. Your own hosts
+    """Replaces one process at a time, NameServers first and leaders last, and then reads every replica. Your own hosts
     are never contacted. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
-    from rmqkit.ops.upgrade import read_own_settings  # noqa: PLC0415 - the other commands need none of it
+    from rmqkit.ops.rehearsal_settings import read_own_settings  # noqa: PLC0415 - the other commands need none of it
 
     own = read_own_settings(file) if file else {}
     if not version and "version" not in own:

@@ -6,10 +6,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -17,13 +18,14 @@ from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_json
-from rmqkit.cli.status_table import show_overview, show_status, table_rows, view_lines
+from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine, fetch_and_examine
-from rmqkit.cluster.security import security_for
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole
+from rmqkit.cluster.security import security_for, verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
-from rmqkit.errors import ClusterError, UnusableBrokersError, UsageError, printable
+from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
@@ -32,8 +34,8 @@ from rmqkit.waiting import Deadline
 if TYPE_CHECKING:
     from rich.console import Console
 
-T = TypeVar("T")
 
+HOSTS_NOT_CHECKED = "containers and access control. The same command without --wait checks them"
 QUEUES_NOT_CHECKED = "hidden queues, retries and transactions. `rmqkit status --namesrv ADDRESS` checks them"
 
 
@@ -46,7 +48,9 @@ def status(
     cluster: ClusterOptions,
     engine: Engines = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="refresh every second until Ctrl-C")] = False,
-    wait: Annotated[bool, typer.Option("--wait", help="wait until the brokers are healthy")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="wait until the cluster is whole, so that a host may stop")
+    ] = False,
     timeout: Timeout = None,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
     list_clusters: Annotated[bool, typer.Option("--list", help="list the running rmqkit clusters")] = False,
@@ -83,17 +87,6 @@ def status(
         show([str(running) for running in running_clusters()] or ["no rmqkit cluster is running"])
         return EXIT_OK
     return _cluster_status(cluster, consumer_groups, watch=watch, wait_s=wait_s, wide=wide, as_json=as_json)
-
-
-def _poll(ask: Callable[[], T], is_healthy: Callable[[T], bool], wait_s: float) -> T:
-    """Ask until the answer is healthy. After ``wait_s``, any answer or error is final."""
-    deadline = Deadline.after(wait_s)
-    while not deadline.passed:
-        with suppress(ClusterError):  # no NameServer answers yet, or no broker has registered
-            if is_healthy(answer := ask()) or deadline.passed:
-                return answer
-        time.sleep(min(WATCH_INTERVAL_S, deadline.left_s))
-    return ask()
 
 
 def _find_peers(pool: ChannelPool, nameservers: list[str]) -> PeerSet:
@@ -135,11 +128,9 @@ def _cluster_status(
             return watch_status(_examiner(pool, fetch), wide=wide)
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
-        result, proxy_error = _poll(
-            lambda: (fetch_and_examine(pool, fetch), _proxy_error(grpc_endpoint)),
-            lambda answer: answer[0].healthy and not answer[1],
-            wait_s,
-        )
+        deadline = Deadline.after(wait_s)
+        result = poll_until_whole(lambda: fetch_and_examine(pool, fetch), deadline)
+        proxy_error = _proxy_error(grpc_endpoint, deadline)
         consumption = fetch_consumption(pool, nameservers, consumer_groups, result)
         build = pending_build.result() if pending_build else ""
     if as_json:
@@ -153,32 +144,61 @@ def _cluster_status(
             state = f"does not answer gRPC clients: {proxy_error}" if proxy_error else "answers gRPC clients"
             show([f"proxy {grpc_endpoint} {state}"])
         show(consumption.lines())
+    _require_whole(result, wait_s)
     return EXIT_OK if result.healthy and consumption.healthy and not proxy_error else EXIT_FAILED
 
 
-def _proxy_error(endpoint: str) -> str:
+def _require_whole(status: ClusterStatus, wait_s: float) -> None:
+    if wait_s and not status.healthy:
+        raise NotReadyError(
+            f"the cluster is not whole after {wait_s:g} s: do not stop another host",
+            details=describe_obstacles(status),
+            hint="read the logs of these processes; a broker with a large store needs a longer --timeout",
+        )
+
+
+def _proxy_error(endpoint: str, deadline: Deadline) -> str:
+    """Return why the proxy does not answer by the deadline; "" if it does, or if there is none."""
     if not endpoint:
         return ""
     from rmqkit.cluster import readiness  # noqa: PLC0415 - most clusters have no proxy
 
-    return readiness.proxy_error(endpoint)
+    error = readiness.proxy_error(endpoint)
+    while error and not deadline.passed:
+        time.sleep(WATCH_INTERVAL_S)
+        error = readiness.proxy_error(endpoint)
+    return error
 
 
 def _deployment_status(
     spec: Path, engines: list[str] | None, options: ClusterOptions, *, wait_s: float, wide: bool, as_json: bool
 ) -> int:
-    from rmqkit.ops import deployment, site  # noqa: PLC0415 - other clusters need none of it
+    from rmqkit.ops import deployment, engine, processes  # noqa: PLC0415 - other clusters need none of it
 
     plan = deployment.read_deployment(spec)
-    with site.open_site(plan, engines=engines, security=access_of(options.settings())) as hosts:
-        overview = _poll(lambda: site.fetch_overview(hosts), lambda answer: answer.healthy, wait_s)
-    not_checked = (*overview.status.not_checked, QUEUES_NOT_CHECKED)
-    overview = replace(overview, status=replace(overview.status, not_checked=not_checked))
+    settings = options.settings()
+    security = access_of(settings)
+    # --wait ignores the containers: during a rolling change, those of the remaining hosts differ from the file.
+    found = [] if wait_s else processes.fetch_processes(plan, engine.parse_engines(engines))
+    nameservers = [server.address for server in plan.spec.nameservers]
+    with ChannelPool(security=security) as pool:
+        fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
+        result = poll_until_whole(lambda: fetch_and_examine(pool, fetch), Deadline.after(wait_s))
+    healthy = result.healthy and all(process.healthy for process in found)
+    not_checked = [*result.not_checked, QUEUES_NOT_CHECKED]
+    if wait_s:
+        not_checked.append(HOSTS_NOT_CHECKED)
+    elif healthy:
+        verify_access_control(plan.spec, security, timeout_s=settings.timeout_s)
+    result = replace(result, not_checked=tuple(not_checked))
     if as_json:
-        show_json(overview.as_dict())
+        show_json({**result.as_dict(), "healthy": healthy, "processes": [process.as_dict() for process in found]})
     else:
-        show_overview(overview, wide=wide)
-    return EXIT_OK if overview.healthy else EXIT_FAILED
+        if found:
+            show_processes(found)
+        show_status(result, wide=wide)
+    _require_whole(result, wait_s)
+    return EXIT_OK if healthy else EXIT_FAILED
 
 
 # ---- --watch ---------------------------------------------------------------------------------------------------------

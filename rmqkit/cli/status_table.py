@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rmqkit.cli.output import columns, show, table, terminal_width
@@ -12,7 +13,7 @@ from rmqkit.errors import installed_paths
 from rmqkit.replication import mode_of
 
 if TYPE_CHECKING:
-    from rmqkit.ops.site import Overview
+    from rmqkit.ops.processes import Process
 
 COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
 WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")
@@ -27,17 +28,17 @@ def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
     show([*([*table(rows), ""] if status.groups else []), *view_lines(status)])
 
 
-def show_overview(overview: Overview, *, wide: bool = False) -> None:
-    """Print a row for each process on each host of a deployment, and then the status of its cluster."""
-    rows = [("Host", "Process", "State", "Since", "Image", "A deploy would")]
-    for process in overview.rows:
+def show_processes(processes: Sequence[Process]) -> None:
+    """Print a row for each process on each host of a deployment."""
+    rows = [("Host", "Process", "State", "Since", "Image", "Differs from the file")]
+    for process in processes:
         container = process.container
         since = container.started_at[:19].replace("T", " ") if container else "-"
         image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
-        change = "-" if process.change is None else f"{process.change.action} it"
-        rows.append((process.host, process.service, process.state, since, image, change))
-    show([*table(rows), ""])
-    show_status(overview.status, wide=wide)
+        differences = ", ".join(process.differences) if process.expected else "should not run here"
+        rows.append((process.host, process.service, process.state, since, image, differences or "-"))
+    errors = dict.fromkeys(str(process.error) for process in processes if process.error)
+    show([*table(rows), *errors, ""])
 
 
 def table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[str]]:

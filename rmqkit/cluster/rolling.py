@@ -1,28 +1,54 @@
-"""The order and the checks of a rolling change, for a deployment and for the rehearsal of an upgrade."""
+"""The checks of a rolling change, for ``rmqkit status --wait`` and ``rmqkit rehearse``."""
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.status import GroupStatus
-from rmqkit.errors import RemoteError, TransportError, WaitTimeoutError, plural
+from rmqkit.cluster.status import ClusterStatus, GroupStatus
+from rmqkit.errors import ClusterError, RemoteError, TransportError, WaitTimeoutError, plural
 from rmqkit.replication import Replication
 from rmqkit.spec.versions import BATCH_PUSH, supports_transfer
 from rmqkit.transport.pool import Requester
+from rmqkit.waiting import Deadline
+
+POLL_INTERVAL_S: Final = 1.0
+"""The answers take processor time from the brokers that are starting."""
 
 logger = logging.getLogger(__name__)
 
 
-def rolling_stage(*, is_broker: bool, leads: bool, unhealthy: bool = False, moves: bool = False) -> tuple[bool, int]:
-    """Return the sort key of a process: NameServers before brokers, and of each kind the unhealthy first, leaders last.
+def poll_until_whole(
+    fetch: Callable[[], ClusterStatus], deadline: Deadline, *, alive: Callable[[], None] = lambda: None
+) -> ClusterStatus:
+    """Wait until the next host may stop, and return the last status. It is not ``healthy`` if the time ran out.
 
-    Only updated brokers can reach a broker that ``moves``, so the other followers go before it.
+    Every broker must follow its leader, have caught up, and be registered at every NameServer. Every controller must
+    have joined the others. ``fetch`` must find replicas that are behind, as ``fetch_and_compare`` does. ``alive`` may
+    raise an error to end the wait.
     """
-    return is_broker, 3 if leads else 0 if unhealthy else 2 if moves else 1
+    while not deadline.passed:
+        alive()
+        with suppress(ClusterError):  # no NameServer answers yet, or no broker has registered
+            status = fetch()
+            if status.healthy or deadline.passed:
+                return status
+        time.sleep(min(POLL_INTERVAL_S, deadline.left_s))
+    return fetch()
+
+
+def describe_obstacles(status: ClusterStatus) -> list[str]:
+    """Return the reasons why a cluster is not whole."""
+    lines = [f"NameServer {server.address}: {server.error}" for server in status.nameservers if server.error]
+    lines += status.stray_controllers.values()
+    lines += [group.summary for group in status.groups if not group.healthy]
+    lines += [str(problem) for problem in status.problems]
+    return lines
 
 
 def quorum_objections(group: str, size: int) -> list[str]:
@@ -32,13 +58,9 @@ def quorum_objections(group: str, size: int) -> list[str]:
 
 def batch_push_objections(versions: Sequence[str], configs: Mapping[str, Mapping[str, str]]) -> list[str]:
     """Object to batch pushes if a version has DLedger 0.1, which would never store the batches of DLedger 0.2."""
-    old = first_without_transfer(*versions)
+    old = next((version for version in versions if supports_transfer(version) is False), "")
     names = ", ".join(name for name, config in configs.items() if config.get(BATCH_PUSH, "").lower() == "true")
     return [f"brokers of {old} do not accept batches: unset {BATCH_PUSH} first ({names})"] if old and names else []
-
-
-def first_without_transfer(*versions: str) -> str:
-    return next((version for version in versions if supports_transfer(version) is False), "")
 
 
 def transfer_targets(group: GroupStatus, *, stopping: Collection[str], changed: Collection[str]) -> list[Peer]:

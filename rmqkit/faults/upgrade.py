@@ -1,4 +1,4 @@
-"""The steps of ``rmqkit rehearse``: replace one process with another version, as ``rmqkit upgrade`` does."""
+"""The steps of ``rmqkit rehearse``: replace one process with another version."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from typing import ClassVar, Final
 
 from rmqkit.cluster.cluster import Cluster, kill_if_running, wait_exited
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.rolling import rolling_stage, transfer_targets, try_leadership_transfer
-from rmqkit.cluster.status import GroupStatus
-from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError, WaitTimeoutError
+from rmqkit.cluster.readiness import METRICS_TIMEOUT_S
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, transfer_targets, try_leadership_transfer
+from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_and_compare
+from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError
 from rmqkit.faults.fault import Fault, Revert
 from rmqkit.faults.injection import wait_healthy
 from rmqkit.history.history import ROLLBACK, UPGRADE
-from rmqkit.waiting import Pending, wait_until
+from rmqkit.waiting import Deadline
 
 _USUAL: Final = re.compile(r"DISK_ERROR.* pos 0 != |RemotingConnectException")
 """Healthy brokers log these, too: at the end of their log (DLedgerMmapFileStore.recover), and while a peer is down."""
@@ -68,14 +69,14 @@ class Upgrade(Fault):
         return f"{self.kind} of the next process to {self.version}"
 
     def _next_service(self, cluster: Cluster) -> str:
-        """Return the process whose turn it is; "" if all run this version."""
+        """Return the process whose turn it is: NameServers first, leaders last. "" if all run this version."""
         assert cluster.spec is not None
         leaders = {wait_healthy(cluster, group).service for group in cluster.peer_set.groups}
         ports = {address.rpartition(":")[2] for address in cluster.status().controllers.values()}
         leaders |= {server.name for server in cluster.spec.nameservers if str(server.controller_port) in ports}
         brokers = [peer.service for peer in cluster.peers]
         left = [name for name in (*cluster.nameserver_services, *brokers) if cluster.version_of(name) != self.version]
-        return min(left, key=lambda name: rolling_stage(is_broker=name in brokers, leads=name in leaders), default="")
+        return min(left, key=lambda name: (name in brokers, name in leaders), default="")
 
     def _hand_over(self, cluster: Cluster, peer: Peer, group: GroupStatus) -> bool:
         """Move the leadership away from a peer. Return True if it must be killed instead: a transfer is unsafe."""
@@ -120,19 +121,20 @@ def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False
         if not (state := cluster.state(service)).running:
             raise BrokerExitedError(f"it exited with code {state.exit_code}")
 
-    def healthy() -> bool | Pending:
-        alive()
-        status = cluster.status()
-        problems = [*(group.summary for group in status.groups), *status.stray_controllers.values()]
-        return status.healthy or Pending("; ".join([*problems, *(s.error for s in status.nameservers if s.error)]))
+    def fetch() -> ClusterStatus:
+        return fetch_and_compare(lambda: cluster.status(timeout_s=METRICS_TIMEOUT_S, metrics=True))
 
     try:
         for group in cluster.peer_set.groups:
-            cluster.wait_caught_up(group, alive=alive)
-        wait_until(healthy, label="all processes are healthy", timeout_s=cluster.timeout_s, interval_s=0.5)
-    except (BrokerExitedError, NotReadyError, WaitTimeoutError) as error:
-        return f"{error.what}; its log says: {error_line(cluster.logs(service, tail=None)[earlier_lines:])}"
-    return ""
+            cluster.wait_caught_up(group, alive=alive)  # also helps replicas that are stuck
+        status = poll_until_whole(fetch, Deadline.after(cluster.timeout_s), alive=alive)
+    except (BrokerExitedError, NotReadyError) as error:
+        problem = error.what
+    else:
+        if status.healthy:
+            return ""
+        problem = "; ".join(describe_obstacles(status))
+    return f"{problem}; its log says: {error_line(cluster.logs(service, tail=None)[earlier_lines:])}"
 
 
 def error_line(lines: Sequence[str]) -> str:

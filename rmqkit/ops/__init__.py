@@ -1,1 +1,1 @@
-"""Deployments to several hosts: cluster.yaml, doctor, deploy, upgrade, Kubernetes."""
+"""Deployments on several hosts: cluster.yaml, the files for Compose and Kubernetes, and the doctor."""

@@ -17,12 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.errors import MachineError, RmqkitError, UsageError
 from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.keys import KEYS
-from rmqkit.ops.doctor.machine import parse_int
 from rmqkit.ops.doctor.model import (
     ConfigFinding,
     Level,
@@ -36,8 +34,6 @@ from rmqkit.ops.doctor.model import (
 )
 from rmqkit.ops.doctor.omissions import omissions
 from rmqkit.ops.doctor.parsers import BROKER_CONF_LINE, CONTROLLER_CONF_LINE
-from rmqkit.ops.engine import Engine, EngineFacts
-from rmqkit.resources import program
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
 
@@ -389,66 +385,6 @@ def _clock_synchronised() -> bool | None:
     buffer = ctypes.create_string_buffer(512)  # struct timex is 208 bytes on 64-bit Linux; modes 0 only reads
     state = adjtimex(buffer)
     return None if state < 0 else state != _TIME_ERROR
-
-
-_PROC_FILES: Final = (
-    "net/fib_trie", "net/tcp", "net/tcp6", "meminfo", "sys/net/ipv4/ip_local_port_range",
-    "sys/net/ipv4/ip_local_reserved_ports",
-)  # fmt: skip
-
-
-def engine_facts(
-    engine: Engine, facts: EngineFacts, brokers: Sequence[ProcessConfig], *, image: str, own_ports: set[int]
-) -> MachineFacts:
-    """Examine a host through its Docker engine. Raises MachineError that names the host.
-
-    ``image`` must exist there and have a shell. ``own_ports`` are those on which containers of the deployment already
-    listen; they do not count as taken.
-    """
-    stores = {broker.store.value for broker in brokers if broker.store}
-    places = {store: store if store.startswith("/") else f"{facts.root}/volumes" for store in stores}
-    limits = [parse_int(broker.runtime["@nofile"].value) or 0 for broker in brokers if "@nofile" in broker.runtime]
-    text = _run_probe(engine, sorted(set(places.values())), image=image, nofile=max(limits, default=0))
-    parts = (part.partition("\n") for part in re.split("^== ", text, flags=re.MULTILINE)[1:])
-    sections = {name: body for name, _, body in parts}
-    kernel = _proc_facts(lambda name: sections.get(name, ""))
-    limit = parse_int(sections["nofile"].strip()) or 2**31 - 1  # or "unlimited"
-    sizes = {store: sections.get(place, "").split() for store, place in places.items()}
-    return MachineFacts(
-        name=engine.host,
-        nofile_hard=limit,
-        engine_nofile=limit,
-        stores={
-            store: StoreFacts(words[0], int(words[1]) * int(words[2]), int(words[1]) * int(words[3]))
-            for store, words in sizes.items()
-            if len(words) == 4
-        },
-        clock_synchronised=None,
-        **kernel | {"listening_ports": kernel["listening_ports"] - own_ports},
-    )
-
-
-def _run_probe(engine: Engine, places: Sequence[str], *, image: str, nofile: int) -> str:
-    """Run the script in a container on the host and return its output.
-
-    The container gets the open-file limit ``nofile`` (0: the default), to find out whether the engine allows it. The
-    engine's own limit does not tell, because a privileged engine can give a container more.
-    """
-    result = engine.try_run(
-        *("run", "--rm", "--network", "host", "--pull", "never", "--cap-drop", "ALL"),
-        *(("--ulimit", f"nofile={nofile}:{nofile}") if nofile else ()),
-        *("--mount", "type=bind,source=/,target=/host,readonly", "--entrypoint", "sh"),
-        *(image, "-c", program("probe-host.sh"), "look", " ".join(_PROC_FILES), *places),
-    )
-    if nofile and result.returncode != 0 and "rlimit" in result.stderr:
-        return _run_probe(engine, places, image=image, nofile=0)
-    if result.returncode != 0 or "== nofile" not in result.stdout:
-        raise MachineError(
-            f"{engine}: the doctor could not examine that host",
-            details=last_lines(result.stderr),
-            hint=f"the doctor runs a shell in a {image} container on that host; the lines above come from docker",
-        )
-    return result.stdout
 
 
 def network_facts(

@@ -58,7 +58,7 @@ class Rehearsal:
     def run(self, plan: RunPlan, own: Mapping[str, Any], **recording: Any) -> RunResult:
         """Start a cluster, rehearse the upgrade and judge the run. ``recording`` has arguments of ``RunRecorder``.
 
-        ``own`` is as for :func:`with_own_settings`. Raises UsageError if ``rmqkit upgrade`` would refuse the upgrade.
+        ``own`` is as for :func:`with_own_settings`. Raises UsageError if no rolling upgrade is possible.
         """
         plan, spec_options = with_own_settings(plan, own)
         target = replace(plan, version=self.to).settings()

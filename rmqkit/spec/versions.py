@@ -1,4 +1,4 @@
-"""RocketMQ releases with DLedger, and which of them can run in one group during an upgrade."""
+"""RocketMQ releases with DLedger, their features and their published vulnerabilities."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from rmqkit.errors import SpecError
 
 _RELEASE: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 _TAG: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
-_LINE: Final = re.compile(r"^(?P<key>version[ \t]*:[ \t]*)(?P<value>\"[^\"\n]*\"|'[^'\n]*'|[^\s#]+)(?P<rest>.*)$", re.M)
-_BEFORE_COMMENT: Final = re.compile(r"[ \t]*# before: \S+[ \t]*")
 
 DLEDGER_BRANCH: Final = "store_with_dledger"
 """The branch in which RocketMQ developed DLedger mode. It behaves like release 4.5.1."""
@@ -39,42 +37,6 @@ NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}
 BATCH_PUSH: Final = "enableBatchPush"
 TRANSFER_SINCE: Final = (4, 8, 0)
 """The first release with leadership transfer: DLedgerServer.handleLeadershipTransfer was added in dledger 0.2."""
-
-TESTED_PAIRS: Final[Mapping[frozenset[str], str]] = {
-    frozenset(("4.5.1", "4.9.8")): "tested; 4.5.1 has no leadership transfer, so stopping a leader causes an election",
-    frozenset(("4.8.0", "4.9.8")): "tested",
-}
-"""Pairs of versions that were tested in one group under load. Each replica was upgraded and downgraded in turn, and led
-the group with both versions."""
-
-
-@dataclass(frozen=True, slots=True)
-class VersionCompatibility:
-    """The compatibility of two versions in one group. ``tested`` says whether the pair was tested successfully."""
-
-    before: str
-    after: str
-    tested: bool
-    note: str
-
-    def __str__(self) -> str:
-        return f"{self.before} and {self.after} in one group: {self.note}"
-
-
-def version_compatibility(before: str, after: str) -> VersionCompatibility:
-    """Return what is known about a group that has brokers of two different versions.
-
-    Peers exchange JSON and ignore unknown fields (fastjson). Each push has one entry unless ``enableBatchPush`` is set;
-    dledger 0.1 does not support batches (PushEntryRequest.batchEntry was added in 0.2). The files for entries and their
-    index are the same in 0.1, 0.2.2 and 0.3.1.2 (DLedgerEntryCoder, DLedgerMmapFileStore.INDEX_UNIT_SIZE).
-    """
-    if note := TESTED_PAIRS.get(frozenset((before, after))):
-        return VersionCompatibility(before, after, tested=True, note=note)
-    if unnamed := [version for version in (before, after) if release(version) is None]:
-        note = f"not tested; {' and '.join(unnamed)} is not a release number"
-    else:
-        note = "not tested: do so in staging, under load, in both directions"
-    return VersionCompatibility(before, after, tested=False, note=note)
 
 
 def check_version(field: str, value: str) -> None:
@@ -179,19 +141,3 @@ def open_port_risk(version: str) -> str:
         return f"On RocketMQ {version}, anyone who can reach them can run commands as its user ({', '.join(holes)})."
     unknown = f" rmqkit does not know the vulnerabilities of version {version}." if known is None else ""
     return f"Without access control, anyone who can reach them can read, send and delete messages.{unknown}"
-
-
-def with_version(text: str, version: str, *, before: str = "") -> str:
-    """Replace the value of ``version:`` in the text of a specification, and change nothing else.
-
-    ``before`` is added to the line as a comment, unless the line has one already. Raises SpecError for an invalid name
-    or if there is no such line.
-    """
-    check_version("version", version)
-    match = _LINE.search(text)
-    if match is None:
-        raise SpecError("no line begins with `version:`", hint="write the version on a line of its own: version: 4.9.8")
-    rest = match["rest"]
-    if not rest.strip() or _BEFORE_COMMENT.fullmatch(rest):
-        rest = f"  # before: {before}" if before and before != version else ""
-    return f"{text[: match.start()]}{match['key']}{version}{rest}{text[match.end() :]}"

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from rmqkit.cli import main
-from rmqkit.cluster.backends.docker_command import LOCAL
-from rmqkit.cluster.build import image_name
 from rmqkit.ops.deployment import load_deployment
 from rmqkit.ops.doctor.parsers import read_compose, read_env
 from rmqkit.ops.host_files import deployment_files, write_folder
@@ -122,34 +118,3 @@ def test_java_options_arrive_as_they_were_written(tmp_path: Path) -> None:
     printed = composed(tmp_path / "a")["services"]["raftnode00-n0"]["environment"]["RMQ_JAVA_OPTS"]
     assert printed.replace("$$", "$") == options
     assert read_env((tmp_path / "a/.env").read_text(), ".env").variables["RMQ_BROKER_JAVA_OPTS"].value == options
-
-
-@pytest.mark.docker
-def test_down_removes_only_the_containers_and_volumes_of_rmqkit(tmp_path: Path, rmq_version: str) -> None:
-    name, spec = f"rmqkit-test-{secrets.token_hex(4)}", tmp_path / "cluster.yaml"
-    spec.write_text(one_host(name, rmq_version))
-    write_folder(tmp_path / "deploy", deployment_files(load_deployment(spec.read_text(), source="f")))
-    service = {"image": image_name(rmq_version), "network_mode": "none", "tmpfs": ["/var/lib/rocketmq"]}
-    (tmp_path / "compose.yml").write_text(json.dumps({"name": name, "services": {"db": service}}))
-    theirs, ours = (("compose", "--project-directory", str(folder)) for folder in (tmp_path, tmp_path / "deploy/a"))
-    volume = f"{name}_namesrv0-data"
-
-    def docker(*arguments: str) -> list[str]:
-        return LOCAL.run(*arguments, doing=arguments[0]).split()
-
-    def existing() -> list[str]:
-        containers = docker("ps", "--all", "--filter", f"name={name}", "--format", "{{.Names}}")
-        return containers + docker("volume", "ls", "--quiet", "--filter", f"name={name}")
-
-    try:
-        docker(*theirs, "create")
-        assert (main(["down", str(spec)]), existing()) == (2, [f"{name}-db-1"])
-        docker(*theirs, "down")
-        docker("volume", "create", volume)
-        assert (main(["down", str(spec), "--volumes"]), existing()) == (2, [volume])
-        docker("volume", "rm", volume)
-        docker(*ours, "create")
-        assert volume in existing()
-        assert (main(["down", str(spec), "--volumes"]), existing()) == (0, [])
-    finally:
-        docker(*ours, "down", "--volumes", "--remove-orphans")

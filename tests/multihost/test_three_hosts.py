@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 import time
@@ -18,12 +17,9 @@ from hosts import Host
 from rmqkit.checks import Thresholds, VerdictStatus, judge, longest_gap_s
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.errors import MachineError, NoLeaderError
+from rmqkit.errors import NoLeaderError
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.ops import site
-from rmqkit.ops.engine import Engine
-from rmqkit.ops.rollout import prepare_stores
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import wait_until
 
@@ -178,19 +174,3 @@ def test_a_port_conflict_names_the_host(three_hosts: tuple[Host, ...], tmp_path:
     assert result.code == 4, str(result)
     assert "rmq-b: port 31921 is in use by a program that is not part of this deployment" in result.err
     assert not any("other" in host.docker("ps", "--all", "--format", "{{.Names}}") for host in three_hosts)
-
-
-@pytest.mark.long
-def test_store_directories_are_created_with_the_right_owners(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    engine, image = Engine("rmq-a", three_hosts[0].engine), f"rmqkit/rocketmq:{VERSION}"
-    site.transfer_image(site.plan_image_transfer(image, [engine]))
-    fresh, used = tmp_path / "fresh" / "n0", tmp_path / "used"
-    assert prepare_stores(engine, {str(fresh): 21101}, image=image) == [str(fresh)]
-    assert fresh.stat().st_uid == 21101
-    (fresh / "store").mkdir()
-    assert prepare_stores(engine, {str(fresh): 21101}, image=image) == []
-    used.mkdir()
-    (used / "somebodys").write_text("file", encoding="utf-8")
-    with pytest.raises(MachineError, match="a store directory belongs to another user"):
-        prepare_stores(engine, {str(used): 21101}, image=image)
-    assert used.stat().st_uid == os.getuid()

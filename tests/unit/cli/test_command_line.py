@@ -121,7 +121,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         assert not [option for option in options if re.search("secret|password|access-key|token", option)]
         assert "--client-config" in options or "--namesrv" not in options, name
         connects |= {name} if "--client-config" in options else set()
-    assert {"deploy", "upgrade", "doctor", "status"} < connects
+    assert {"doctor", "status"} < connects
 
 
 # ---- usage errors
@@ -141,10 +141,9 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         ),
         (["kill-leader", "--engine", "a=b"], "--engine needs a cluster.yaml"),
         (["down", "run-1", "--all"], "give one of NAME, --all and --stale"),
-        (["down", "--volumes"], "--engine and --volumes need a cluster.yaml"),
         (["logs", "--tail", "-1"], "--tail -1 is negative"),
-        (["deploy"], "Missing argument 'SPEC'"),
-        (["deploy", "/nonexistent.yaml"], "/nonexistent.yaml: No such file"),
+        (["render"], "Missing argument 'SPEC'"),
+        (["status", "/nonexistent.yaml"], "/nonexistent.yaml: No such file"),
         (["up", "--timeout", "soon"], "Invalid value for '--timeout'"),
         (["up", "--timeout", "0"], "option timeout is '0.0': Input should be greater than 0"),
         (["up", "--peers", "0"], "peers is empty"),

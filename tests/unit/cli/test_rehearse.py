@@ -11,7 +11,7 @@ from fake_runs import FakeRuns
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule, Step, create_fault
 from rmqkit.faults.upgrade import Rollback, Upgrade, error_line
-from rmqkit.ops.upgrade import read_own_settings
+from rmqkit.ops.rehearsal_settings import read_own_settings
 from rmqkit.runs.plan import RunPlan
 from rmqkit.runs.rehearsal import with_own_settings
 from rmqkit.runs.trust import untrusted_settings

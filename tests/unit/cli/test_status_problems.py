@@ -13,7 +13,7 @@ from scripted_group import GROUP, IDLE_RUNTIME, N0, N1, N2, NAMESRV, PEER_SET, C
 
 from rmqkit.cli import main
 from rmqkit.cli import status as command
-from rmqkit.cluster import problems
+from rmqkit.cluster import problems, rolling
 from rmqkit.cluster import status as views
 from rmqkit.cluster.peers import PeerSet, discover
 from rmqkit.errors import ClusterError
@@ -30,7 +30,7 @@ def status(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
     """Run the command with and without --json. Without ``peers``, it discovers them."""
     monkeypatch.setattr(problems, "CONFIRM_AFTER_S", 0)
     monkeypatch.setattr(views, "BEHIND_AFTER_S", 0)
-    monkeypatch.setattr(command, "WATCH_INTERVAL_S", 0.01)
+    monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 0.01)
 
     def run(group: ScriptedGroup, peers: PeerSet | None = None, *options: str) -> dict[str, Any]:
         monkeypatch.setattr(command, "ChannelPool", lambda **_: nullcontext(group.pool))
@@ -319,7 +319,7 @@ def test_wait_outlasts_a_start(status: Status, monkeypatch: pytest.MonkeyPatch) 
     group.silent = {"namesrv", "n0", "n1"}
     starts = iter(("namesrv", "n0", "n1"))
     clock = SimpleNamespace(sleep=lambda _: group.silent.remove(next(starts)))
-    monkeypatch.setattr(command, "time", clock)
+    monkeypatch.setattr(rolling, "time", clock)
     assert status(group, None, "--wait")["healthy"]
 
 

@@ -18,8 +18,8 @@ from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import NotFoundError, NotSupportedError
 from rmqkit.faults import Isolate, Kill, NameServerKill
+from rmqkit.ops.attach import RemoteBackend
 from rmqkit.ops.engine import Engine
-from rmqkit.ops.site import RemoteBackend
 
 
 class Docker(Engine):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from deploy_cases import three_hosts
+from cluster_yaml import three_hosts
 
 from rmqkit.errors import SpecError, UsageError
 from rmqkit.ops.deployment import load_deployment

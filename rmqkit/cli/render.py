@@ -1,0 +1,38 @@
+"""``rmqkit render``: generate the files of a deployment from its ``cluster.yaml``."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from rmqkit.cli.output import EXIT_OK, show
+from rmqkit.errors import UsageError
+from rmqkit.ops import kubernetes
+from rmqkit.ops.deployment import read_deployment
+from rmqkit.ops.host_files import deployment_files, write_folder
+
+
+def render(
+    spec: Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")],
+    *,
+    output: Annotated[Path, typer.Option("--output", "-o", help="output folder, with a subfolder for each host")],
+    target: Annotated[str, typer.Option("--for", help="hosts (Compose files) or kubernetes")] = "hosts",
+    force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
+) -> int:
+    """Each host gets a Compose file, a .env file, and one broker.conf per broker."""
+    if target not in ("hosts", "kubernetes"):
+        raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
+    plan = read_deployment(spec)
+    if target == "kubernetes":
+        write_folder(output, kubernetes.kubernetes_files(plan), force=force)
+        servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"
+        create = f"kubectl create namespace {plan.deployment.name}"
+        show([servers, create, f"kubectl apply -f {shlex.quote(str(output / kubernetes.FOLDER))}"])
+    else:
+        write_folder(output, deployment_files(plan), force=force)
+        for host in plan.deployment.hosts:
+            show([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
+    return EXIT_OK

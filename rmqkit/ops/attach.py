@@ -1,0 +1,122 @@
+"""Attach to a deployment, and control the containers of a staging one through the Docker engines of its hosts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import ClassVar
+
+from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
+from rmqkit.cluster.backends.docker_command import last_lines
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.errors import EngineError
+from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
+from rmqkit.ops.engine import (
+    Engine,
+    HostState,
+    engines_of,
+    fetch_hosts,
+)
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
+
+
+class RemoteBackend(Backend):
+    """Acts on the containers of one Compose project on several hosts. ``engines`` maps container ids to engines."""
+
+    name: ClassVar[str] = "remote"
+    restarts_processes: ClassVar[bool] = True
+
+    def __init__(self, containers: Sequence[ProjectContainer], engines: Mapping[str, Engine]) -> None:
+        super().__init__()
+        self.containers = tuple(containers)
+        self.engines = dict(engines)
+
+    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
+        return "this cluster is a deployment: rmqkit can only kill, stop, freeze and start its containers"
+
+    def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
+        return list(self.containers)
+
+    def state(self, process_id: str) -> ProcessState:
+        return ProcessState.inspected(json.loads(self._run("inspect", "--type", "container", process_id))[0])
+
+    def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
+        self._run("kill", "--signal", signal, process_id)
+
+    def start(self, process_id: str) -> None:
+        self._run("start", process_id)
+
+    def pause(self, process_id: str) -> None:
+        self._run("pause", process_id)
+
+    def unpause(self, process_id: str) -> None:
+        self._run("unpause", process_id)
+
+    def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
+        engine = self.engines[process_id]
+        result = engine.try_run("logs", "--tail", "all" if tail is None else str(tail), process_id)
+        if result.returncode != 0:
+            raise EngineError(
+                f"{engine}: could not read the log of {process_id[:12]}",
+                details=last_lines(result.stderr),
+                hint="the lines above come from that host's Docker engine",
+            )
+        return (result.stdout + result.stderr).splitlines()
+
+    def _run(self, *arguments: str) -> str:
+        """Run a docker command on the host of the container, which is the last argument."""
+        process_id = arguments[-1]
+        return self.engines[process_id].run(*arguments, doing=f"{arguments[0]} {process_id[:12]}")
+
+
+def attach_deployment(
+    plan: DeploymentPlan,
+    *,
+    engines: Mapping[str, str] | None = None,
+    read_only_reason: str = "",
+    timeout_s: float = 90.0,
+    security: ClientSecurity = NO_SECURITY,
+) -> AbstractContextManager[Cluster]:
+    """Attach to the deployment of a specification.
+
+    In staging, its processes can be killed, stopped, paused and started, as far as the engines of their hosts can be
+    reached. ``engines`` overrides engines of the specification. With a ``read_only_reason``, no engine is asked, and
+    the deployment cannot be changed.
+
+    Raises ClusterError if no NameServer answers, NotFoundError if none of its brokers runs on its hosts, and UsageError
+    if ``engines`` names an unknown host.
+    """
+    deployment = plan.deployment
+    if not read_only_reason and deployment.environment is not Environment.STAGING:
+        read_only_reason = (
+            f"{deployment.name} is a {deployment.environment} deployment, and therefore read-only; faults need "
+            "`environment: staging` in its specification"
+        )
+    backend = None
+    if not read_only_reason:
+        hosts = fetch_hosts(engines_of(deployment, engines).values(), deployment.name)
+        errors = [host.error.what for host in hosts if host.error is not None]
+        read_only_reason = "; ".join(errors)
+        if len(errors) < len(hosts):
+            backend = _backend_for(deployment, hosts)
+    return Cluster.attach(
+        [server.address for server in plan.spec.nameservers],
+        backend=backend,
+        project=deployment.name if backend is not None else "",
+        timeout_s=timeout_s,
+        security=security,
+        read_only_reason=read_only_reason,
+    )
+
+
+def _backend_for(deployment: Deployment, hosts: Sequence[HostState]) -> RemoteBackend:
+    addresses = {host.name: host.address for host in deployment.hosts}
+    containers = []
+    engines = {}
+    for host in hosts:
+        address = addresses[host.engine.host]
+        for container in host.containers:
+            containers.append(ProjectContainer(container.id, container.labels, container.settings.environment, address))
+            engines[container.id] = host.engine
+    return RemoteBackend(containers, engines)

@@ -29,7 +29,7 @@ from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
 from rmqkit.cli.progress import showing_details
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.choice import (
     connect_backend,
     docker_backend,
@@ -108,7 +108,7 @@ def build(
         refresh=str(time.time_ns()) if refresh else None,
     )
     with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:
-        without_docker = not selected_backend.supports(Feature.CONTAINERS)
+        without_docker = bool(selected_backend.unsupported_reason(features.CONTAINERS))
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
         say(f"building {artifact}; a first build takes up to three minutes")
         started = time.monotonic()

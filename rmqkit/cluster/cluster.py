@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Backend, ComposeProjects, Feature, Launcher, ProcessState, Role_co
 from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project, from_spec
@@ -27,6 +28,7 @@ from rmqkit.errors import (
     EngineError,
     NoLeaderError,
     NotFoundError,
+    NotSupportedError,
     ReadOnlyClusterError,
     UsageError,
     WaitTimeoutError,
@@ -44,6 +46,12 @@ if TYPE_CHECKING:
     from rmqkit.interceptor.server import Interceptor
 
 logger = logging.getLogger(__name__)
+
+_ATTACHED_BY_ADDRESS = (
+    "this cluster is attached by NameServer address only, so it is read-only; "
+    "start one with rmqkit (rmqkit up, start_cluster), attach by name (attach_cluster), or give access to its "
+    "Docker engine (Cluster.attach with backend= and project=)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +130,7 @@ class Cluster:
         spec: ClusterSpec | None = None,
         *,
         version: str = DEFAULT_VERSION,
-        backend: Backend | None = None,
+        backend: Launcher | None = None,
         timeout_s: float = 90.0,
         keep: bool = False,
         security: ClientSecurity | None = None,
@@ -182,7 +190,7 @@ class Cluster:
         cls,
         namesrv: str | Sequence[str],
         *,
-        backend: Backend | None = None,
+        backend: ComposeProjects | None = None,
         project: str = "",
         timeout_s: float = 90.0,
         security: ClientSecurity = NO_SECURITY,
@@ -223,7 +231,7 @@ class Cluster:
     @classmethod
     @contextmanager
     def attach_by_name(
-        cls, name: str, *, backend: Backend, timeout_s: float = 90.0, security: ClientSecurity | None = None
+        cls, name: str, *, backend: Launcher, timeout_s: float = 90.0, security: ClientSecurity | None = None
     ) -> Iterator[Cluster]:
         """Attach to a running cluster of rmqkit (``rmqkit up``, ``--rmq-keep``), with access to its processes.
 
@@ -264,13 +272,7 @@ class Cluster:
         Raises ReadOnlyClusterError if the cluster is read-only, and NotFoundError if it has no such service.
         """
         if self.backend is None or not self._process_ids:
-            if self.read_only_reason:
-                raise ReadOnlyClusterError(f"cannot act on {target}: {self.read_only_reason}")
-            raise ReadOnlyClusterError(
-                f"cannot act on {target}: this cluster is attached by NameServer address only, so it is read-only",
-                hint="start one with rmqkit (rmqkit up, start_cluster), attach by name (attach_cluster), "
-                "or give access to its Docker engine (Cluster.attach with backend= and project=)",
-            )
+            raise ReadOnlyClusterError(f"cannot act on {target}: {self.unsupported_reason(features.FAULTS)}")
         service = target.service if isinstance(target, Peer) else target
         if service not in self._process_ids:
             raise NotFoundError(
@@ -294,20 +296,28 @@ class Cluster:
                 "the network of this cluster is unknown, because rmqkit did not start it",
                 hint="use the host's network if it reaches the NameServers",
             )
-        if self.spec.topology is Topology.HOST or not (self.backend and self.backend.supports(Feature.CONTAINERS)):
+        if self.spec.topology is Topology.HOST or self.unsupported_reason(features.CONTAINERS):
             return "host"
         return f"container:{self.process_id_of(NET_SERVICE)}"
 
-    def unsupported_reason(self, feature: Feature) -> str:
-        """Return why this cluster's backend does not support ``feature``; "" if it does."""
-        if self.backend is None:
-            return self.read_only_reason or "this cluster is attached by NameServer address only, so it is read-only"
-        return self.backend.unsupported_reason(feature, self.name)
+    def unsupported_reason(self, feature: Feature[Backend], *services: str) -> str:
+        """Return why the cluster, or one of these services, lacks a feature, and what to do; "" if it has it."""
+        if self.backend is None or not self._process_ids:
+            return self.read_only_reason or _ATTACHED_BY_ADDRESS
+        if feature.own_clusters_only and self.spec is None:
+            return f"rmqkit did not start this cluster; use {feature.needs}"
+        process_ids = [self._process_ids[service] for service in services if service in self._process_ids]
+        return self.backend.unsupported_reason(feature, self.name, *process_ids)
 
-    def obstacle(self, action: str, *services: str) -> str:
-        """Return why an action is impossible for one of these services; else "". See :meth:`Backend.obstacle`."""
-        known = (name for name in services if name in self._process_ids)
-        return next(filter(None, (self._backend_for(n).obstacle(action, self._process_ids[n]) for n in known)), "")
+    def require(self, feature: Feature[Role_co], *, to: str) -> Role_co:
+        """Return the backend in the role that a feature needs. ``to`` is the purpose, such as "copy a store".
+
+        Raises NotSupportedError with the :meth:`unsupported_reason`.
+        """
+        if reason := self.unsupported_reason(feature):
+            raise NotSupportedError(f"cannot {to} here: {reason}")
+        assert isinstance(self.backend, feature.role)
+        return self.backend
 
     def host_of(self, target: Peer | str) -> str:
         """Return the machine of a peer or NameServer: its node or its address; "" if that is unknown."""
@@ -339,8 +349,9 @@ class Cluster:
 
     def set_version(self, service: str, version: str) -> None:
         """Make a broker or NameServer that is down run another version, which must be built, when it starts again."""
+        backend = self.require(features.UPGRADES, to=f"change the version of {service}")
         with signals_deferred():
-            self._process_ids[service] = self._backend_for(service).set_version(self.process_id_of(service), version)
+            self._process_ids[service] = backend.set_version(self.process_id_of(service), version)
             self._versions[service] = version
 
     def pause(self, peer: Peer | str) -> None:
@@ -351,10 +362,9 @@ class Cluster:
         self._backend_for(peer).unpause(self.process_id_of(peer))
 
     def stop_disks(self, peers: Sequence[Peer], *, flush_config: bool) -> None:
-        """Freeze peers and stop their disks. See :meth:`Backend.stop_disks`."""
+        """Freeze peers and stop their disks. See :meth:`Sidecars.stop_disks`."""
         process_ids = [self.process_id_of(peer) for peer in peers]
-        assert self.backend is not None
-        self.backend.stop_disks(process_ids, flush_config=flush_config)
+        self.require(features.DISKS, to="stop a disk").stop_disks(process_ids, flush_config=flush_config)
 
     def state(self, peer: Peer | str) -> ProcessState:
         return self._backend_for(peer).state(self.process_id_of(peer))
@@ -481,12 +491,11 @@ class Cluster:
 
     def build_info(self) -> BuildInfo | None:
         """Return what the brokers were built from; None if rmqkit did not start the cluster."""
-        if self.spec is None or self.backend is None:
+        if self.spec is None or self.unsupported_reason(features.BUILDS):
             return None
         if self._build_info is None:
-            self._build_info = self.backend.build_info(
-                self.spec.version, image=self.spec.image_ref, cluster_name=self.name
-            )
+            builder = self.require(features.BUILDS, to="describe the build")
+            self._build_info = builder.build_info(self.spec.version, image=self.spec.image_ref, cluster_name=self.name)
         return self._build_info
 
     def describe_build(self) -> str:

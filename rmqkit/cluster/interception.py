@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
@@ -96,10 +97,9 @@ def check_advertise(text: str) -> IPv4Address:
 @contextmanager
 def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
     """Run RocketMQ's proxy, and yield its address. One in the cluster's own network could not reach the interceptor."""
-    backend, spec = cluster.backend, cluster.spec
-    if backend is None or spec is None:
-        hint = "let rmqkit start the cluster, or start a proxy yourself with the interceptor as its NameServer"
-        raise NotSupportedError("rmqkit can only add a proxy for gRPC clients to its own clusters", hint=hint)
+    backend = cluster.require(features.PROXY, to="start a proxy for gRPC clients")
+    spec = cluster.spec
+    assert spec is not None
 
     def probe() -> bool | Pending:
         if not (state := backend.state(proxy)).running:

@@ -17,9 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from rmqkit.cluster.backends.backend import PROXY_PURPOSE, Backend, Feature, SidecarSpec
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import PROXY_PURPOSE, Backend, SidecarSpec
 from rmqkit.cluster.locks import locked_on_this_machine
-from rmqkit.errors import EngineError, FaultError, NotSupportedError, RmqkitError, WaitTimeoutError
+from rmqkit.errors import EngineError, FaultError, RmqkitError, WaitTimeoutError
 from rmqkit.resources import program
 from rmqkit.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
@@ -89,7 +90,7 @@ class Sidecar:
         self.task = task
         self.auto_revert_s = auto_revert_s
         self.since = time.monotonic()
-        self.backend = _backend_of(cluster, "a sidecar", Feature.SIDECARS)
+        self.backend = cluster.require(features.NETWORK, to="start a sidecar")
         self.container = _start(cluster, task, task.script(auto_revert_s))
 
     @classmethod
@@ -199,7 +200,7 @@ def _exit_code(backend: Backend, sidecar: str, label: str, *, timeout_s: float) 
 
 def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: float = 10.0) -> tuple[int, list[str]]:
     """Run ``script`` with the permissions of ``task``; return its exit code and output. Raises WaitTimeoutError."""
-    backend = _backend_of(cluster, "a sidecar", Feature.SIDECARS)
+    backend = cluster.require(features.NETWORK, to="start a sidecar")
     with ExitStack() as undo:
         # A signal must not arrive before the clean-up is registered, as in Sidecar.start.
         with signals_deferred():
@@ -211,23 +212,23 @@ def run_sidecar(cluster: Cluster, task: SidecarTask, script: str, *, timeout_s: 
 
 def revert_orphaned(cluster: Cluster) -> list[str]:
     """Revert the changes of sidecars whose creator was killed, and describe them. Raises FaultError if that fails."""
-    assert cluster.backend is not None
+    backend = cluster.require(features.SIDECARS, to="revert the faults of a killed run")
     # Workers of pytest-xdist attach to a cluster at the same time and would find the same sidecars.
     with locked_on_this_machine(f"orphaned sidecars of {cluster.name}"):
-        orphaned = cluster.backend.orphaned_sidecars(cluster.name)
+        orphaned = backend.orphaned_sidecars(cluster.name)
         for sidecar, purpose in list(orphaned.items()):
             if purpose == PROXY_PURPOSE:  # it has changed nothing
-                cluster.backend.remove_sidecar(sidecar)
+                backend.remove_sidecar(sidecar)
                 del orphaned[sidecar]
                 continue
-            code, lines = _stop_and_wait(cluster.backend, sidecar, purpose, timeout_s=10)
+            code, lines = _stop_and_wait(backend, sidecar, purpose, timeout_s=10)
             if code != 0:
                 raise FaultError(
                     f"{purpose}: could not revert this fault, which a killed run left behind (exit code {code})",
                     details=lines,
                     hint=f"remove the cluster: rmqkit down {cluster.name}",
                 )
-            cluster.backend.remove_sidecar(sidecar)
+            backend.remove_sidecar(sidecar)
     return list(orphaned.values())
 
 
@@ -238,7 +239,7 @@ def sidecar_unsupported_reason(cluster: Cluster, task: SidecarTask, script: str,
     module may be loaded in the meantime.
     """
     assert cluster.spec is not None
-    backend = _backend_of(cluster, "a sidecar", Feature.SIDECARS)
+    backend = cluster.require(features.NETWORK, to="start a sidecar")
     known = (cluster.spec.image_ref, to)
     if known in backend.verified:
         return ""
@@ -251,22 +252,15 @@ def sidecar_unsupported_reason(cluster: Cluster, task: SidecarTask, script: str,
 
 def store_of(cluster: Cluster, peer: Peer) -> str:
     """Return what a sidecar mounts to access a peer's store: the name of a volume, or a folder on the engine's host."""
-    return _backend_of(cluster, "a sidecar of a store", Feature.CONTAINERS).store_volume(cluster.process_id_of(peer))
-
-
-def _backend_of(cluster: Cluster, what: str, feature: Feature) -> Backend:
-    """Return the cluster's backend. Raises NotSupportedError if it lacks ``feature``."""
-    cluster.require_control()
-    assert cluster.backend is not None
-    if reason := cluster.unsupported_reason(feature):
-        raise NotSupportedError(f"{what}: {reason}", hint="use Docker (--backend docker, --rmq-backend docker)")
-    return cluster.backend
+    return cluster.require(features.CONTAINERS, to="mount a store").store_volume(cluster.process_id_of(peer))
 
 
 def _start(cluster: Cluster, task: SidecarTask, script: str) -> str:
     """Start ``script`` with the permissions of ``task``; return the sidecar's id. Call this with signals deferred."""
-    backend, beside = _backend_of(cluster, "a sidecar", Feature.SIDECARS), cluster.peers[0]
-    return backend.start_sidecar(task, script, beside=cluster.process_id_of(beside), network=_network_of(cluster, task))
+    backend = cluster.require(features.NETWORK, to="start a sidecar")
+    return backend.start_sidecar(
+        task, script, beside=cluster.process_id_of(cluster.peers[0]), network=_network_of(cluster, task)
+    )
 
 
 def _network_of(cluster: Cluster, task: SidecarTask) -> str:
@@ -282,8 +276,8 @@ def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryFile(dir=folder) as packed:
         container = cluster.process_id_of(peer)
-        assert cluster.backend is not None
-        lines = cluster.backend.pack_store(container, program("pack-store.sh"), output=packed)
+        backend = cluster.require(features.STORE_FILES, to=f"copy the store of {peer}")
+        lines = backend.pack_store(container, program("pack-store.sh"), output=packed)
         if lines is not None:
             raise EngineError(f"packing the store of {peer} failed", details=lines, hint="is the disk full?")
         packed.seek(0)
@@ -316,6 +310,6 @@ def run_beside(
     Its standard output goes to ``output``. With ``writable`` it can change the volumes; use that only while the peer is
     down. Raises EngineError with the last lines of output if it fails, and NotSupportedError on plain processes.
     """
-    backend = _backend_of(cluster, f"a command beside {peer}", Feature.CONTAINERS)
+    backend = cluster.require(features.CONTAINERS, to=f"run a command beside {peer}")
     if lines := backend.run_beside(cluster.process_id_of(peer), command, output=output, writable=writable):
         raise EngineError(f"`{command[0]}` beside {peer} failed", details=lines)

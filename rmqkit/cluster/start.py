@@ -11,7 +11,8 @@ from types import MappingProxyType
 from typing import Any
 
 from rmqkit.client.access import access_of
-from rmqkit.cluster.backends.backend import Backend, Feature
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
@@ -30,7 +31,7 @@ def start_cluster(
     spec: ClusterSpec | None = None,
     *,
     version: str | None = None,
-    backend: str | Backend | None = None,
+    backend: str | Launcher | None = None,
     timeout_s: float | None = None,
     keep: bool = False,
     settings: Settings | None = None,
@@ -57,7 +58,7 @@ def start_cluster(
     """
     if spec is not None and (version or spec_options or if_supported):
         raise UsageError("version and other options do not apply to a spec", hint="use spec.replace(…) instead")
-    opened, name = (backend, None) if isinstance(backend, Backend) else (None, backend)
+    opened, name = (backend, None) if isinstance(backend, Launcher) else (None, backend)
     settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)
     defaults = {"version": settings.version, "image": image_name(settings.version), "mode": settings.mode}
     options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, **spec_options}
@@ -67,7 +68,8 @@ def start_cluster(
         if planned.image_ref == image_name(planned.version):  # rmqkit cannot build any other image
             build_if_missing(replace(settings, version=planned.version), backend=chosen)
         for option, value in if_supported.items():
-            if chosen.supports(Feature.DISKS if option == "store" else Feature.CONTAINERS):
+            feature = features.DISKS if option == "store" else features.CONTAINERS
+            if not chosen.unsupported_reason(feature):
                 options.setdefault(option, value)
         logger.info("starting a cluster of %s", chosen.describe(planned.version))
         with Cluster.start(

@@ -11,13 +11,21 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, ClassVar, Final, Self
 
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason, store_of
 from rmqkit.errors import BrokerExitedError, NotReadyError, UsageError
-from rmqkit.faults.fault import USE_DOCKER, PeerFault, Reaction, Revert, SidecarFault, apply_to_all, reverted_on_error
-from rmqkit.faults.network import missing_tool_reason, spec_of
+from rmqkit.faults.fault import (
+    Features,
+    PeerFault,
+    Reaction,
+    Revert,
+    SidecarFault,
+    apply_to_all,
+    reverted_on_error,
+)
+from rmqkit.faults.network import spec_of
 from rmqkit.faults.process import ProcessFault
 from rmqkit.resources import program
 from rmqkit.spec.rules import store_limit
@@ -26,16 +34,11 @@ OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
 """The argument of ``ClusterSpec.local`` that gives each broker its own disk. Unused space costs nothing."""
 
 
-def disk_unsupported_reason(cluster: Cluster, kind: str) -> str:
+def disk_unsupported_reason(cluster: Cluster) -> str:
     """Return why a cluster's brokers have no dedicated disks, or "" if they have them."""
     store = spec_of(cluster).store
     if store_limit(store):
         return ""
-    if reason := cluster.unsupported_reason(Feature.DISKS):
-        return (
-            f"{kind} needs brokers with disks of their own; this cluster of plain processes has none: {reason}; "
-            f"{USE_DOCKER}"
-        )
     return f"the stores ({store}) are on the machine's own disk; start a cluster with spec_overrides={OWN_DISKS}"
 
 
@@ -50,12 +53,12 @@ class PowerCut(ProcessFault):
 
     kind: ClassVar[str] = "power-cut"
     verb: ClassVar[str] = "cut the power of"
-    own_clusters_only: ClassVar[bool] = True
+    requires: ClassVar[Features] = (features.DISKS,)
     spec_overrides: ClassVar[Mapping[str, Any]] = OWN_DISKS
     flush_config: bool = True
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return ProcessFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
+        return ProcessFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Freeze all targets, so that none acknowledges anything after the power failure, and stop their disks."""
@@ -84,7 +87,7 @@ class StoreFault(SidecarFault):
     cluster or other mounts. Such a task must mount the data folder itself, and runs as root unless it sets ``user``.
     """
 
-    docker_requirement: ClassVar[str] = "a sidecar that mounts the broker's store"
+    requires: ClassVar[Features] = (features.CONTAINERS,)
     needs_root: ClassVar[bool] = False
 
     def change(self, peer: Peer) -> SidecarTask:
@@ -143,7 +146,7 @@ class DiskFull(StoreFault):
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return PeerFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster, self.kind)
+        return PeerFault.unsupported_reason(self, cluster) or disk_unsupported_reason(cluster)
 
     def min_duration_s(self, cluster: Cluster) -> float:
         """Return how often a broker checks its disk (DLedger's CleanSpaceService, or else cleanResourceInterval)."""
@@ -196,7 +199,6 @@ class SlowDisk(StoreFault):
     kind: ClassVar[str] = "slow-disk"
     verb: ClassVar[str] = "slow down the disk of"
     targets_stay_available: ClassVar[bool] = True
-    docker_requirement: ClassVar[str] = "a separate control group for each broker"
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kib_per_s": (16, 64, 512)}
     kib_per_s: int = 64
 
@@ -270,7 +272,7 @@ class ClockSkew(StoreFault):
     kind: ClassVar[str] = "clock-skew"
     verb: ClassVar[str] = "shift the clock of"
     targets_stay_available: ClassVar[bool] = True
-    docker_requirement: ClassVar[str] = "a separate clock for each broker (libfaketime, which comes with the image)"
+    requires: ClassVar[Features] = (features.FAKETIME,)
     spec_overrides: ClassVar[Mapping[str, Any]] = {"own_clocks": True}
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"by_s": (-3600.0, -5.0, 5.0, 60.0, 3600.0)}
     target: str = "follower"
@@ -288,7 +290,7 @@ class ClockSkew(StoreFault):
             return reason
         if cluster.spec is not None and not cluster.spec.own_clocks:
             return f"the brokers share the machine's clock; start a cluster with spec_overrides={self.spec_overrides}"
-        return missing_tool_reason(cluster, "faketime", "separate clocks")
+        return ""
 
     def min_duration_s(self, cluster: Cluster) -> float:  # noqa: ARG002
         """Return how long libfaketime keeps using the previous setting."""

@@ -11,13 +11,15 @@ from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from rmqkit.checks import Traffic
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 from rmqkit.signals import signals_deferred
 
 T = TypeVar("T")
+Features = tuple[Feature[Backend], ...]
 
 
 class UnderTest(Enum):
@@ -64,17 +66,6 @@ HOST: Final = "host:"
 """The prefix of a target that is a whole host."""
 ALL_GROUPS: Final = "all"
 
-READ_ONLY: Final = (
-    "this cluster is attached by NameServer address only, so it is read-only; "
-    "start one with rmqkit (rmqkit up, start_cluster), attach by name (attach_cluster), or give access to the "
-    "engine (Cluster.attach with backend= and project=)"
-)
-NOT_STARTED_HERE: Final = (
-    "rmqkit did not start this cluster: it can kill, stop, freeze and start the cluster's processes, but not change "
-    "their networks, disks and clocks; start a cluster with rmqkit (rmqkit up, start_cluster)"
-)
-USE_DOCKER: Final = "use Docker (--backend docker, --rmq-backend docker)"
-
 AUTO_REVERT_S: Final = 300.0
 
 
@@ -99,12 +90,8 @@ class Fault(abc.ABC):
     targets_are_cut_off: ClassVar[bool] = False
     """Whether the targets still run but are excluded from the quorum, as with ``Isolate``. Later faults treat them as
     down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
-    action: ClassVar[str] = ""
-    """What the fault does to a process, if not every process allows it; see ``Backend.obstacle``."""
-    own_clusters_only: ClassVar[bool] = False
-    """Whether the fault needs a cluster that rmqkit started."""
-    docker_requirement: ClassVar[str] = ""
-    """The required feature that clusters of plain processes lack; empty if the fault works without Docker."""
+    requires: ClassVar[Features] = (features.FAULTS,)
+    """What the fault needs from the cluster's backend."""
     advice: ClassVar[str] = (
         "While a server is down or slow, sends fail and messages come again. Make the handler idempotent, and retry "
         "sends for a minute: in production, clients need 30 s or more to find a new master."
@@ -115,25 +102,15 @@ class Fault(abc.ABC):
     spec_overrides: ClassVar[Mapping[str, Any]] = {}
     """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 
-    @classmethod
-    def unsupported_by_processes(cls) -> str:
-        """Return why clusters of plain processes do not support this fault; "" if they do."""
-        if not cls.docker_requirement:
-            return ""
-        return f"{cls.kind} needs {cls.docker_requirement}; this cluster runs as plain processes: {USE_DOCKER}"
-
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this cluster does not support the fault, and what to do; "" if it does. Changes nothing."""
-        if not cluster.services:
-            return cluster.read_only_reason or READ_ONLY
-        if self.own_clusters_only and cluster.spec is None:
-            return NOT_STARTED_HERE
-        if self.action and (reason := cluster.obstacle(self.action, *self.candidates(cluster))):
-            return reason
-        return self.unsupported_by_processes() if cluster.unsupported_reason(Feature.CONTAINERS) else ""
+        for feature in self.requires:
+            if reason := cluster.unsupported_reason(feature, *self.candidates(cluster)):
+                return reason
+        return ""
 
     def candidates(self, cluster: Cluster) -> Sequence[str]:
-        """Return the services that may become targets, and must therefore allow ``action``."""
+        """Return the services that may become targets, and must therefore have the features in ``requires``."""
         return [peer.service for peer in cluster.peers]
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:
@@ -387,7 +364,7 @@ def apply_to_all(items: Iterable[T], apply: Callable[[T], None], revert: Callabl
 class SidecarFault(PeerFault):
     """A fault that sidecars inject. It ends by itself after ``auto_revert_s`` seconds, even if rmqkit was killed."""
 
-    own_clusters_only: ClassVar[bool] = True
+    requires: ClassVar[Features] = (features.SIDECARS,)
     auto_revert_s: float = field(default=AUTO_REVERT_S, kw_only=True)
 
     def __post_init__(self) -> None:

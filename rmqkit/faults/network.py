@@ -10,12 +10,12 @@ from enum import StrEnum
 from random import Random
 from typing import Any, ClassVar, Final, Self
 
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError, UsageError
-from rmqkit.faults.fault import USE_DOCKER, PeerFault, Revert, SidecarFault, select
+from rmqkit.faults.fault import Features, PeerFault, Revert, SidecarFault, select
 from rmqkit.resources import program
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.spec import ClusterSpec, GroupSpec, PeerSpec, Topology
@@ -311,14 +311,10 @@ class NetworkFault(SidecarFault):
     """A fault on the network links of peers."""
 
     targets_are_cut_off: ClassVar[bool] = True
+    requires: ClassVar[Features] = (features.NETWORK, features.IPTABLES)
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        """Check that the cluster has its own network, and ``iptables``."""
-        return (
-            PeerFault.unsupported_reason(self, cluster)
-            or network_unsupported_reason(cluster, self.kind)
-            or missing_tool_reason(cluster, "iptables", "network faults")
-        )
+        return PeerFault.unsupported_reason(self, cluster) or network_unsupported_reason(cluster)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
         """Return the flows that the fault affects."""
@@ -349,26 +345,14 @@ class NetworkFault(SidecarFault):
         return Sidecar.start(cluster, task, auto_revert_s=self.auto_revert_s).stop
 
 
-def network_unsupported_reason(cluster: Cluster, kind: str) -> str:
+def network_unsupported_reason(cluster: Cluster) -> str:
     """Return why the cluster has no network of its own in which rules can be set; "" if it has one."""
-    if reason := cluster.unsupported_reason(Feature.SIDECARS):
-        return (
-            f"{kind} needs a separate network for the cluster and a separate user for each broker; this cluster of "
-            f"plain processes has neither: {reason}; start one as root, or {USE_DOCKER}"
-        )
     if cluster.spec is None or cluster.spec.topology is Topology.LOCAL:
         return ""
     return (
         f"the brokers (topology {cluster.spec.topology}) have no network of their own: the rules would change the "
         "machine's network; start a local cluster (ClusterSpec.local, the default of rmqkit up)"
     )
-
-
-def missing_tool_reason(cluster: Cluster, tool: str, purpose: str) -> str:
-    """Return why ``tool`` is missing in the cluster's image, or on the machine of plain processes; "" if it exists."""
-    assert cluster.backend is not None
-    missing, fix = cluster.backend.missing_tool(tool, cluster.build_info())
-    return f"{missing}, which {purpose} need; {fix}" if missing else ""
 
 
 def uses_published_ports(spec: ClusterSpec) -> bool:
@@ -658,6 +642,7 @@ class SlowNetwork(GroupLinksFault):
 
     kind: ClassVar[str] = "slow-network"
     verb: ClassVar[str] = "limit the bandwidth of"
+    requires: ClassVar[Features] = (features.NETWORK, features.IPTABLES, features.TC)
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
     random_values: ClassVar[Mapping[str, Sequence[Any]]] = {"kbit": (128, 256, 1024)}  # enough for heartbeats
@@ -677,11 +662,9 @@ class SlowNetwork(GroupLinksFault):
             )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        return (
-            NetworkFault.unsupported_reason(self, cluster)
-            or missing_tool_reason(cluster, "tc", "slow networks")
-            or missing_module_reason(cluster, "sch_htb", "tc qdisc add dev lo root handle 1: htb")
-        )
+        if reason := NetworkFault.unsupported_reason(self, cluster):
+            return reason
+        return missing_module_reason(cluster, "sch_htb", "tc qdisc add dev lo root handle 1: htb")
 
     def rules(self, cluster: Cluster, targets: Sequence[Peer]) -> FirewallRules:
         device = "eth0" if uses_published_ports(spec_of(cluster)) else "lo"

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, ClassVar, cast
+from typing import ClassVar
 
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Feature, Pods
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.faults.fault import Revert, UnderTest, apply_to_all, reverted_on_error, select
 from rmqkit.faults.process import ProcessFault
-
-if TYPE_CHECKING:
-    from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,15 +22,17 @@ class DeletePod(ProcessFault):
     kind: ClassVar[str] = "delete-pod"
     in_all: ClassVar[tuple[UnderTest, ...]] = ()  # it needs further permissions
     verb: ClassVar[str] = "delete the pod of"
-    action: ClassVar[str] = "delete"
+    requires: ClassVar[tuple[Feature[Pods]]] = (features.DELETE_POD,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
+        backend = cluster.require(features.DELETE_POD, to=self.describe())
         for target in self.processes(cluster, targets):
-            _backend(cluster).delete_pod(cluster.process_id_of(target))
+            backend.delete_pod(cluster.process_id_of(target))
         return lambda: None
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:  # noqa: ARG002
-        _backend(cluster).wait_removed(timeout_s=cluster.timeout_s)
+        (feature,) = self.requires
+        cluster.require(feature, to=self.describe()).wait_removed(timeout_s=cluster.timeout_s)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ class Drain(DeletePod):
 
     kind: ClassVar[str] = "drain"
     verb: ClassVar[str] = "drain the node of"
-    action: ClassVar[str] = "drain"
+    requires: ClassVar[tuple[Feature[Pods]]] = (features.DRAIN,)
     scopes: ClassVar[tuple[str, ...]] = ("group",)
     applies_quickly: ClassVar[bool] = False
 
@@ -58,15 +59,12 @@ class Drain(DeletePod):
         return tuple(dict.fromkeys((*chosen, *(peer for peer in cluster.peers if cluster.host_of(peer) in nodes))))
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
-        backend, nodes = _backend(cluster), sorted(set(map(cluster.host_of, targets)))
+        backend = cluster.require(features.DRAIN, to=self.describe())
+        nodes = sorted(set(map(cluster.host_of, targets)))
         nameservers = [name for name in cluster.nameserver_services if cluster.host_of(name) in nodes]
-        movable = [name for name in nameservers if not cluster.obstacle(self.action, name)]
+        movable = [name for name in nameservers if not cluster.unsupported_reason(features.DRAIN, name)]
         untaint = apply_to_all(nodes, backend.taint, backend.untaint)
         with reverted_on_error(untaint):
             for service in (*(peer.service for peer in targets), *movable):
                 backend.evict_pod(cluster.process_id_of(service), timeout_s=cluster.timeout_s)
         return untaint
-
-
-def _backend(cluster: Cluster) -> KubernetesBackend:
-    return cast("KubernetesBackend", cluster.backend)

@@ -9,10 +9,11 @@ from random import Random
 from typing import ClassVar, Self
 
 from rmqkit.client.broker import Capabilities
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
-from rmqkit.faults.fault import Fault, PeerFault, Revert, UnderTest, apply_to_all, ensure_reverted
+from rmqkit.faults.fault import Fault, Features, PeerFault, Revert, UnderTest, apply_to_all, ensure_reverted
 from rmqkit.replication.mode import TRANSFER_TIMEOUT_S
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.waiting import Pending, wait_until
@@ -48,7 +49,7 @@ class Kill(ProcessFault):
 
     kind: ClassVar[str] = "kill"
     in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.CLUSTER, UnderTest.SERVICE)
-    action: ClassVar[str] = "kill"
+    requires: ClassVar[Features] = (features.KILL,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         return apply_to_all(self.processes(cluster, targets), cluster.kill, cluster.start_process)
@@ -62,7 +63,7 @@ class Stop(ProcessFault):
     """
 
     kind: ClassVar[str] = "stop"
-    action: ClassVar[str] = "stop"
+    requires: ClassVar[Features] = (features.STOP,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         return apply_to_all(
@@ -85,7 +86,7 @@ class Restart(ProcessFault):
     """
 
     kind: ClassVar[str] = "restart"
-    action: ClassVar[str] = "kill"
+    requires: ClassVar[Features] = (features.KILL,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Kill and start each target. The revert starts them once more, which does nothing to a running peer."""
@@ -106,7 +107,7 @@ class Pause(ProcessFault):
     """
 
     kind: ClassVar[str] = "pause"
-    action: ClassVar[str] = "pause"
+    requires: ClassVar[Features] = (features.PAUSE,)
 
     def min_duration_s(self, cluster: Cluster) -> float:  # noqa: ARG002
         """Return a time that is longer than the pauses that a healthy JVM has anyway."""
@@ -125,7 +126,7 @@ class RollingRestart(Fault):
     """
 
     kind: ClassVar[str] = "rolling-restart"
-    action: ClassVar[str] = "stop"
+    requires: ClassVar[Features] = (features.STOP,)
     applies_quickly: ClassVar[bool] = False
     group: str | None = None
 
@@ -162,7 +163,6 @@ class TransferLeadership(PeerFault):
     """
 
     kind: ClassVar[str] = "transfer"
-    action: ClassVar[str] = "transfer"
     scopes: ClassVar[tuple[str, ...]] = ("group",)
     targets_stay_available: ClassVar[bool] = True
     random_targets: ClassVar[tuple[str, ...]] = ()
@@ -275,7 +275,7 @@ class NameServerKill(NameServerFault):
     """Kill NameServers with SIGKILL. The revert starts them again, with empty tables."""
 
     kind: ClassVar[str] = "nameserver-kill"
-    action: ClassVar[str] = "kill"
+    requires: ClassVar[Features] = (features.KILL,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
         return apply_to_all(self.names(cluster), cluster.kill, cluster.start_process)
@@ -286,7 +286,7 @@ class NameServerPause(NameServerFault):
     """Freeze NameServers. The revert resumes them, with their old tables."""
 
     kind: ClassVar[str] = "nameserver-pause"
-    action: ClassVar[str] = "pause"
+    requires: ClassVar[Features] = (features.PAUSE,)
 
     def min_duration_s(self, cluster: Cluster) -> float:
         """Return how often brokers register (registerNameServerPeriod). Clients keep their routes for longer."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster, kill_if_running, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S
@@ -36,9 +37,10 @@ class Upgrade(Fault):
     version: str = ""
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        if cluster.backend is None or cluster.start_times is None:
+        if cluster.start_times is None:
             return "the step is not reverted, so it needs a new cluster"
-        if not self.version or not cluster.backend.is_built(self.version):
+        builder = cluster.require(features.BUILDS, to=self.describe())
+        if not self.version or not builder.is_built(self.version):
             return f"version {self.version!r} is not built; if you trust its code, build it with `rmqkit build`"
         return ""
 
@@ -90,8 +92,8 @@ class Upgrade(Fault):
 
     def _verify_version(self, cluster: Cluster, peer: Peer, *, before: GroupStatus) -> None:
         """Raise FaultError if a broker reports the same release as before, and that is not the expected one."""
-        assert cluster.backend is not None
-        expected = cluster.backend.build_info(self.version).rocketmq_version
+        builder = cluster.require(features.BUILDS, to=self.describe())
+        expected = builder.build_info(self.version).rocketmq_version
         views = (*before.peers, *cluster.wait_caught_up(peer.group).peers)  # a busy broker misses a single request
         reported_before, reported = (view.runtime.version for view in views if view.peer == peer and view.runtime)
         if reported == reported_before and re.findall(r"\d+", reported) != re.findall(r"\d+", expected)[:3]:

@@ -12,7 +12,8 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.pop import GroupProgress
 from rmqkit.client.transactions import Decision, TransactionOutcome
-from rmqkit.cluster.backends.backend import Backend, Feature
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Backend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, GRPC, JAVA, NATIVE, DriverConsumer, Received, Target, open_consumer, open_producer
 from rmqkit.drivers.java import DEFAULT_RETRIES, JavaContainer, JavaProcess
@@ -34,7 +35,7 @@ def check_client(driver: str, connect: Callable[[], AbstractContextManager[Backe
     """Raise DriverMissingError if a driver's client is missing, and NotSupportedError if the backend cannot run it."""
     if driver == JAVA:
         with connect() as backend:
-            if backend is None or not backend.supports(Feature.CONTAINERS):
+            if backend is None or backend.unsupported_reason(features.CONTAINERS):
                 raise NotSupportedError("the java driver runs in the cluster's image, so it needs --backend docker")
     elif driver != BUILT_IN:
         check_installed(driver)

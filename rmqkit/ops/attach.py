@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import ClassVar
 
-from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState, ProjectContainer
+from rmqkit.cluster.backends.backend import ComposeProjects, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError
@@ -21,19 +21,17 @@ from rmqkit.ops.engine import (
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 
 
-class RemoteBackend(Backend):
+class RemoteBackend(ComposeProjects):
     """Acts on the containers of one Compose project on several hosts. ``engines`` maps container ids to engines."""
 
     name: ClassVar[str] = "remote"
+    runs: ClassVar[str] = "on the hosts of a deployment"
     restarts_processes: ClassVar[bool] = True
 
     def __init__(self, containers: Sequence[ProjectContainer], engines: Mapping[str, Engine]) -> None:
         super().__init__()
         self.containers = tuple(containers)
         self.engines = dict(engines)
-
-    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
-        return "this cluster is a deployment: rmqkit can only kill, stop, freeze and start its containers"
 
     def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
         return list(self.containers)

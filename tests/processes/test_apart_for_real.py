@@ -16,8 +16,7 @@ import pytest
 from process_parts import cluster_of, fake_distribution, fake_java
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends import process
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features, process
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.backends.supervisor import Disk, start_time
@@ -120,7 +119,7 @@ def test_root_in_a_container_gives_brokers_no_capabilities(
         spec = ClusterSpec.local(base_port=block.base, version="4.9.8")
         with machine.launch(spec, cluster_name="r"):
             status, data = status_of(machine.pid("r/n0")), machine.data_of("r/n0")
-            assert "is root, but may not" in machine.unsupported_reason(Feature.SIDECARS, "r")
+            assert "is root, but may not" in machine.unsupported_reason(features.NETWORK, "r")
     assert (int(status["Uid"].split()[1]), int(status["CapPrm"], 16)) == (uid, 0)
     assert not data.parent.parent.exists()
 

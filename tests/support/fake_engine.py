@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import IO, Any, cast
 
 from scripted_group import NAMESRV, ScriptedGroup
 from typing_extensions import override
 
-from rmqkit.cluster.backends.backend import Backend, ProcessState, SidecarSpec
+from rmqkit.cluster.backends.backend import ComposeProjects, Containers, Launcher, ProcessState, SidecarSpec
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.sidecar import CHANGED_PREFIX
 from rmqkit.errors import EngineError
 from rmqkit.spec.spec import ClusterSpec
 
 
-class FakeEngine(Backend):
+def _not_faked(*_arguments: object, **_options: object) -> Any:
+    raise NotImplementedError
+
+
+class FakeEngine(Launcher, Containers, ComposeProjects):
     """``calls`` lists all calls in order. A call in ``failing_calls`` is recorded and then raises an error."""
 
     name = "fake"
+    runs = "nowhere"
+    build = launch = find = set_version = remove_cluster = _not_faked
+    project_containers = start_proxy = run_beside = _not_faked
 
     def __init__(self) -> None:
         super().__init__()
@@ -82,6 +89,38 @@ class FakeEngine(Backend):
             self.changed.add(process_id)
             self._act("run", process_id)
         return [f"{CHANGED_PREFIX}0"]
+
+    @override
+    def describe(self, version: str) -> str:
+        return f"RocketMQ {version}"
+
+    @override
+    def open_addresses(self, cluster_name: str) -> set[str]:
+        return set()
+
+    @override
+    def owned_clusters(self) -> list[Any]:
+        return []
+
+    @override
+    def remove_stale(self, *, kept: bool = False) -> list[str]:
+        return []
+
+    @override
+    def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
+        return {}
+
+    @override
+    def network_is_up(self, cluster_name: str, network: str) -> bool:
+        return True
+
+    @override
+    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str]:
+        return ["there is no store"]
+
+    @override
+    def is_built(self, version: str) -> bool:
+        return True
 
     def _act(self, verb: str, process_id: str) -> None:
         self.calls.append(f"{verb} {process_id}")

@@ -1,4 +1,4 @@
-"""The interface of backends, which run clusters: Docker, plain processes, Kubernetes, and the hosts of a deployment."""
+"""The roles of backends, which run clusters. A backend inherits only from the roles that it can fill."""
 # ruff: noqa: ARG002 - the defaults of the interface ignore their arguments
 
 from __future__ import annotations
@@ -7,12 +7,10 @@ import abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from enum import StrEnum
-from typing import IO, Any, ClassVar, Final
+from typing import IO, Any, ClassVar, Final, Generic, TypeVar
 
 from rmqkit.cluster.build import BuildInfo, BuildRequest
 from rmqkit.cluster.ownership import OwnedCluster
-from rmqkit.errors import NotSupportedError
 from rmqkit.resources import Closing
 from rmqkit.spec.spec import ClusterSpec
 
@@ -21,16 +19,20 @@ DOCKER: Final = "docker"
 PROCESS: Final = "process"
 PROXY_PURPOSE: Final = "run the proxy of an interceptor"
 
+Role_co = TypeVar("Role_co", bound="Backend", covariant=True)
 
-class Feature(StrEnum):
-    """Optional features of backends; see :meth:`Backend.unsupported_reason`."""
 
-    CONTAINERS = "containers"
-    """Each process runs in a container of an image, with its own clock, control group and limited store."""
-    SIDECARS = "sidecars"
-    """Sidecars can join the cluster's own network, in which each broker runs as its own user."""
-    DISKS = "disks"
-    """Each broker can have a disk of its own: a limited store."""
+@dataclass(frozen=True, slots=True, eq=False)
+class Feature(Generic[Role_co]):
+    """Something that not every cluster supports. ``features.py`` lists them."""
+
+    role: type[Role_co]
+    """The role that the cluster's backend must have."""
+    needs: str = ""
+    """The kind of cluster that has this role, and how to get one. Completes the sentence "it needs"."""
+    own_clusters_only: bool = False
+    tool: str = ""
+    """A command that sidecars must have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,46 +102,32 @@ class SidecarSpec:
 
 
 class Backend(Closing):
-    """Runs clusters and acts on their processes by id: a container's id, or ``CLUSTER/SERVICE`` for plain processes.
+    """Acts on the processes of clusters by id, such as the id of a container. Every backend has this role.
 
-    Every method raises EngineError if the backend reports an error or does not answer, and NotSupportedError if this
-    kind of backend does not support it.
+    The methods of all roles raise EngineError if the backend reports an error or does not answer.
     """
 
     name: ClassVar[str]
     """``docker``, ``process``, ``kubernetes`` or ``remote``."""
-    artifact: ClassVar[str] = "image"
-    """The kind of artifact that a build produces and a cluster runs from."""
-    test_id_suffix: ClassVar[str] = ""
-    """The suffix of the version in the ids of tests that use this backend."""
+    runs: ClassVar[str]
+    """Completes the sentence "this cluster runs"."""
     restarts_processes: ClassVar[bool] = False
     """Whether a process that exits is restarted automatically."""
-
-    def __init__(self) -> None:
-        self.verified: set[tuple[str, str]] = set()
-        """The (image, capability) pairs that sidecars have been verified to support on this backend."""
-        self.restart_delay_s = 0.0
-        """How long it may take until a process runs after :meth:`start`."""
+    restart_delay_s: float = 0.0
+    """How long it may take until a process runs after :meth:`start`."""
 
     def close(self) -> None:
         """Close the connection, if there is one. Processes keep running."""
 
-    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
-        """Return why clusters here, or the cluster ``cluster_name``, do not support ``feature``; "" if they do."""
-        return ""
+    def unsupported_reason(self, feature: Feature[Backend], cluster_name: str = "", *process_ids: str) -> str:
+        """Return why a feature is not available, and what to do; "" if it is. The reason follows "cannot … here:".
 
-    def supports(self, feature: Feature) -> bool:
-        return not self.unsupported_reason(feature)
-
-    # ---- one process ------------------------------------------------------------------------------------
-
-    def obstacle(self, action: str, process_id: str) -> str:
-        """Return why ``kill``, ``stop``, ``pause``, ``transfer``, ``delete`` or ``drain`` is impossible; else ""."""
-        return "it needs a cluster on Kubernetes (--namespace)" if action in ("delete", "drain") else ""
-
-    def host_of(self, process_id: str) -> str:
-        """Return the machine that runs a process; "" if its address tells that."""
-        return ""
+        The answer is for a new cluster, or for the running ``cluster_name`` and these of its processes. Override this
+        method if having the feature's role is not enough.
+        """
+        if isinstance(self, feature.role):
+            return ""
+        return f"it needs {feature.needs}, but this cluster runs {self.runs}"
 
     @abc.abstractmethod
     def state(self, process_id: str) -> ProcessState:
@@ -165,23 +153,57 @@ class Backend(Closing):
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         """Return the last ``tail`` lines that a process printed, or all of them (None)."""
 
-    def set_version(self, process_id: str, version: str) -> str:
-        """Make a broker or NameServer that has exited run another version when it starts again. Returns its new id.
-
-        It keeps its store, addresses and configuration. The version must be built already.
-        """
-        raise self._unsupported("changing the version of a process")
-
     def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
         """Yield the name and content of each log file of a process. Read each one before asking for the next."""
         return iter(())
 
-    # ---- clusters ---------------------------------------------------------------------------------------
+    def host_of(self, process_id: str) -> str:
+        """Return the machine that runs a process; "" if its address tells that."""
+        return ""
+
+
+class ComposeProjects(Backend):
+    """Finds the containers of clusters that rmqkit did not start."""
+
+    @abc.abstractmethod
+    def project_containers(self, project: str) -> list[ProjectContainer]:
+        """Return the containers of a Compose project, running or not."""
+
+
+class Builder(Backend):
+    """Builds versions of RocketMQ."""
+
+    @abc.abstractmethod
+    def describe(self, version: str) -> str:
+        """Return what a cluster of ``version`` runs from, for messages."""
+
+    @abc.abstractmethod
+    def is_built(self, version: str) -> bool:
+        """Return whether a cluster of ``version`` can be started without a build."""
+
+    @abc.abstractmethod
+    def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
+        """Build RocketMQ from source.
+
+        Waits if another process is building the same version. ``only_if_missing`` then uses that build.
+        """
+
+    @abc.abstractmethod
+    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:
+        """Return what the cluster ``cluster_name`` was built from, or a new cluster of ``version`` would be."""
+
+
+class Launcher(Builder):
+    """Starts, finds and removes rmqkit's own clusters."""
+
+    test_id_suffix: ClassVar[str] = ""
+    """The suffix of the version in the ids of tests that use this backend."""
 
     def assign_addresses(self, spec: ClusterSpec) -> ClusterSpec:
         """Return ``spec`` with the address and ports at which a new cluster can be reached."""
         return spec
 
+    @abc.abstractmethod
     def launch(
         self, spec: ClusterSpec, *, cluster_name: str, keep: bool = False
     ) -> AbstractContextManager[Mapping[str, str]]:
@@ -190,62 +212,46 @@ class Backend(Closing):
         The proxy is not started yet, because it exits if no master is registered.
         ``keep`` leaves them running, but only if the block ends without an error.
         """
-        raise self._unsupported("starting a cluster")
-
-    def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
-        """Return the specification of a running cluster of rmqkit, and the id of each service. Raises NotFoundError."""
-        raise self._unsupported("finding a cluster")
-
-    def owned_clusters(self) -> list[OwnedCluster]:
-        """Return rmqkit's clusters here, of all owners."""
-        return []
-
-    def remove_cluster(self, cluster_name: str) -> None:
-        """Remove a cluster of rmqkit and everything that belongs to it."""
-        raise self._unsupported("removing a cluster")
-
-    def remove_stale(self, *, kept: bool = False) -> list[str]:
-        """Remove clusters whose owner is dead, and with ``kept`` also exited kept clusters; return their names."""
-        return []
-
-    def project_containers(self, project: str) -> list[ProjectContainer]:
-        """Return the containers of a Compose project, running or not."""
-        raise self._unsupported(f"looking for Compose project {project}")
 
     def check_listeners(self, cluster_name: str) -> None:
         """Raise MachineError if a cluster that has started listens on an address that nobody asked for."""
 
+    @abc.abstractmethod
     def open_addresses(self, cluster_name: str) -> set[str]:
         """Return the addresses, other than loopback, on which a cluster's ports are open."""
-        return set()
 
-    # ---- versions ---------------------------------------------------------------------------------------
+    @abc.abstractmethod
+    def set_version(self, process_id: str, version: str) -> str:
+        """Make a broker or NameServer that has exited run another version when it starts again. Returns its new id.
 
-    def describe(self, version: str) -> str:
-        """Return what a cluster of ``version`` runs from, for messages."""
-        return f"RocketMQ {version}"
-
-    def is_built(self, version: str) -> bool:
-        """Return whether a cluster of ``version`` can be started without a build."""
-        raise self._unsupported("building a version")
-
-    def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
-        """Build RocketMQ from source.
-
-        Waits if another process is building the same version. ``only_if_missing`` then uses that build.
+        It keeps its store, addresses and configuration. The version must be built already.
         """
-        raise self._unsupported("building a version")
 
-    def build_info(self, version: str, *, image: str | None = None, cluster_name: str = "") -> BuildInfo:
-        """Return what the cluster ``cluster_name`` was built from, or a new cluster of ``version`` would be."""
-        raise self._unsupported("reading what a version was built from")
+    @abc.abstractmethod
+    def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
+        """Return the specification of a running cluster of rmqkit, and the id of each service. Raises NotFoundError."""
 
-    def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
-        """Return why sidecars have no command ``tool``, and how to get it; two empty strings if they have it."""
-        return "", ""
+    @abc.abstractmethod
+    def owned_clusters(self) -> list[OwnedCluster]:
+        """Return rmqkit's clusters here, of all owners."""
 
-    # ---- sidecars ---------------------------------------------------------------------------------------
+    @abc.abstractmethod
+    def remove_cluster(self, cluster_name: str) -> None:
+        """Remove a cluster of rmqkit and everything that belongs to it."""
 
+    @abc.abstractmethod
+    def remove_stale(self, *, kept: bool = False) -> list[str]:
+        """Remove clusters whose owner is dead, and with ``kept`` also exited kept clusters; return their names."""
+
+
+class Sidecars(Backend):
+    """Runs programs beside the brokers, with access to their network and disks."""
+
+    def __init__(self) -> None:
+        self.verified: set[tuple[str, str]] = set()
+        """The (image, purpose) pairs for which a sidecar has been tried successfully."""
+
+    @abc.abstractmethod
     def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
         """Run ``script`` with the permissions of ``task`` next to the process ``beside``; return its id at once.
 
@@ -253,49 +259,72 @@ class Backend(Closing):
         ``network_mode``, "none" for no network. Call this with signals deferred: an interruption before the id is known
         would leave the sidecar behind.
         """
-        raise self._unsupported("starting a sidecar")
 
+    @abc.abstractmethod
     def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
         """Start RocketMQ's proxy as a sidecar in this machine's network, and return its id at once.
 
         ``config`` is its rmq-proxy.json. It listens only on ``address``. Call this with signals deferred.
         """
-        raise self._unsupported("starting a proxy")
 
+    @abc.abstractmethod
     def remove_sidecar(self, process_id: str) -> None:
         """Remove a sidecar, running or not. Does nothing if it does not exist."""
-        raise self._unsupported("removing a sidecar")
 
+    @abc.abstractmethod
     def orphaned_sidecars(self, cluster_name: str) -> dict[str, str]:
         """Return the purpose of each sidecar of a cluster whose creator was killed."""
-        return {}
 
+    @abc.abstractmethod
     def network_is_up(self, cluster_name: str, network: str) -> bool:
         """Return whether a sidecar of the cluster can still join ``network``."""
-        return True
 
+    @abc.abstractmethod
     def stop_disks(self, process_ids: Sequence[str], *, flush_config: bool) -> None:
         """Freeze brokers, all within a few ms, and stop their disks. Unflushed data is lost.
 
         Kill the brokers afterwards. Their next start mounts the disks again. ``flush_config`` flushes the
         configuration files first. Needs limited stores.
         """
-        raise self._unsupported(f"stopping the disks of {', '.join(process_ids)}")
 
+    @abc.abstractmethod
+    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
+        """Run a ``script`` that packs a broker's store, the folder ``$1``. If it fails, return its last lines."""
+
+
+class Containers(Sidecars):
+    """Runs each process in a container, whose volumes other containers can mount."""
+
+    @abc.abstractmethod
     def store_volume(self, process_id: str) -> str:
         """Return what a sidecar mounts to access a broker's store: a volume's name or a folder of the host."""
-        raise self._unsupported(f"the store of {process_id}")
 
+    @abc.abstractmethod
     def run_beside(
         self, process_id: str, command: Sequence[str], *, output: IO[bytes] | None = None, writable: bool = False
     ) -> list[str] | None:
         """Run a command with a broker's volumes and user, and without a network. If it fails, return its last lines."""
-        raise self._unsupported("running a command beside a broker")
 
-    def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
-        """Run a ``script`` that packs a broker's store, the folder ``$1``. If it fails, return its last lines."""
-        raise self._unsupported("copying a store")
 
-    def _unsupported(self, what: str) -> NotSupportedError:
-        reason = self.unsupported_reason(Feature.CONTAINERS) or f"not possible with the {self.name} backend"
-        return NotSupportedError(f"{what}: {reason}", hint="use Docker (--backend docker, --rmq-backend docker)")
+class Pods(Backend):
+    """Removes pods, which Kubernetes then replaces."""
+
+    @abc.abstractmethod
+    def delete_pod(self, process_id: str) -> None:
+        """Delete a pod with its grace period, and return at once."""
+
+    @abc.abstractmethod
+    def evict_pod(self, process_id: str, *, timeout_s: float) -> None:
+        """Evict a pod. Raises FaultError if its disruption budget does not allow that within ``timeout_s``."""
+
+    @abc.abstractmethod
+    def wait_removed(self, *, timeout_s: float) -> None:
+        """Wait until the pods that were deleted or evicted are gone. Raises WaitTimeoutError."""
+
+    @abc.abstractmethod
+    def taint(self, node: str) -> None:
+        """Keep new pods away from a node."""
+
+    @abc.abstractmethod
+    def untaint(self, node: str) -> None:
+        """Undo :meth:`taint`. A node that somebody else has cordoned or tainted stays so."""

@@ -12,8 +12,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from rmqkit.cluster.backends import docker_command, java, process
-from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Backend, Feature, RunningCluster
+from rmqkit.cluster.backends import docker_command, features, java, process
+from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Builder, Launcher, RunningCluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest
@@ -46,8 +46,8 @@ def _processes_without_java(settings: Settings) -> ProcessBackend:
 class _Kind(NamedTuple):
     """How to reach a backend. ``connect_to_search`` may return one that can only find and remove clusters."""
 
-    connect: Callable[[Settings], Backend]
-    connect_to_search: Callable[[Settings], Backend]
+    connect: Callable[[Settings], Launcher]
+    connect_to_search: Callable[[Settings], Launcher]
     running: Callable[[Settings], Iterable[RunningCluster]]
 
 
@@ -75,7 +75,7 @@ def list_running(settings: Settings) -> list[RunningCluster]:
 
 
 @contextmanager
-def open_backends(settings: Settings) -> Iterator[list[Backend]]:
+def open_backends(settings: Settings) -> Iterator[list[Launcher]]:
     """Open all available backends that the settings allow, to find and remove clusters. Raises EngineError."""
     with ExitStack() as stack:
         backends = []
@@ -89,7 +89,7 @@ def open_backends(settings: Settings) -> Iterator[list[Backend]]:
         yield backends
 
 
-def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
+def backend_of_cluster(settings: Settings, cluster_name: str) -> Launcher:
     """Return the backend that has rmqkit's cluster of this name, or else the last one. Close it with ``with``."""
     *others, last = _kinds(settings)
     for kind in others:
@@ -99,7 +99,7 @@ def backend_of_cluster(settings: Settings, cluster_name: str) -> Backend:
     return last.connect(settings)
 
 
-def connect_backend(settings: Settings, version: str) -> Backend:
+def connect_backend(settings: Settings, version: str) -> Launcher:
     """Return the backend for a new cluster of ``version``. Close it with ``with``.
 
     ``auto`` is Docker if its engine answers, otherwise plain processes if a suitable Java is installed. Raises
@@ -141,10 +141,10 @@ def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> Proc
         ) from no_engine
 
 
-def build_if_missing(settings: Settings, *, backend: Backend) -> None:
+def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     """Build the version that the settings name, unless it is built already or the settings forbid it.
 
-    Raises UsageError for a version that does not exist, and the errors of :meth:`Backend.build`.
+    Raises UsageError for a version that does not exist, and the errors of :meth:`Builder.build`.
     """
     version = settings.version
     if settings.build == BUILD_NEVER or backend.is_built(version):
@@ -155,7 +155,7 @@ def build_if_missing(settings: Settings, *, backend: Backend) -> None:
         ca_bundle=settings.ca_bundle,
         maven_settings=settings.maven_settings,
     )
-    if backend.supports(Feature.CONTAINERS):
+    if not backend.unsupported_reason(features.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
     logger.warning("RocketMQ %s is not built yet: this takes up to three minutes", version)
     started = time.monotonic()

@@ -34,7 +34,19 @@ from docker.models.containers import Container
 from docker.types import LogConfig
 from testcontainers.core.config import testcontainers_config
 
-from rmqkit.cluster.backends.backend import DOCKER, PROXY_PURPOSE, Backend, ProcessState, ProjectContainer, SidecarSpec
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import (
+    DOCKER,
+    PROXY_PURPOSE,
+    Backend,
+    ComposeProjects,
+    Containers,
+    Feature,
+    Launcher,
+    ProcessState,
+    ProjectContainer,
+    SidecarSpec,
+)
 from rmqkit.cluster.backends.docker_command import (
     LABEL_PROJECT,
     LOCAL,
@@ -58,7 +70,7 @@ from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
 from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
-from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, NotSupportedError, WaitTimeoutError
+from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
 from rmqkit.signals import run_lines, signals_deferred
 from rmqkit.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
@@ -137,10 +149,11 @@ def _variables_of_context() -> dict[str, str]:
     }
 
 
-class DockerBackend(Backend):
+class DockerBackend(Launcher, Containers, ComposeProjects):
     """Runs clusters in containers of one Docker engine. Create it with :meth:`connect` and close it with ``with``."""
 
     name: ClassVar[str] = DOCKER
+    runs: ClassVar[str] = "in Docker"
 
     def __init__(self, client: DockerClient, *, host: str = "localhost") -> None:
         super().__init__()
@@ -149,6 +162,7 @@ class DockerBackend(Backend):
         """The name or address at which published ports are expected."""
         self._earlier_logs: dict[str, list[str]] = {}
         """For each container that replaced others, the lines that they printed."""
+        self._cluster_builds: dict[str, BuildInfo] = {}
 
     @classmethod
     def connect(cls, **options: Any) -> DockerBackend:
@@ -181,6 +195,24 @@ class DockerBackend(Backend):
 
     def close(self) -> None:
         self.client.close()
+
+    def unsupported_reason(self, feature: Feature[Backend], cluster_name: str = "", *process_ids: str) -> str:
+        if reason := super().unsupported_reason(feature, cluster_name, *process_ids):
+            return reason
+        if feature is features.PROXY and self.address != LOOPBACK:
+            return (
+                f"a proxy on the Docker engine at {self.address} cannot reach the interceptor on this machine; "
+                "use plain processes (--backend process, --rmq-backend process)"
+            )
+        if feature.tool and cluster_name and self._build_of(cluster_name).facts.get(feature.tool) != "yes":
+            return f"the image has no {feature.tool}; build it again with access to Debian packages (rmqkit build)"
+        return ""
+
+    def _build_of(self, cluster_name: str) -> BuildInfo:
+        if cluster_name not in self._cluster_builds:
+            spec, _services = self.find(cluster_name)
+            self._cluster_builds[cluster_name] = self.build_info(spec.version, image=spec.image_ref)
+        return self._cluster_builds[cluster_name]
 
     # ---- containers -------------------------------------------------------------------------------------
 
@@ -626,11 +658,6 @@ class DockerBackend(Backend):
         self._require_image(image)
         return BuildInfo.parse(self.file_from_image(image, BUILD_INFO_PATH))
 
-    def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:
-        if info is None or info.facts.get(tool) == "yes":
-            return "", ""
-        return f"its image has no {tool}", "build it again with access to Debian packages (rmqkit build)"
-
     # ---- sidecars ---------------------------------------------------------------------------------------
 
     def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
@@ -655,11 +682,6 @@ class DockerBackend(Backend):
             )
 
     def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
-        if self.address != LOOPBACK:
-            raise NotSupportedError(
-                f"a proxy on the Docker engine at {self.address} cannot reach the interceptor on this machine",
-                hint="use plain processes (--backend process, --rmq-backend process)",
-            )
         spec, services = self.find(cluster_name)
         if self.build_info(spec.version, image=spec.image_ref).facts.get("listen_on") != "yes":
             raise ImageError(

@@ -17,14 +17,16 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
-from rmqkit.cluster.backends import supervisor
+from rmqkit.cluster.backends import features, supervisor
 from rmqkit.cluster.backends.backend import (
     PROCESS,
     PROXY_PURPOSE,
     Backend,
     Feature,
+    Launcher,
     ProcessState,
     RunningCluster,
+    Sidecars,
     SidecarSpec,
 )
 from rmqkit.cluster.backends.confinement import (
@@ -475,11 +477,11 @@ SIDECARS_FOLDER = "sidecars"
 CREATOR_FILE = "creator"
 
 
-class ProcessBackend(Backend):
+class ProcessBackend(Launcher, Sidecars):
     """Runs clusters as plain processes, with the distributions in a cache and this machine's Java."""
 
     name: ClassVar[str] = PROCESS
-    artifact: ClassVar[str] = "distribution"
+    runs: ClassVar[str] = "as plain processes"
     test_id_suffix: ClassVar[str] = "-processes"
 
     def __init__(self, *, cache: Cache, javas: Sequence[Java]) -> None:
@@ -487,14 +489,30 @@ class ProcessBackend(Backend):
         self.cache = cache
         self.javas = tuple(javas)
 
-    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
-        """Plain processes never have containers. They have their own network, users and disks if root starts them."""
-        if feature is Feature.DISKS:
-            return users_unsupported_reason() or network_unsupported_reason() or disks_unsupported_reason()
-        if feature is Feature.CONTAINERS:
-            return "this needs a container, but the cluster runs as plain processes"
-        record = ClusterRecord.read(self.cache.clusters / cluster_name)
-        return "its cluster is gone" if record is None else record.shared_reason
+    def unsupported_reason(self, feature: Feature[Backend], cluster_name: str = "", *process_ids: str) -> str:
+        if reason := super().unsupported_reason(feature, cluster_name, *process_ids):
+            return reason
+        if feature.tool and not shutil.which(feature.tool):
+            package = {"tc": "iproute2"}.get(feature.tool, feature.tool)
+            return f"this machine has no {feature.tool}; install it (Debian and Ubuntu: {package})"
+        if feature is features.NETWORK:
+            missing = "a separate network and a separate user for each broker"
+            reason = self._shared_reason(cluster_name)
+        elif feature is features.DISKS:
+            missing = "brokers with disks of their own"
+            reason = self._shared_reason(cluster_name) or disks_unsupported_reason()
+        if not reason:
+            return ""
+        return (
+            f"it needs {missing}, which this cluster of plain processes lacks: {reason}; "
+            "use Docker (--backend docker, --rmq-backend docker), or plain processes as root"
+        )
+
+    def _shared_reason(self, cluster_name: str) -> str:
+        """Return why a cluster, or else a new one, shares this machine's network; "" if it has its own."""
+        if cluster_name:
+            return find_cluster(self.cache, cluster_name).shared_reason
+        return users_unsupported_reason() or network_unsupported_reason()
 
     # ---- one process ------------------------------------------------------------------------------------
 
@@ -639,12 +657,6 @@ class ProcessBackend(Backend):
         folder, _ = self._locate(process_ids[0])
         services = [self._locate(container)[1] for container in process_ids]
         request_supervisor(folder, "stop-disks", services=services, flush_config=flush_config)
-
-    def missing_tool(self, tool: str, info: BuildInfo | None) -> tuple[str, str]:  # noqa: ARG002
-        if shutil.which(tool):
-            return "", ""
-        package = {"tc": "iproute2"}.get(tool, tool)
-        return f"this machine has no {tool}", f"install it (Debian and Ubuntu: {package})"
 
     def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
         # A broker's own disk is mounted only in the supervisor's mount namespace.

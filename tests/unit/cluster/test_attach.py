@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import Feature
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.peers import Peer, PeerSet, discover
 from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import ClusterError, NotFoundError, UsageError
@@ -92,7 +92,7 @@ def test_a_proxy_works_only_if_it_answers_a_request(frames: bytes, error: str) -
 def test_an_attached_cluster_says_what_it_does_not_know() -> None:
     peer_set = PeerSet((Peer("g", "n0", None, "127.0.0.1:1"),))
     cluster = Cluster(peer_set=peer_set, nameservers=["127.0.0.1:1"], pool=ChannelPool())
-    assert "attached by NameServer address only" in cluster.unsupported_reason(Feature.CONTAINERS)
+    assert "attached by NameServer address only" in cluster.unsupported_reason(features.CONTAINERS)
     with pytest.raises(NotFoundError, match="the address of g/n0 is unknown"):
         cluster.broker("n0")
     with pytest.raises(NotFoundError, match="no proxy for gRPC clients"):

@@ -250,15 +250,19 @@ def test_faults_that_cannot_work_say_what_is_missing(cluster: Cluster) -> None:
         "transfer"
     }:  # a transfer depends on the brokers, not the backend
         why = parse_kind(kind)().unsupported_reason(cluster)
-        if parse_kind(kind).docker_requirement:
-            assert re.match(rf"{kind} needs .*; this cluster runs as plain processes: use Docker", why)
+        if kind in ("disk-full", "slow-disk", "clock-skew", "damage"):
+            assert re.fullmatch(r"it needs .*--backend docker.*, but this cluster runs as plain processes", why)
         elif kind in NEEDS_ROOT:
-            more = "(start one as root, or )?use Docker"
-            assert re.match(
-                rf"{kind} needs .* (of their own|for each broker); this .* has (none|neither): {NOT_ROOT}; {more}", why
-            )
+            assert re.match(rf"it needs .* (of their own|for each broker), which .* lacks: {NOT_ROOT}; use Docker", why)
         else:
             assert why == ""
+
+
+@pytest.mark.parametrize("kind", ["delete-pod", "drain"])
+def test_faults_on_pods_need_kubernetes(cluster: Cluster, kind: str) -> None:
+    assert parse_kind(kind)().unsupported_reason(cluster) == (
+        "it needs a cluster on Kubernetes (--namespace, --rmq-namespace), but this cluster runs as plain processes"
+    )
 
 
 def test_sidecar_commands_need_containers(cluster: Cluster) -> None:

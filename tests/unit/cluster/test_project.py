@@ -203,7 +203,10 @@ def test_only_faults_on_broker_processes_are_allowed(monkeypatch: pytest.MonkeyP
             JavaContainer.inside(cluster, network="host")
     of_processes = {kind for kind, fault in all_faults(UnderTest.CLUSTER).items() if issubclass(fault, ProcessFault)}
     assert possible == (of_processes - {"power-cut"}) | {"rolling-restart", "transfer"}
-    assert len(refused) == 2
+    assert {reason.partition(";")[0] for reason in refused} == {
+        "rmqkit did not start this cluster",
+        "rmqkit can act on only 0 of this cluster's 1 NameServers",
+    }
     assert "rmqkit can act on only 0 of this cluster's 1 NameServers" in refused
     assert any("rmqkit did not start this cluster" in why for why in refused)
 

@@ -103,7 +103,7 @@ def test_commands_for_an_unreachable_host_are_refused() -> None:
 
 def test_unsupported_commands_are_refused_and_console_logs_are_collected(tmp_path: Path) -> None:
     with Cluster.attach(NAMESERVERS, backend=hosts(0, 1, 2)[0], project="orders") as cluster:
-        with pytest.raises(NotSupportedError, match="a command beside n0: this cluster is a deployment"):
+        with pytest.raises(NotSupportedError, match="a command beside n0 here: rmqkit did not start this cluster"):
             run_beside(cluster, cluster.peer("n0"), ["true"])
         assert copy_logs(cluster, tmp_path / "logs") == []
         assert cluster.build_info() is None

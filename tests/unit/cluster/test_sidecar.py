@@ -104,9 +104,8 @@ def cluster_with(engine: FakeEngine) -> Cluster:
         network_mode="none",
         peers=("n0",),
         process_id_of=lambda _peer: "broker",
-        require_control=lambda: None,
+        require=lambda *_, **__: engine,
         spec=SimpleNamespace(image_ref="image"),
-        unsupported_reason=engine.unsupported_reason,
     )
     return cast("Cluster", cluster)
 

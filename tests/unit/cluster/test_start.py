@@ -10,6 +10,7 @@ import pytest
 from fake_engine import FakeEngine
 
 from rmqkit import ClusterSpec, start_cluster
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Feature
 from rmqkit.cluster.build import BuildInfo, BuildRequest
 from rmqkit.errors import EngineError, UsageError
@@ -19,7 +20,7 @@ class Planner(FakeEngine):
     """A backend with disks but no containers. It has no builds, and cannot launch a cluster."""
 
     def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:
-        return "no containers" if feature is Feature.CONTAINERS else ""
+        return "no containers" if feature is features.CONTAINERS else ""
 
     def is_built(self, version: str) -> bool:
         return False

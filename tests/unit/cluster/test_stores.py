@@ -16,6 +16,7 @@ from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.errors import EngineError
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_SPEC, LABEL_STARTED_FROM
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 
 OWNED = {
@@ -79,6 +80,7 @@ def cluster(api: ScriptedApi) -> tuple[Cluster, Peer]:
         peer_set=PeerSet((peer,)),
         nameservers=["127.0.0.1:3"],
         pool=ChannelPool(),
+        spec=ClusterSpec.local(base_port=20000),
         backend=engine,
         name="run-1",
         process_ids={"n0": "c0"},

@@ -165,10 +165,6 @@ def test_impossible_steps_are_reported_before_the_run() -> None:
     assert engine.calls == []
 
 
-def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.faults.network.missing_tool_reason", lambda *_: "")
-
-
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -183,10 +179,7 @@ def every_tool_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
         ('{"fault": "cut-link", "target": "n1", "to": "n1"}', "a link between n1 and n1"),
     ],
 )
-def test_steps_that_would_fail_later_are_reported_before_the_run(
-    text: str, expected: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    every_tool_is_there(monkeypatch)
+def test_steps_that_would_fail_later_are_reported_before_the_run(text: str, expected: str) -> None:
     schedule = Schedule.parse(f'{{"steps": [{{"fault": "kill"}}, {text}]}}')
     with pytest.raises(FaultError, match="1 of 2 steps") as caught:
         schedule.check(fake_cluster())
@@ -194,9 +187,8 @@ def test_steps_that_would_fail_later_are_reported_before_the_run(
     assert expected in caught.value.details[0]
 
 
-def test_steps_that_may_become_possible_are_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_steps_that_may_become_possible_are_accepted() -> None:
     """n0 leads now, but not after it has been killed."""
-    every_tool_is_there(monkeypatch)
     Schedule.parse(
         '{"steps": [{"fault": "kill"}, {"fault": "transfer", "target": "n0"},'
         ' {"fault": "isolate", "hold_s": 3600, "auto_revert_s": 4000}]}'

@@ -38,7 +38,7 @@ def cluster() -> Any:
         require_control=lambda *_: None,
         state=lambda _: SimpleNamespace(running=True, paused=False),
         excluded_by_faults=[],
-        obstacle=lambda *_: "",
+        unsupported_reason=lambda *_: "",
         backend=None,
     )
     cluster.host_of = partial(Cluster.host_of, cluster)
@@ -116,7 +116,6 @@ def test_a_scope_never_reaches_beyond_the_chosen_group(cluster: Any) -> None:
 
 
 def test_a_scope_without_a_fault_is_named(cluster: Any, caplog: pytest.LogCaptureFixture) -> None:
-    cluster.services, cluster.unsupported_reason = ["namesrv"], lambda _feature: ""
     faults = RandomFaults(faults="kill", scope="groups,host", seed=1, duration_s=1)
     faults.draw(cluster, RunPlan())
     assert [line.partition(":")[0] for line in caplog.messages] == ["the scope host is left out"]

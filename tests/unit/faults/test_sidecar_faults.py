@@ -9,7 +9,6 @@ import signal
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
 
 import pytest
 from sidecar_store import Store
@@ -39,28 +38,30 @@ from rmqkit.faults.registry import (
     parse_kind,
 )
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.transport.pool import ChannelPool
 
 SPEC = ClusterSpec.local(base_port=20000)
 NETWORK = [kind for kind in all_faults(UnderTest.CLUSTER).values() if issubclass(kind, NetworkFault)]
 
 
 def cluster_of(spec: ClusterSpec = SPEC, **facts: str) -> Cluster:
-    """Return a fake cluster with the attributes that a fault checks before injection. n0 leads."""
+    """Return a cluster in Docker that does not run. n0 leads."""
     peer_set = from_spec(spec)
-    return cast(
-        "Cluster",
-        SimpleNamespace(
-            spec=spec,
-            name="t",
-            backend=object.__new__(DockerBackend),
-            unsupported_reason=lambda _feature: "",
-            peer_set=peer_set,
-            services=("net",),
-            leader=lambda _group=None: peer_set.peers[0],
-            followers=lambda _group=None: peer_set.peers[1:],
-            build_info=lambda: SimpleNamespace(facts={"iptables": "yes", "tc": "yes", "faketime": "yes"} | facts),
-        ),
+    backend = DockerBackend(None)
+    backend.find = lambda _name: (spec, {})
+    tools = {"iptables": "yes", "tc": "yes", "faketime": "yes"}
+    backend.build_info = lambda *_, **__: SimpleNamespace(facts=tools | facts)
+    cluster = Cluster(
+        peer_set=peer_set,
+        nameservers=(),
+        pool=ChannelPool(),
+        spec=spec,
+        backend=backend,
+        name="t",
+        process_ids={"net": "net"},
     )
+    cluster.leader = lambda _group=None: peer_set.peers[0]
+    return cluster
 
 
 # ---- targets and preconditions --------------------------------------------------------------------------------------

@@ -8,9 +8,10 @@ from types import SimpleNamespace
 import pytest
 from test_dispatcher import Client, Wire
 
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.interception import _proxy
-from rmqkit.errors import NotSupportedError, SpecError
+from rmqkit.errors import SpecError
 from rmqkit.faults import Redeliver
 from rmqkit.interceptor import pop
 from rmqkit.protocol.messages import encode_record
@@ -61,11 +62,12 @@ def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: p
 
 
 def test_rocketmq_4_has_no_proxy() -> None:
-    cluster = SimpleNamespace(backend=object(), spec=ClusterSpec.local(version="4.9.8", base_port=20000))
+    cluster = SimpleNamespace(require=lambda *_, **__: None, spec=ClusterSpec.local(version="4.9.8", base_port=20000))
     with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), _proxy(cluster, "", "127.0.0.1"):
         pass
 
 
 def test_a_remote_engine_is_refused() -> None:
-    with pytest.raises(NotSupportedError, match="cannot reach the interceptor"):
-        DockerBackend.start_proxy(SimpleNamespace(address="192.0.2.1"), "name", {}, address="127.0.0.1")
+    backend = DockerBackend(None)
+    backend.address = "192.0.2.1"
+    assert "cannot reach the interceptor" in backend.unsupported_reason(features.PROXY)

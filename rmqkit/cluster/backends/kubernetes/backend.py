@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cache
@@ -15,7 +15,8 @@ from typing import IO, ClassVar, Final
 from cachetools.func import ttl_cache
 
 from rmqkit.client.access import access_of
-from rmqkit.cluster.backends.backend import Backend, Feature, ProcessState
+from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Backend, Feature, Pods, ProcessState
 from rmqkit.cluster.backends.kubernetes.api import (
     TIMEOUT_S,
     Api,
@@ -34,7 +35,7 @@ from rmqkit.errors import (
     EngineError,
     FaultError,
     NotFoundError,
-    ReadOnlyClusterError,
+    NotSupportedError,
     RmqkitError,
     WaitTimeoutError,
 )
@@ -47,9 +48,9 @@ from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)
 
-_PERMISSIONS: Final = {
-    "delete": [("delete", "pods")],
-    "drain": [("create", "pods/eviction"), ("get", "nodes"), ("patch", "nodes")],
+_PERMISSIONS: Final[Mapping[Feature[Backend], Sequence[tuple[str, str]]]] = {
+    features.DELETE_POD: [("delete", "pods")],
+    features.DRAIN: [("create", "pods/eviction"), ("get", "nodes"), ("patch", "nodes")],
 }
 _MAX_BACK_OFF_S: Final = 300.0
 _TAIL_LOGS: Final = (
@@ -58,14 +59,14 @@ _TAIL_LOGS: Final = (
 )
 
 
-class KubernetesBackend(Backend):
+class KubernetesBackend(Pods):
     """Acts on the pods of one namespace. The id of a process is ``POD/CONTAINER``."""
 
     name: ClassVar[str] = "kubernetes"
+    runs: ClassVar[str] = "on Kubernetes"
     restarts_processes: ClassVar[bool] = True
 
     def __init__(self, namespace: str, *, context: str | None, selector: str | None) -> None:
-        super().__init__()
         self._api = Api(namespace, context)
         self._selector = selector
         self._inventory = ttl_cache(ttl=2.0)(self._list)
@@ -173,26 +174,42 @@ class KubernetesBackend(Backend):
 
     # ---- what is possible -------------------------------------------------------------------------------
 
-    def unsupported_reason(self, feature: Feature, cluster_name: str = "") -> str:  # noqa: ARG002
-        return "this cluster runs on Kubernetes: rmqkit can only signal its processes and remove their pods"
-
-    def obstacle(self, action: str, process_id: str) -> str:
-        if action == "transfer":  # the other actions check the lease when they begin
-            return "" if self._lease.is_held else NO_CONSENT
-        obstacles = self._obstacles[process_id]
+    def unsupported_reason(self, feature: Feature[Backend], cluster_name: str = "", *process_ids: str) -> str:
+        if reason := super().unsupported_reason(feature, cluster_name, *process_ids):
+            return reason
+        if not self._lease.is_held:
+            return NO_CONSENT
         try:
-            for verb, resource in _PERMISSIONS.get(action, ()):
+            for verb, resource in _PERMISSIONS.get(feature, ()):
                 self._api.require(verb, resource)
-            if action in _PERMISSIONS:
-                return obstacles.replacement
-            pid_1 = self._signal_obstacle(process_id)
+            for process_id in process_ids:
+                if reason := self._obstacle(feature, process_id):
+                    return reason
         except CommandError as error:
             return error.what
         except ApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:  # a lost connection is not a reason
                 raise
-            return "; ".join(filter(None, (error.what, error.hint)))
-        return {"kill": obstacles.restart or pid_1, "stop": obstacles.restart, "pause": pid_1}[action]
+            return f"{error.what}; {error.hint}" if error.hint else error.what
+        return ""
+
+    def _obstacle(self, feature: Feature[Backend], process_id: str) -> str:
+        obstacles = self._obstacles[process_id]
+        if feature in (features.DELETE_POD, features.DRAIN):
+            return obstacles.replacement
+        if feature is features.KILL:
+            return obstacles.restart or self._signal_obstacle(process_id)
+        if feature is features.PAUSE:
+            return self._signal_obstacle(process_id)
+        if feature is features.STOP:
+            self._signal_obstacle(process_id)  # SIGTERM reaches PID 1, too, but the command must be able to run
+            return obstacles.restart
+        return ""
+
+    def _require(self, feature: Feature[Backend], process_id: str) -> None:
+        """Faults ask before they begin, but a direct call of ``Cluster.kill`` must not erase a store either."""
+        if reason := self.unsupported_reason(feature, self._api.namespace, process_id):
+            raise NotSupportedError(f"cannot act on {process_id}: {reason}")
 
     def _find_signal_obstacle(self, process_id: str) -> str:
         jvm = find_jvm(self._api, process_id)
@@ -234,7 +251,8 @@ class KubernetesBackend(Backend):
         )
 
     def kill(self, process_id: str, *, signal: str = "SIGKILL") -> None:
-        self._begin("kill" if signal == "SIGKILL" else "stop", process_id)
+        self._require(features.KILL if signal == "SIGKILL" else features.STOP, process_id)
+        self._lease.add(f"frozen/{process_id}")
         jvm = signal_jvm(self._api, process_id, signal.removeprefix("SIG"))
         if not jvm.identity:
             raise EngineError(f"no JVM runs in {process_id}")
@@ -252,7 +270,7 @@ class KubernetesBackend(Backend):
             return
         status = self._container_status(process_id)
         is_delayed = status.get("restartCount", 0) > 0 and "running" not in status["state"]
-        if is_delayed and not self.obstacle("delete", process_id):
+        if is_delayed and not self.unsupported_reason(features.DELETE_POD, self._api.namespace, process_id):
             logger.info("deleting pod %s, because Kubernetes delays the restart of its container", _pod_of(process_id))
             self.delete_pod(process_id)
         else:
@@ -260,7 +278,8 @@ class KubernetesBackend(Backend):
             self.restart_delay_s = _MAX_BACK_OFF_S
 
     def pause(self, process_id: str) -> None:
-        self._begin("pause", process_id)
+        self._require(features.PAUSE, process_id)
+        self._lease.add(f"frozen/{process_id}")
         signal_jvm(self._api, process_id, "STOP")
         self._verify("SIGSTOP", process_id, lambda state: state.paused)
 
@@ -274,8 +293,7 @@ class KubernetesBackend(Backend):
                 return Pending(error.what)
             return Pending("it is still frozen") if jvm.is_frozen else True
 
-        if not self._lease.is_held:  # the process may be frozen by another run
-            raise ReadOnlyClusterError(f"cannot resume {process_id}: {NO_CONSENT}")
+        self._require(features.FAULTS, process_id)  # otherwise another run may have frozen it
         if process_id in self._holds:
             self._holds.pop(process_id).end()
         try:
@@ -301,11 +319,6 @@ class KubernetesBackend(Backend):
             name, _, content = part.partition(b"\n")
             yield PurePosixPath(name.decode(errors="replace")).name, io.BytesIO(content)
 
-    def _begin(self, action: str, process_id: str) -> None:
-        if reason := self.obstacle(action, process_id):
-            raise EngineError(f"cannot {action} {process_id}: {reason}")
-        self._lease.add(f"frozen/{process_id}")
-
     def _verify(self, signal: str, process_id: str, check: Callable[[ProcessState], bool]) -> None:
         if not becomes_true(lambda: check(self.state(process_id))):
             what = f"{signal} had no effect on {process_id} within {TIMEOUT_S:g} s"
@@ -319,13 +332,13 @@ class KubernetesBackend(Backend):
     # ---- pods and nodes ---------------------------------------------------------------------------------
 
     def delete_pod(self, process_id: str) -> None:
-        """Delete a pod with its grace period, and return at once."""
+        self._require(features.DELETE_POD, process_id)
         self._lease.check()
         deleted = self._api.call("delete", "pods", _pod_of(process_id))
         self._removed.add(deleted["metadata"]["uid"])
 
     def evict_pod(self, process_id: str, *, timeout_s: float) -> None:
-        """Evict a pod. Raises FaultError if its disruption budget does not allow that within ``timeout_s``."""
+        self._require(features.DRAIN, process_id)
         pod = _pod_of(process_id)
 
         def evict() -> bool | Pending:
@@ -344,8 +357,6 @@ class KubernetesBackend(Backend):
         self._removed.add(uid)
 
     def wait_removed(self, *, timeout_s: float) -> None:
-        """Wait until the pods that were deleted or evicted are gone. Raises WaitTimeoutError."""
-
         def probe() -> bool | Pending:
             left = [name_of(pod) for pod in self._list().pods if pod["metadata"]["uid"] in self._removed]
             return Pending(f"still there: {', '.join(left)}") if left else True

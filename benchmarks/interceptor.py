@@ -16,10 +16,9 @@ from pathlib import Path
 
 from _pairs import options, ratio, row
 
-from rmqkit import intercept, start_cluster
-from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.faults import Kill, inject
+from rmqkit import Sandbox, open_sandbox, start_cluster
+from rmqkit.cluster.topics import create_topic
+from rmqkit.faults import Kill
 
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
 from official_clients import JAVA, Client, command_of
@@ -28,10 +27,11 @@ PAIRS_PER_ROUND = 3
 WARM_UP_MS, MEASURE_MS = 6000, 1000
 
 
-def start_clients(stack: ExitStack, cluster: Cluster, name: str) -> list[Client]:
+def start_clients(stack: ExitStack, sandbox: Sandbox, name: str) -> list[Client]:
     """Start a client of the interceptor and a direct one, each with a new topic."""
+    cluster = sandbox.cluster
     clients = []
-    for side, address in (("intercepted", cluster.interceptor.namesrv_addr), ("direct", cluster.namesrv_addr)):
+    for side, address in (("intercepted", sandbox.namesrv_addr), ("direct", cluster.namesrv_addr)):
         create_topic(cluster, topic := f"{name}-{side}", queues=4)
         clients.append(stack.enter_context(Client(JAVA, address, topic, version=cluster.spec.version)))
     for client in clients:
@@ -39,10 +39,10 @@ def start_clients(stack: ExitStack, cluster: Cluster, name: str) -> list[Client]
     return clients
 
 
-def compare_throughput(cluster: Cluster, pairs: int) -> None:
+def compare_throughput(sandbox: Sandbox, pairs: int) -> None:
     """Alternate synchronous sends of 128 bytes. The interceptor records all of them."""
     with ExitStack() as stack:
-        clients = start_clients(stack, cluster, "speed")
+        clients = start_clients(stack, sandbox, "speed")
         for client in clients:
             client.do("flood", threads=16, ms=WARM_UP_MS)
         for threads in (1, 16):
@@ -55,7 +55,7 @@ def compare_throughput(cluster: Cluster, pairs: int) -> None:
             ratio("throughput, intercepted / direct (aim 0.8)", *rates.values())
 
 
-def failover_tests(cluster: Cluster, number: int) -> list[float]:
+def failover_tests(sandbox: Sandbox, number: int) -> list[float]:
     """Return the seconds of a test on each side: start the client, consume, kill the leader, send and consume again.
 
     Both sides share the start and the kill. The times leave out the start of the cluster and the old leader's return.
@@ -68,13 +68,12 @@ def failover_tests(cluster: Cluster, number: int) -> list[float]:
         return time.monotonic() - began
 
     with ExitStack() as stack:
-        clients = start_clients(stack, cluster, f"failover-{number}")
+        clients = start_clients(stack, sandbox, f"failover-{number}")
         for client in clients:
             client.consume("from-first")
         for client in clients:
             client.wait_handled("first", timeout_s=90)
-            wait_topic_everywhere(cluster, client.name)
-        with inject(cluster, Kill("leader")), ThreadPoolExecutor() as pool:
+        with sandbox.inject(Kill("leader")), ThreadPoolExecutor() as pool:
             return list(pool.map(finish, clients))
 
 
@@ -83,10 +82,16 @@ def main() -> None:
     chosen = options(__doc__ or "", rounds=3, version="4.9.8")
     command_of(JAVA, chosen.version)
     # With fast timing, a full load can cause an election.
-    with start_cluster(version=chosen.version, backend="process", timing="stock") as cluster, intercept(cluster):
-        compare_throughput(cluster, chosen.rounds * PAIRS_PER_ROUND)
-    with start_cluster(version=chosen.version, backend="process", timing="fast") as cluster, intercept(cluster):
-        stable, direct = zip(*(failover_tests(cluster, number) for number in range(chosen.rounds)), strict=True)
+    with (
+        start_cluster(version=chosen.version, backend="process", timing="stock") as cluster,
+        open_sandbox(cluster) as sandbox,
+    ):
+        compare_throughput(sandbox, chosen.rounds * PAIRS_PER_ROUND)
+    with (
+        start_cluster(version=chosen.version, backend="process", timing="fast") as cluster,
+        open_sandbox(cluster) as sandbox,
+    ):
+        stable, direct = zip(*(failover_tests(sandbox, number) for number in range(chosen.rounds)), strict=True)
     row("failover test, stable address", stable)
     row("failover test, direct", direct)
     ratio("failover test, stable / direct (aim 0.33)", stable, direct)

@@ -23,7 +23,7 @@ _EXPORTS = {
     "cluster.backends.docker": ["DockerBackend"],
     "cluster.backends.kubernetes.attach": ["attach_namespace"],
     "cluster.cluster": ["Cluster"],
-    "cluster.interception": ["intercept"],
+    "services.sandbox": ["Sandbox", "open_sandbox"],
     "cluster.start": ["attach_cluster", "start_cluster"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "history": ["History", "OffsetRecord", "load_history", "query", "record_history"],

@@ -14,7 +14,6 @@ from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History, OffsetRecord, load_history, query, record_history
@@ -25,6 +24,7 @@ from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.shrink import shrink_run
 from rmqkit.runs.start import run_plan
+from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.pool import ChannelPool
 
@@ -51,6 +51,7 @@ __all__ = [
     "RmqConsumer",
     "RmqProducer",
     "RunPlan",
+    "Sandbox",
     "Sql92",
     "StartPosition",
     "SteadyTraffic",
@@ -60,13 +61,13 @@ __all__ = [
     "VerdictStatus",
     "attach_cluster",
     "attach_namespace",
-    "intercept",
     "judge",
     "judge_clients",
     "load_history",
     "load_report",
     "locate",
     "lost_ids",
+    "open_sandbox",
     "query",
     "read_back",
     "read_client_config",

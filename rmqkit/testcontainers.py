@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final, Self
 
 from docker.errors import NotFound
@@ -25,6 +25,7 @@ from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.replication import DLEDGER
+from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import Settings
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
@@ -105,6 +106,17 @@ class RocketMQContainer(DockerContainer):
         """
         with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
             topics.create_topic(cluster, topic, queues=queues)
+
+    @contextmanager
+    def sandbox(self, *, advertise: str = LOOPBACK) -> Iterator[Sandbox]:
+        """Put a sandbox around the running broker. Message faults hit the clients that use its ``namesrv_addr``.
+
+        ``advertise`` is the IPv4 address that the sandbox listens on. It has no proxy for gRPC clients.
+        """
+        with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
+            cluster.is_disposable = True
+            with open_sandbox(cluster, advertise=advertise) as sandbox:
+                yield sandbox
 
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""

@@ -21,8 +21,8 @@ def place_all(desk):
 
 
 @pytest.mark.failover
-def test_orders_survive_a_dead_leader(rmq_interceptor, rmq_topic, rmq_consumer, rmq_kill_leader):
-    desk = OrderDesk(rmq_interceptor.namesrv_addr, rmq_topic)
+def test_orders_survive_a_dead_leader(rmq_sandbox, rmq_topic, rmq_consumer, rmq_kill_leader):
+    desk = OrderDesk(rmq_sandbox.namesrv_addr, rmq_topic)
     with ThreadPoolExecutor() as customers:
         slowest = customers.submit(place_all, desk)
         with rmq_kill_leader() as failover:

@@ -17,14 +17,13 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from rmqkit import __version__
 from rmqkit.api.session import Addresses, FaultStatus, Session
-from rmqkit.checks import judge_clients, traces
-from rmqkit.client.outcomes import Acknowledged
-from rmqkit.client.producer import Producer
+from rmqkit.checks import traces
 from rmqkit.cluster import topics
 from rmqkit.cluster.consumer_groups import Inspector
-from rmqkit.errors import ClusterError, FaultError, NotFoundError, RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.errors import FaultError, NotFoundError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Step, create_fault
-from rmqkit.faults.registry import registered_faults
+from rmqkit.faults.registry import fault_schemas, registered_faults
+from rmqkit.services.sandbox import WAIT_S
 
 _STATUS = {NotFoundError: 404, UsageError: 400, FaultError: 409, WaitTimeoutError: 504, RmqkitError: 500}
 
@@ -47,14 +46,18 @@ class NewConsumerGroup(Body):
 
 class Wait(Body):
     consumer_group: str | None = Field(default=None, description="by default all groups")
-    timeout_s: float = Field(default=60, gt=0, le=3600)
+    timeout_s: float = Field(default=WAIT_S, gt=0, le=3600)
 
 
 class WaitForMembers(Wait):
     members: int = Field(default=1, ge=1)
 
 
-class NewFault(Body, extra="allow"):
+def _describe_faults(schema: dict[str, Any]) -> None:
+    schema["anyOf"] = fault_schemas()
+
+
+class NewFault(Body, extra="allow", json_schema_extra=_describe_faults):
     """A step of a schedule, without gap_s and hold_s. Further properties are fields of the fault, such as topic."""
 
     fault: str = Field(description=", ".join(registered_faults()))
@@ -105,33 +108,34 @@ def get_addresses(session: CurrentSession) -> Addresses:
 def create_topic(session: CurrentSession, topic: NewTopic) -> dict[str, Any]:
     """Create a topic, and wait until every replica has it. Returns its `name` and its number of `queues`."""
     name, _ = topics.parse_topic(topic.name)
-    queues = topics.create_topic(session.cluster, topic.name, queues=topic.queues)
+    queues = session.sandbox.create_topic(topic.name, queues=topic.queues)
     return {"name": name, "queues": queues}
 
 
 @router.post("/consumer-groups")
 def create_consumer_group(session: CurrentSession, group: NewConsumerGroup) -> dict[str, Any]:
     """Create a consumer group unless it exists. Returns its `name`, and whether it was `created`."""
-    return {"name": group.name, "created": topics.create_consumer_group(session.cluster, group.name)}
+    return {"name": group.name, "created": session.sandbox.create_consumer_group(group.name)}
 
 
 @router.get("/consumer-groups/{name}")
 def get_consumer_group(session: CurrentSession, name: str) -> dict[str, Any]:
     """Return the `members`, `queues`, `lag`, `retries`, `dead_letters` and `problems` of a consumer group."""
-    return Inspector(session.cluster.pool, session.cluster.nameservers).consumer_group(name).as_dict()
+    cluster = session.sandbox.cluster
+    return Inspector(cluster.pool, cluster.nameservers).consumer_group(name).as_dict()
 
 
 @router.post("/wait/consuming")
 def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = None) -> dict[str, Any]:
     """Wait until a consumer group has so many members and reads all its queues."""
-    session.interceptor.wait_consuming(**(wait or WaitForMembers()).model_dump())
+    session.sandbox.wait_consuming(**(wait or WaitForMembers()).model_dump())
     return {}
 
 
 @router.post("/wait/consumed")
 def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
     """Wait until a consumer group has committed every message, including copies and retries."""
-    session.interceptor.wait_consumed(**(wait or Wait()).model_dump())
+    session.sandbox.wait_consumed(**(wait or Wait()).model_dump())
     return {}
 
 
@@ -166,12 +170,8 @@ def undo_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
 
 @router.post("/messages")
 def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]:
-    """Send a message straight to the broker, past all faults of sends. Returns `message_id`, `queue` and `offset`."""
-    producer = Producer(session.cluster.pool, session.cluster.nameservers)
-    outcome = producer.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
-    if not isinstance(outcome, Acknowledged):
-        hint = "check that the topic exists, and that its broker is running"
-        raise ClusterError(f"the message to {message.topic} was not acknowledged: {outcome.reason}", hint=hint)
+    """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
+    outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
     return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}
 
 
@@ -180,7 +180,7 @@ def trace_messages(
     session: CurrentSession, key: str | None = None, topic: str | None = None, limit: Annotated[int, Query(ge=1)] = 100
 ) -> dict[str, Any]:
     """Return the `messages` whose id, keys or body have the key, with their events since the reset, also as `text`."""
-    found = traces(session.view(), key=key, topic=topic, limit=limit)
+    found = traces(session.sandbox.history, key=key, topic=topic, limit=limit)
     text = "\n".join(line for trace in found for line in trace.lines()) or "no client sent or received such a message"
     return {"messages": [trace.as_dict() for trace in found], "text": text}
 
@@ -188,7 +188,7 @@ def trace_messages(
 @router.get("/verdict")
 def get_verdict(session: CurrentSession) -> dict[str, Any]:
     """Judge the clients since the reset. Returns `status`, `violations`, `doubts`, `notes`, `counts` and `text`."""
-    verdict = judge_clients(session.view())
+    verdict = session.verdict()
     addressing = session.addresses.addressing
     return {**verdict.as_dict(), "addressing": addressing, "text": f"{verdict}\nmaster address: {addressing}"}
 

@@ -10,8 +10,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from rmqkit.api.session import Addresses, Session
-from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import PortInUseError
+from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
 _HOST = "127.0.0.1"
@@ -19,7 +19,7 @@ _HOST = "127.0.0.1"
 
 @dataclass(frozen=True, slots=True)
 class ApiServer:
-    """A running HTTP API, and the addresses of its cluster."""
+    """A running HTTP API, and the addresses of its sandbox."""
 
     url: str
     token: str = field(repr=False)
@@ -31,17 +31,17 @@ class ApiServer:
 
 
 @contextmanager
-def serve_api(cluster: Cluster, *, port: int = 0) -> Iterator[ApiServer]:
+def serve_api(sandbox: Sandbox, *, port: int = 0) -> Iterator[ApiServer]:
     """Serve the API during the block, by default on a free port. Then undo the faults that were injected through it.
 
-    Raises UsageError if the cluster has no interceptor, and PortInUseError.
+    Raises PortInUseError.
     """
     import uvicorn  # noqa: PLC0415 - both are slow to import
 
     from rmqkit.api.routes import create_app  # noqa: PLC0415
 
     token = secrets.token_hex(24)
-    with closing(Session(cluster)) as session, _listen(port) as listener:
+    with closing(Session(sandbox)) as session, _listen(port) as listener:
         config = uvicorn.Config(
             create_app(session, token),
             loop="asyncio",
@@ -59,7 +59,7 @@ def serve_api(cluster: Cluster, *, port: int = 0) -> Iterator[ApiServer]:
             wait_until(
                 lambda: server.started or Pending("it has not started"),
                 label="the HTTP API accepts requests",
-                timeout_s=cluster.timeout_s,
+                timeout_s=sandbox.cluster.timeout_s,
                 interval_s=0.01,
             )
             yield ApiServer(f"http://{_HOST}:{listener.getsockname()[1]}", token, session.addresses)

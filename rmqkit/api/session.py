@@ -1,18 +1,18 @@
-"""The state behind the HTTP API: the faults that were injected through it, and the events since its last reset."""
+"""The state behind the HTTP API: the faults that were injected through it."""
 
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterable
 from contextlib import ExitStack
+from copy import copy
 from dataclasses import dataclass
 
-from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, NotFoundError, UsageError
-from rmqkit.faults import Injection, Step, inject
-from rmqkit.history import History
+from rmqkit.checks import Verdict, judge_clients
+from rmqkit.errors import FaultError, NotFoundError
+from rmqkit.faults import Injection, Step
 from rmqkit.history.history import NO_EFFECT
+from rmqkit.services.sandbox import Sandbox
 
 _JAVA_PROPERTIES = ("rocketmq.namesrv.addr", "rocketmq.name-server", "spring.cloud.stream.rocketmq.binder.name-server")
 
@@ -41,32 +41,26 @@ class FaultStatus:
 
 
 class Session:
-    """Injects and undoes faults for any number of threads. Raises UsageError if the cluster has no interceptor."""
+    """Injects and undoes faults in a sandbox, for any number of threads."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        if (interceptor := cluster.interceptor) is None:
-            raise UsageError("the HTTP API needs an interceptor", hint="start it inside `with intercept(cluster):`")
-        self.cluster = cluster
-        self.interceptor = interceptor
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
         self.addresses = Addresses(
-            interceptor.namesrv_addr,
-            interceptor.grpc_endpoint,
-            interceptor.addressing,
-            interceptor.environment(),
-            dict.fromkeys(_JAVA_PROPERTIES, interceptor.namesrv_addr),
+            sandbox.namesrv_addr,
+            sandbox.grpc_endpoint,
+            sandbox.addressing,
+            sandbox.environment(),
+            dict.fromkeys(_JAVA_PROPERTIES, sandbox.namesrv_addr),
         )
         self._injections: dict[int, Injection] = {}
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
-        self._reset_ns = interceptor.history.start_ns
 
     def inject(self, step: Step) -> FaultStatus:
         """Inject the fault of a step until it is undone. Raises the errors of :func:`~rmqkit.faults.inject`."""
-        injecting = inject(
-            self.cluster,
+        injecting = self.sandbox.inject(
             step.fault,
-            history=self.interceptor.history,
             allow_quorum_loss=step.allow_quorum_loss,
             failover=step.failover,
             wait=False,
@@ -81,7 +75,8 @@ class Session:
 
     def fault(self, fault_id: int) -> FaultStatus:
         """Return the status of a fault. Raises NotFoundError."""
-        if (injection := self._injections.get(fault_id)) is None:
+        injection = self._injections.get(fault_id)
+        if injection is None:
             raise NotFoundError(f"there is no fault with the id {fault_id}", hint="GET /faults lists the faults")
         fault = injection.fault
         return FaultStatus(fault_id, fault.kind, str(fault), injection.target, fault_id in self._active, injection.hits)
@@ -98,30 +93,25 @@ class Session:
                 stack.push(self._active.pop(fault_id))
             recovers = was_broken and not self._has_cluster_fault()
         if wait and recovers:
-            self.cluster.wait_recovered()
+            self.sandbox.cluster.wait_recovered()
 
     def _has_cluster_fault(self) -> bool:
         return any(self._injections[fault_id].hits is None for fault_id in self._active)
 
     def reset(self) -> None:
-        """Undo all faults of this session, and begin a new :meth:`view`. The interceptor keeps its history."""
+        """Undo all faults of this session, and begin a new test."""
         self.undo(self._active)
-        self._reset_ns = time.monotonic_ns()
-        self.interceptor.record_to(self.interceptor.history)  # records the present members of groups again
+        self.sandbox.begin_test()
 
-    def view(self) -> History:
-        """Return the events of clients and faults since the last reset."""
-        whole, since_ns = self.interceptor.history, self._reset_ns
-        view = History()
-        view.start_ns, view.incomplete = since_ns, whole.incomplete
-        view.fault_events += [event for event in whole.fault_events if event.at_ns >= since_ns]
+    def verdict(self) -> Verdict:
+        """Judge the clients of the present test, as if its faults ended now."""
+        history = copy(self.sandbox.history)
+        history.parent = None
+        history.fault_events = list(history.fault_events)
         for fault in self.faults():
-            if fault.active and fault.hits == 0:  # the history says so only after the fault has ended
-                view.add_fault_event(fault.fault, NO_EFFECT, fault.target)
-        for event in whole.client_events():
-            if event.at_ns >= since_ns:
-                view.add_client_event(event)
-        return view
+            if fault.active and fault.hits == 0:
+                history.add_fault_event(fault.fault, NO_EFFECT, fault.target)
+        return judge_clients(history)
 
     def close(self) -> None:
         """Undo all faults, including one that is being injected, and refuse further ones."""

@@ -149,7 +149,12 @@ def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
     @functools.wraps(command)
     def wrapper(**arguments: Any) -> int:
         for name, (group, names) in groups.items():
-            arguments[name] = group(**{key: value for key in names if (value := arguments.pop(key)) is not None})
+            given = {}
+            for key in names:
+                value = arguments.pop(key)
+                if value is not None:
+                    given[key] = tuple(value) if isinstance(value, list) else value
+            arguments[name] = group(**given)
         return command(**arguments)
 
     wrapper.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]

@@ -28,14 +28,13 @@ from rmqkit.cli.output import (
 )
 from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import append_markdown, check_markdown_file
-from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import MachineError, marked_breaks
 from rmqkit.report import prepare_report, require_report_libraries
-from rmqkit.report.trials import render_markdown, render_page
+from rmqkit.report.trials import COLUMNS, details, heading, notes, render_markdown, render_page, row, tail
 from rmqkit.runs.recorder import timestamped_name, unused_folder, write_with_fallback
-from rmqkit.services.results import COLUMNS, FAILED, PASSED, TrialResults
-from rmqkit.services.sandbox import SandboxPlan
-from rmqkit.services.trials import TrialPlan, TrialRunner
+from rmqkit.services.results import FAILED, PASSED, TrialResults
+from rmqkit.services.runner import CommandRunner, TrialPlan
+from rmqkit.services.sandbox import Sandbox, SandboxPlan, start_sandbox
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 
 
@@ -45,7 +44,7 @@ def run(
     ],
     *,
     plan: TrialPlan,
-    sandbox: SandboxPlan,
+    sandbox_plan: SandboxPlan,
     report: Annotated[Path | None, typer.Option(help="write an HTML report and all data to this new folder")] = None,
     markdown: Annotated[
         Path | None, typer.Option(help="append the result to this Markdown file, such as $GITHUB_STEP_SUMMARY")
@@ -57,7 +56,8 @@ def run(
     Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     check_markdown_file(markdown)
-    report = report and prepare_report(report)
+    if report is not None:
+        report = prepare_report(report)
     shows_output = verbose or not plan.faults
     # The files go to their folder at the end, because the command may delete it, as `mvn clean` does.
     with (
@@ -65,11 +65,12 @@ def run(
         artifact_folder() as files,
         showing_details("rmqkit.services.command", enabled=shows_output),
     ):
-        runner = TrialRunner(
+        runner = CommandRunner(
             argv=command,
-            sandbox=sandbox,
+            sandbox_plan=sandbox_plan,
             plan=plan,
             folder=files.folder,
+            start_sandbox=start_sandbox,
             serve=_serve,
         )
         results = runner.results
@@ -79,7 +80,7 @@ def run(
             if results.build:  # a cluster has started
                 with signals_deferred():
                     if as_json:
-                        show_json(results.as_dict())
+                        show_json(results.as_dict(traces=False))
                     else:
                         _show(results, tails=not shows_output)
                     if markdown is not None:
@@ -90,20 +91,20 @@ def run(
 
 
 @contextmanager
-def _serve(cluster: Cluster) -> Iterator[Mapping[str, str]]:
-    with serve_api(cluster) as api:
+def _serve(sandbox: Sandbox) -> Iterator[Mapping[str, str]]:
+    with serve_api(sandbox) as api:
         yield api.environment()
 
 
 def _show(results: TrialResults, *, tails: bool) -> None:
-    rows = [(fault, hits.rjust(4), tests) for fault, hits, tests in (trial.row for trial in results.trials)]
+    rows = [(fault, hits.rjust(4), tests) for fault, hits, tests in map(row, results.trials)]
     show([marked_breaks(f"{results.status}: {results.reason}"), "", *table([COLUMNS, *rows])])
     for trial in results.trials:
-        if trial.details:
-            show(["", trial.heading, *(f"  {marked_breaks(line)}" for line in trial.details)])
+        if details(trial):
+            show(["", heading(trial), *(f"  {marked_breaks(line)}" for line in details(trial))])
         if trial.new_failures:
-            show_unwrapped([*(f"  | {line}" for line in trial.tail if tails), f"to repeat: {trial.repeat}"])
-    show(["", *results.notes])
+            show_unwrapped([*(f"  | {line}" for line in tail(trial) if tails), f"to repeat: {trial.repeat}"])
+    show(["", *notes(results)])
 
 
 def _save(results: TrialResults, attempts: Path, preferred: Path | None) -> None:

@@ -35,7 +35,7 @@ def serve(
     with sigterm_as_exception():
         if until_stdin_closes:
             threading.Thread(target=_watch_stdin, args=(ending,), name="rmqkit-stdin", daemon=True).start()
-        with start_sandbox(plan) as cluster, serve_api(cluster, port=port) as api:
+        with start_sandbox(plan) as sandbox, serve_api(sandbox, port=port) as api:
             with suppress(KeyboardInterrupt):
                 logger.info("ready; master address: %s", api.addresses.addressing)
                 show_unwrapped([json.dumps({"url": api.url, "token": api.token, **asdict(api.addresses)})])

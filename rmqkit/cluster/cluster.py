@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
@@ -41,9 +41,6 @@ from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, 
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
-
-if TYPE_CHECKING:
-    from rmqkit.interceptor.server import Interceptor
 
 logger = logging.getLogger(__name__)
 
@@ -106,11 +103,8 @@ class Cluster:
         self.nameserver_hosts = {item.name: item.host for item in spec.nameservers} if spec else nameserver_hosts or {}
         self._process_ids = dict(process_ids or {})
         self.start_times: StartTimes | None = None
-        self.interceptor: Interceptor | None = None
-        """Set during the block of ``intercept``."""
-        self._redirected_to: Interceptor | None = None
-        self.forward: Callable[[], str] | None = None
-        """Behind a tunnel: makes the cluster reachable for other clients, and returns their NameServer addresses."""
+        self.is_disposable = False
+        """Whether the cluster belongs to the test. Then message faults are allowed even if it is read-only."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()
@@ -393,29 +387,14 @@ class Cluster:
     @property
     def namesrv_addr(self) -> str:
         """The addresses of the NameServers in the format of RocketMQ's clients: ``host:port;host:port``."""
-        if self._redirected_to:
-            return self._redirected_to.namesrv_addr
-        return self.forward() if self.forward else ";".join(self.nameservers)
-
-    @contextmanager
-    def redirecting_clients(self) -> Iterator[None]:
-        """During the block, :attr:`namesrv_addr` is the interceptor's. rmqkit's own clients use ``nameservers``."""
-        before, self._redirected_to = self._redirected_to, self.interceptor
-        try:
-            yield
-        finally:
-            self._redirected_to = before
+        return ";".join(self.nameservers)
 
     @property
     def grpc_endpoint(self) -> str:
         """The address of the cluster's proxy for gRPC clients: ``host:port``.
 
-        This is the interceptor's proxy if clients are redirected, or if the cluster has none of its own. Raises
-        NotFoundError if there is no proxy.
+        Raises NotFoundError if there is no proxy. A sandbox has another one.
         """
-        interceptor = self._redirected_to if self.spec and self.spec.grpc_endpoint else self.interceptor
-        if interceptor and interceptor.grpc_endpoint:
-            return interceptor.grpc_endpoint
         if self.spec is None or not self.spec.grpc_endpoint:
             raise NotFoundError(
                 "this cluster has no proxy for gRPC clients",

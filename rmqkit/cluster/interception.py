@@ -21,7 +21,6 @@ from rmqkit.interceptor.server import Interceptor
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
-from rmqkit.timing import FAST
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -37,20 +36,18 @@ def intercept(
     cluster: Cluster,
     *,
     history: History | None = None,
-    stable_address: bool | None = None,
+    stable_address: bool = False,
     advertise: str = LOOPBACK,
     grpc: bool = False,
 ) -> Iterator[Interceptor]:
-    """Run an interceptor in front of a cluster. During the block, it is also ``cluster.interceptor``.
+    """Run an interceptor in front of a cluster during the block. Tests of a service use ``open_sandbox``.
 
     The traffic of clients that use its ``namesrv_addr`` is recorded in ``history``, and message faults can hit it.
-    With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
-    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` starts a proxy for gRPC clients in front of it.
+    With ``stable_address``, each group has one address that always leads to its master.
+    ``advertise`` is the IPv4 address to listen on. ``grpc`` starts a proxy for gRPC clients in front of it.
 
-    Raises UsageError for an invalid address or a second interceptor, and NotSupportedError for a cluster with TLS.
+    Raises UsageError for an invalid address, and NotSupportedError for a cluster with TLS.
     """
-    if cluster.interceptor is not None:
-        raise UsageError("this cluster already has an interceptor", hint="use cluster.interceptor")
     if cluster.security.tls is not None:
         hint = "use a cluster without TLS for message faults"
         if cluster.security.tunnel is not None:
@@ -59,15 +56,16 @@ def intercept(
     if not check_advertise(advertise).is_loopback:
         info = cluster.build_info()
         logger.warning(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
-    is_stable = cluster.timing == FAST if stable_address is None else stable_address
     servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
     for group in cluster.peer_set.groups:
         addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
-        servers += [(addresses, group)] if is_stable else [((address,), group) for address in addresses]
+        servers += [(addresses, group)] if stable_address else [((address,), group) for address in addresses]
     with ExitStack() as stack:
         first_port = stack.enter_context(reserve_block(_PORTS_PER_SERVER * len(servers))).base + VIP_OFFSET
         endpoints = [
-            Endpoint(advertise, first_port + _PORTS_PER_SERVER * number, addresses, group, is_stable and bool(group))
+            Endpoint(
+                advertise, first_port + _PORTS_PER_SERVER * number, addresses, group, stable_address and bool(group)
+            )
             for number, (addresses, group) in enumerate(servers)
         ]
         has_acl = cluster.security.credentials is not None
@@ -78,11 +76,7 @@ def intercept(
             stack.enter_context(_following_masters(cluster, interceptor))
         if grpc:
             interceptor.grpc_endpoint = stack.enter_context(_proxy(cluster, interceptor.namesrv_addr, advertise))
-        cluster.interceptor = interceptor
-        try:
-            yield interceptor
-        finally:
-            cluster.interceptor = None
+        yield interceptor
 
 
 def check_advertise(text: str) -> IPv4Address:

@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import ExitStack
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar
@@ -34,6 +35,7 @@ from rmqkit.client.outcomes import (
     ResponseRule,
     SendOutcome,
 )
+from rmqkit.cluster.interception import intercept
 from rmqkit.drivers import GRPC, NATIVE, RMQKIT_ID, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, UsageError, error_summary
@@ -189,6 +191,7 @@ class _Client(Closing):
         self._python, self._on_check = python, on_check
         self._starting = threading.Lock()
         self._closed = False
+        self._relay = ExitStack()
         self.processes_started = 0
         self._process = self._start_process()
 
@@ -205,7 +208,7 @@ class _Client(Closing):
 
     def close(self) -> None:
         """Shut down the client. Its process is killed if that takes longer than ``CLOSE_TIMEOUT_S``."""
-        with self._starting:
+        with self._starting, self._relay:
             self._closed = True
             self._process.close()
 
@@ -469,7 +472,7 @@ NATIVE_ATTEMPTS = 5
 """How many times the library tries each send (DefaultMQProducer: m_retryTimes(5)). This cannot be changed."""
 
 
-def _native_nameservers(target: Target) -> str:
+def _native_nameservers(target: Target, stack: ExitStack) -> str:
     """Return the NameServers' addresses. Raises UsageError for TLS and accounts: this client supports neither."""
     check_plain_text(target, driver=NATIVE)
     if target.security.credentials is not None:
@@ -477,8 +480,9 @@ def _native_nameservers(target: Target) -> str:
             "the native driver does not sign requests, and this cluster requires accounts (aclEnable)",
             hint="use the built-in driver",
         )
-    if (cluster := target.cluster) and cluster.forward and target.nameservers == cluster.nameservers:
-        return cluster.forward()
+    cluster = target.cluster
+    if cluster and cluster.security.tunnel is not None and target.nameservers == cluster.nameservers:
+        return stack.enter_context(intercept(cluster)).namesrv_addr  # this client cannot use the tunnel itself
     return ";".join(target.nameservers)
 
 
@@ -496,12 +500,14 @@ class NativeProducer(PythonProducer):
     def __init__(
         self, target: Target, *, attempt_timeout_s: float = 3.0, max_body_bytes: int | None = None, **options: Any
     ) -> None:
-        job = {
-            "nameservers": _native_nameservers(target),
-            "attempt_ms": int(attempt_timeout_s * 1000),
-            "max_body_bytes": max_body_bytes,
-        }
-        super().__init__(job, default_timeout_s=NATIVE_ATTEMPTS * attempt_timeout_s + 5.0, **options)
+        with ExitStack() as stack:
+            job = {
+                "nameservers": _native_nameservers(target, stack),
+                "attempt_ms": int(attempt_timeout_s * 1000),
+                "max_body_bytes": max_body_bytes,
+            }
+            super().__init__(job, default_timeout_s=NATIVE_ATTEMPTS * attempt_timeout_s + 5.0, **options)
+            self._relay = stack.pop_all()
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
         """Send without an answer. The outcome is unknown, unless the library refuses the message."""
@@ -525,8 +531,14 @@ class NativeConsumer(PythonConsumer):
     def __init__(
         self, target: Target, *, properties: Sequence[str] = (), orderly: bool = False, **options: Any
     ) -> None:
-        job = {"nameservers": _native_nameservers(target), "properties": list(properties), "orderly": orderly}
-        super().__init__(job, **options)
+        with ExitStack() as stack:
+            job = {
+                "nameservers": _native_nameservers(target, stack),
+                "properties": list(properties),
+                "orderly": orderly,
+            }
+            super().__init__(job, **options)
+            self._relay = stack.pop_all()
 
 
 # -- The gRPC client (rocketmq-python-client), which talks to RocketMQ's proxy

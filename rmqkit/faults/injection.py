@@ -22,6 +22,7 @@ from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError
 from rmqkit.faults.fault import HOST, CountedRevert, Fault, Reaction, Revert, ensure_reverted
+from rmqkit.faults.message import MessageFault
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
 from rmqkit.history.history import (
@@ -36,6 +37,7 @@ from rmqkit.history.history import (
     RESTARTED,
     SERVING,
 )
+from rmqkit.interceptor.server import Interceptor
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
@@ -250,7 +252,7 @@ class Injection:
         """Add an event to the history. ``details`` are further parameters of :meth:`History.add_fault_event`."""
         self.events.append(self.history.add_fault_event(self.fault.kind, step, target or self.target, **details))
 
-    def apply(self, cluster: Cluster) -> None:
+    def apply(self, cluster: Cluster, interceptor: Interceptor | None) -> None:
         """Apply the fault. Called by :func:`inject`."""
         self.started_ns = time.monotonic_ns()
         if not self.fault.applies_quickly:
@@ -259,7 +261,10 @@ class Injection:
             return
         # Signals wait until the revert function is known.
         with signals_deferred():
-            self._revert = self.fault.apply(cluster, self.targets)
+            if isinstance(self.fault, MessageFault) and interceptor is not None:
+                self._revert = self.fault.apply_in(interceptor)
+            else:
+                self._revert = self.fault.apply(cluster, self.targets)
             self._applied_ns = time.monotonic_ns()
         self.record(INJECTED, at_ns=self.started_ns, took_s=(self._applied_ns - self.started_ns) / 1e9)
 
@@ -308,6 +313,7 @@ def inject(
     cluster: Cluster,
     fault: Fault,
     *,
+    interceptor: Interceptor | None = None,
     history: History | None = None,
     allow_quorum_loss: bool = False,
     timeout_s: float | None = None,
@@ -316,6 +322,8 @@ def inject(
     wait: bool = True,
 ) -> Iterator[Injection]:
     """Inject a fault into a healthy cluster, revert it at the end of the block, and wait for the recovery.
+
+    A message fault hits the clients of ``interceptor``, which ``Sandbox.inject`` passes.
 
     Every step is recorded in ``history``. ``watch`` also records each change of leader, which sends up to 50 requests
     per second to each process. With ``failover`` the block starts when a new leader has acknowledged a message; until
@@ -327,7 +335,7 @@ def inject(
     cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
     NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
     """
-    history = history or (cluster.interceptor.history if cluster.interceptor else History())
+    history = history or History()
     if not history.peers:
         record_peers(history, cluster.peers)
     with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
@@ -344,7 +352,7 @@ def inject(
             for leader in watched
         ]
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
-            injection.apply(cluster)
+            injection.apply(cluster, interceptor)
             if failover:
                 # A host may have no leader at all. Other faults of followers can cause an election.
                 hit = [leader.group for leader in leaders if leader in targets]
@@ -374,9 +382,9 @@ def _check_injectable(
     cluster: Cluster, fault: Fault, *, allow_quorum_loss: bool, failover: bool
 ) -> tuple[tuple[Peer, ...], list[Peer]]:
     """Return the targets of a fault and the leaders of its groups. Raises an error if the fault is not possible."""
-    if not cluster.services:
-        cluster.require_control()
     if reason := fault.unsupported_reason(cluster):
+        if not cluster.services:
+            cluster.require_control()
         raise FaultError(f"cannot {fault} here: {reason}")
     if failover and (reason := cluster.peer_set.replication.no_election_reason):
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"

@@ -11,12 +11,13 @@ from rmqkit.checks import Traffic
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import UsageError, plural
+from rmqkit.errors import FaultError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
 from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import Delivery, OffsetQuery, Pull, SendBack
 from rmqkit.interceptor.exchange import Exchange, Trigger
 from rmqkit.interceptor.producers import EndTransaction, Send
+from rmqkit.interceptor.server import Interceptor
 from rmqkit.protocol.codes import ResponseCode
 
 
@@ -70,8 +71,8 @@ class MessageFault(Fault):
         )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        if cluster.interceptor is None:
-            return "the cluster has no interceptor; use the fixture rmq_interceptor, or intercept(cluster)"
+        if cluster.is_disposable:
+            return ""
         return Fault.unsupported_reason(self, cluster)
 
     def groups(self, cluster: Cluster) -> tuple[str, ...]:  # noqa: ARG002
@@ -85,8 +86,12 @@ class MessageFault(Fault):
         return ",".join(filter(None, (self.topic, self.client_group))) or "clients"
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
-        interceptor, trigger = cluster.interceptor, self.trigger()
-        assert interceptor is not None
+        hint = "inject it into a sandbox: the fixture rmq_sandbox, or open_sandbox(cluster)"
+        raise FaultError(f"cannot {self}: there is no interceptor", hint=hint)
+
+    def apply_in(self, interceptor: Interceptor) -> Revert:
+        """Apply the fault to the clients of an interceptor."""
+        trigger = self.trigger()
         interceptor.add_trigger(trigger)
         return CountedRevert(
             hits=lambda: trigger.hits,

@@ -95,7 +95,7 @@ class Step:
                 f"hold_s is {self.hold_s:g}, but the fault ends by itself after {auto_revert_s:g} s; "
                 "set a longer auto_revert_s"
             )
-        if reason := unsupported_in_run(self.fault, cluster):
+        if reason := self.fault.unsupported_reason(cluster):
             return reason
         try:
             targets = self.fault.targets(cluster)
@@ -291,7 +291,7 @@ def split_supported(
     """Return the faults that this cluster supports in a run of so many messages, and a line for each other one."""
 
     def unsupported_reason(choice: FaultChoice) -> str:
-        if reason := unsupported_in_run(_with_group(choice.random(Random(0)), cluster.peer_set.groups[0]), cluster):
+        if reason := _with_group(choice.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster):
             return reason
         if choice.kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
             return (
@@ -312,11 +312,6 @@ def split_supported(
         else:
             supported.append(choice)
     return supported, left_out
-
-
-def unsupported_in_run(fault: Fault, cluster: Cluster) -> str:
-    """Like :meth:`Fault.unsupported_reason`, but before a run, which starts the interceptor for its message faults."""
-    return "" if isinstance(fault, message.MessageFault) else fault.unsupported_reason(cluster)
 
 
 def _with_group(fault: Fault, group: str | None) -> Fault:

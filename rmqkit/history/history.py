@@ -304,6 +304,8 @@ class History:
         self.wall_start = time.time()
         self.start_ns = time.monotonic_ns()
         self.fault_events: list[Event] = []
+        self.parent: History | None = None
+        """A longer history of which this one is a part. It gets the events of clients and faults, too."""
         self.workloads: list[WorkloadRecord] = []
         self.incomplete = ""
         """Why a part of the run is missing, or an empty string. An incomplete history is judged as INCONCLUSIVE."""
@@ -355,6 +357,8 @@ class History:
     def add_client_event(self, event: ClientEvent) -> None:
         """Record something that the interceptor saw."""
         self._client_events.append(event)
+        if self.parent is not None:
+            self.parent.add_client_event(event)
 
     def add_consumer_end(
         self,
@@ -439,6 +443,8 @@ class History:
         event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9))
         with self.storage.lock:
             self.fault_events.append(event)
+        if self.parent is not None:
+            self.parent.fault_events.append(event)
         if step in (INJECTED, FAULT_UNDONE):  # if the run is killed, its files say what was done to the cluster
             with suppress(MachineError):
                 self.storage.write_index()

@@ -6,7 +6,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
@@ -46,6 +46,7 @@ from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, 
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import History
 from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
+from rmqkit.interceptor.server import Interceptor
 from rmqkit.load import read_back
 from rmqkit.load.official_clients import open_clients
 from rmqkit.load.recording import CommittedOffsets
@@ -157,7 +158,7 @@ def run_schedule(
     """Inject the faults of a schedule one after the other under traffic, read every replica and judge the history.
 
     The plan gives the traffic, the limits and the broker group, by default all. The rest is only for ``run_plan``.
-    With a message fault, the traffic goes through the cluster's interceptor, or through a new one.
+    With a message fault, the traffic goes through an interceptor.
 
     If the plan has a consumer group, it must receive every message. :meth:`Schedule.check` checks all steps before the
     first one runs. Raises the errors of that method and of :func:`~rmqkit.faults.inject`; faults are reverted in any
@@ -185,8 +186,8 @@ def run_schedule(
     with (
         cluster.auto_restart(exited),
         recording_restarts(cluster, history),
-        _nameservers_for_clients(cluster, schedule, history=history) as servers,
-        _workloads(cluster, servers, group=name, plan=plan, history=history) as traffic,
+        _interceptor_for(schedule, cluster, history) as interceptor,
+        _workloads(cluster, interceptor, group=name, plan=plan, history=history) as traffic,
         ExitStack() as consuming,
     ):
         log_starts = _log_starts(cluster, peers)
@@ -198,7 +199,7 @@ def run_schedule(
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
             traffic.clients.wait_receiving(timeout_s=cluster.timeout_s)
             traffic.wait_stored_in(groups, cluster.nameservers)
-            injections, not_recovered = _inject_all(cluster, schedule, traffic, history)
+            injections, not_recovered = _inject_all(cluster, interceptor, schedule, traffic, history)
             with suppress(WaitTimeoutError):  # the verdict reports this, and messages may have been lost, too
                 traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
                 traffic.wait_stored_in(groups, cluster.nameservers)
@@ -229,7 +230,7 @@ def run_schedule(
 
 
 def _inject_all(
-    cluster: Cluster, schedule: Schedule, traffic: Workloads, history: History
+    cluster: Cluster, interceptor: Interceptor | None, schedule: Schedule, traffic: Workloads, history: History
 ) -> tuple[list[Injection], NotReadyError | None]:
     """Inject the faults one by one. If the cluster does not recover from one, stop and also return that error."""
     injections: list[Injection] = []
@@ -241,6 +242,7 @@ def _inject_all(
             with inject(
                 cluster,
                 step.fault,
+                interceptor=interceptor,
                 history=history,
                 allow_quorum_loss=step.allow_quorum_loss,
                 watch=True,
@@ -280,24 +282,20 @@ def find_lost(
 
 
 @contextmanager
-def _nameservers_for_clients(cluster: Cluster, schedule: Schedule, *, history: History) -> Iterator[Sequence[str]]:
-    """Yield the cluster's NameServers, or those of an interceptor if the schedule needs one."""
+def _interceptor_for(schedule: Schedule, cluster: Cluster, history: History) -> Iterator[Interceptor | None]:
+    """Run an interceptor if the schedule needs one. It has no stable address, which would change the outages."""
     if not schedule.has_message_fault:
-        yield cluster.nameservers
+        yield None
         return
-    starting = intercept(cluster, stable_address=False)  # a stable one would change the outages
-    with ExitStack() as stack:
-        interceptor = cluster.interceptor or stack.enter_context(starting)
-        stack.callback(interceptor.record_to, interceptor.history)
-        interceptor.record_to(history)
+    with intercept(cluster, history=history) as interceptor:
         logger.info("the traffic goes through the interceptor; master address: %s", interceptor.addressing)
-        yield interceptor.namesrv_addr.split(";")
+        yield interceptor
 
 
 @contextmanager
 def _workloads(
     cluster: Cluster,
-    servers: Sequence[str],
+    interceptor: Interceptor | None,
     *,
     group: str | None,
     plan: RunPlan,
@@ -313,6 +311,7 @@ def _workloads(
     if cluster.spec is None and version >= (5,) and has_followers and config.get("slaveReadEnable") == "false":
         what = "a verdict needs to read every replica, but the followers of this cluster refuse reads"
         raise NotSupportedError(what, hint="set slaveReadEnable=true; `rmqkit kill-leader` needs no reads")
+    servers = interceptor.namesrv_addr.split(";") if interceptor else cluster.nameservers
     prefix = f"rmqkit_run_{secrets.token_hex(4)}"
     kinds = supported_workloads(plan.workload, version, config, driver=plan.driver)
     with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:

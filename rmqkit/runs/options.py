@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
 
 from rmqkit.errors import UsageError
@@ -83,6 +83,11 @@ def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:
     return {name: (hint[0], hint[1]) for name, hint in hints.items() if hint and isinstance(hint[-1], Option)}
 
 
+def changed_options(plan: Any) -> dict[str, Any]:
+    """Return the fields of a dataclass that differ from their defaults. Only those belong in a command line."""
+    return {item.name: getattr(plan, item.name) for item in fields(plan) if getattr(plan, item.name) != item.default}
+
+
 def option_name(field: str) -> str:
     """Return the option for a field, such as ``--max-outage`` for ``max_outage_s``."""
     return f"--{field.removesuffix('_s').replace('_', '-')}"
@@ -101,7 +106,10 @@ def option_words(name: str, value: object) -> list[str]:
         return [word for item in value for word in option_words(name, item)]
     if isinstance(value, bool):
         return [option_name(name if value else f"no_{name}")]
-    return [] if value is None else [option_name(name), f"{value:.15g}" if isinstance(value, float) else str(value)]
+    if value is None:
+        return []
+    text = f"{value:.15g}" if isinstance(value, float) else str(value)
+    return [option_name(name), text]
 
 
 def command_line(*words: object, **options: object) -> str:

@@ -6,7 +6,7 @@ import logging
 import math
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, replace
 from itertools import cycle
 from typing import Annotated, Any, Final, Self, get_args, get_origin
 
@@ -20,7 +20,16 @@ from rmqkit.faults.schedule import random_schedule, split_supported
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
-from rmqkit.runs.options import BACKEND, GROUP, MAX_OUTAGE, Option, broker_keys, check_duration, declared_options
+from rmqkit.runs.options import (
+    BACKEND,
+    GROUP,
+    MAX_OUTAGE,
+    Option,
+    broker_keys,
+    changed_options,
+    check_duration,
+    declared_options,
+)
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 
@@ -110,7 +119,7 @@ class RunPlan:
 
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""
-        return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
+        return changed_options(self)
 
     def settings(self) -> Settings:
         """Return the settings of the environment, overridden by this plan. Raises UsageError for an invalid one."""

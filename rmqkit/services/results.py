@@ -1,49 +1,77 @@
-"""The verdict of ``rmqkit run``. A trial tests the user's command under one fault, in one or two attempts."""
+"""The results of trials, and how they are decided. ``report/trials.py`` presents them."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from rmqkit.bugs.matching import BugMatches
-from rmqkit.checks import Finding, Trace, Verdict, VerdictStatus
-from rmqkit.checks.verdict import ADVICE
-from rmqkit.errors import plural
+from pydantic import TypeAdapter, ValidationError
 
-PASSED, FAILED, INCONCLUSIVE = VerdictStatus.PASSED, VerdictStatus.FAILED, VerdictStatus.INCONCLUSIVE
+from rmqkit.bugs.matching import BugMatches
+from rmqkit.checks import Finding, Trace, Traffic, Verdict, VerdictStatus
+from rmqkit.checks.verdict import ADVICE
+from rmqkit.errors import UsageError, plural
+
+PASSED: Final = VerdictStatus.PASSED
+FAILED: Final = VerdictStatus.FAILED
+INCONCLUSIVE: Final = VerdictStatus.INCONCLUSIVE
 NO_FAULT: Final = "none"
-EXIT_CODE, TIME_LIMIT = "(exit-code)", "(time-limit)"
-"""The names of failures that belong to no test. Violations of the clients are named in the same way."""
-COLUMNS: Final = ("Fault", "Hits", "Your tests")
-_NAMES_IN_ROW: Final = 2
+# The names of failures that belong to no test.
+EXIT_CODE: Final = "(exit-code)"
+TIME_LIMIT: Final = "(time-limit)"
+_NO_HIT: Final = "fault-without-hit"
 _HINTS: Final = {
-    "no-client": "--namesrv-env sets another variable. If Gradle skipped the tests, use `gradle test --rerun`",
-    "unknown-topic": "create it with --topic",
+    "no-client": "with rmqkit run, --namesrv-env sets another variable. If Gradle skipped the tests, add --rerun",
+    "unknown-topic": "create it, for example with --topic",
+    "aborted": "let it run all tests",
+    "failure-without-hit": "does a test keep state?",
 }
+
+
+def violation_name(kind: str) -> str:
+    """Return the name under which a violation of the clients is a failure."""
+    return f"({kind})"
+
+
+def explain(finding: Finding) -> str:
+    """Return a finding with its examples and advice."""
+    examples = f"for example {', '.join(finding.examples[:2])}" if finding.examples else ""
+    return "; ".join(filter(None, (finding.text, examples, ADVICE.get(finding.kind), _HINTS.get(finding.kind))))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attempt:
-    """One execution of the command on a new cluster. ``hits`` is None without a fault, and ``folder`` has its files."""
+    """One execution of the user's tests. ``hits`` is None without a fault."""
 
-    folder: str
     clients: Verdict
     hits: int | None = None
+    failed_tests: Mapping[str, str] = field(default_factory=dict)
+    traffic: Traffic = field(default_factory=Traffic)
+    send_requests: int = 0
+    """How many sends the interceptor saw. A batch counts once."""
+    test_sends: int = 0
+    """How many messages rmqkit sent for the tests, past the interceptor."""
+    mode: str = ""
+
+    # Only for a command:
+    folder: str = ""
     exit_code: int | None = 0
     timed_out: bool = False
     was_aborted: bool = False
-    failed_tests: Mapping[str, str] = field(default_factory=dict)
-    unread_reports: Sequence[str] = ()
+    unread_reports: Sequence[str] = field(default_factory=list)
     duration_s: float = 0.0
-    mode: str = ""
-    tail: Sequence[str] = ()
-    traces: Sequence[Trace] = ()
-    known_bugs: BugMatches = field(default_factory=BugMatches)
+    tail: Sequence[str] = field(default_factory=list)
+    traces: Sequence[Trace] = field(default_factory=list)
+    known_bugs: BugMatches | None = None
+
+    @property
+    def has_messages(self) -> bool:
+        return bool(self.traffic.sends or self.traffic.deliveries)
 
     @property
     def violations(self) -> dict[str, str]:
-        return {f"({finding.kind})": _explain(finding) for finding in self.clients.violations}
+        return {violation_name(finding.kind): explain(finding) for finding in self.clients.violations}
 
     @property
     def failures(self) -> dict[str, str]:
@@ -56,20 +84,10 @@ class Attempt:
         return failures
 
     @property
-    def doubts(self) -> list[str]:
+    def doubts(self) -> list[Finding]:
         """Missing evidence, apart from missing hits of the trial's own fault."""
-        doubts = (doubt for doubt in self.clients.doubts if self.hits != 0 or doubt.kind != "fault-without-hit")
-        return [*map(_explain, doubts), *self.unread_reports]
-
-    def as_dict(self) -> dict[str, Any]:
-        names = ("folder", "mode", "hits", "exit_code", "duration_s", "failures", "tail")
-        judged = {"clients": self.clients.as_dict(), "known_bugs": self.known_bugs.as_dict()}
-        return {**{name: getattr(self, name) for name in names}, **judged}
-
-
-def _explain(finding: Finding) -> str:
-    examples = f"for example {', '.join(finding.examples[:2])}" if finding.examples else ""
-    return "; ".join(filter(None, (finding.text, examples, ADVICE.get(finding.kind), _HINTS.get(finding.kind))))
+        doubts = [doubt for doubt in self.clients.doubts if self.hits != 0 or doubt.kind != _NO_HIT]
+        return doubts + [Finding("unread-report", 1, text) for text in self.unread_reports]
 
 
 @dataclass(slots=True)
@@ -87,11 +105,17 @@ class Trial:
     error: str = ""
 
     @property
+    def hits(self) -> int | None:
+        """The hits of the first attempt."""
+        return self.attempts[0].hits if self.attempts else None
+
+    @property
     def failures(self) -> dict[str, str]:
-        """The failures of all attempts. Their messages are from the first, as are the hits and the notes."""
+        """The failures of all attempts, each with its first message."""
         failures: dict[str, str] = {}
         for attempt in self.attempts:
-            failures |= {name: text for name, text in attempt.failures.items() if name not in failures}
+            for name, text in attempt.failures.items():
+                failures.setdefault(name, text)
         return failures
 
     @property
@@ -106,85 +130,56 @@ class Trial:
     @property
     def is_flaky(self) -> bool:
         """Whether only one attempt failed. The tests may differ, because a counted fault hits whichever is first."""
-        return len({bool(attempt.failures.keys() - self.accepted) for attempt in self.attempts}) > 1
+        failed = [bool(attempt.failures.keys() - self.accepted) for attempt in self.attempts]
+        return any(failed) and not all(failed)
 
     @property
     def missed(self) -> bool:
         return any(attempt.hits == 0 for attempt in self.attempts)
 
     @property
-    def doubts(self) -> list[str]:
-        doubts = [self.error] if self.error else []
+    def doubts(self) -> list[Finding]:
+        doubts = []
+        if self.error:
+            doubts.append(Finding("error", 1, self.error))
         if self.is_flaky and not self.has_violation:
-            doubts.append("your tests failed once and passed once: a test is flaky, or your service has a race")
-        doubts += dict.fromkeys(doubt for attempt in self.attempts for doubt in attempt.doubts)
-        if not self.new_failures and any(
-            each.was_aborted and each.exit_code and each.failed_tests for each in self.attempts
-        ):
-            doubts.append("the command stopped early, so an accepted failure may hide others; let it run all tests")
+            text = "your tests failed once and passed once: a test is flaky, or your service has a race"
+            doubts.append(Finding("flaky", 1, text))
+        doubts.extend(_distinct(attempt.doubts for attempt in self.attempts))
+        stopped_early = any(each.was_aborted and each.exit_code and each.failed_tests for each in self.attempts)
+        if stopped_early and not self.new_failures:
+            doubts.append(Finding("aborted", 1, "the command stopped early, so an accepted failure may hide others"))
         if self.missed and self.new_failures:
-            doubts.append("the fault hit nothing, so it does not explain the failure; does a test keep state?")
+            doubts.append(
+                Finding("failure-without-hit", 1, "the fault hit nothing, so it does not explain the failure")
+            )
         elif self.missed:
-            doubts.append(f"the fault hit nothing; it needs {self.needs}")
+            doubts.append(Finding("missed", 1, f"the fault hit nothing: it needs {self.needs}"))
         return doubts
 
     @property
     def status(self) -> VerdictStatus:
-        rejected = any(doubt.kind == "connection-rejected" for each in self.attempts for doubt in each.clients.doubts)
-        if self.has_violation or (self.new_failures and not (self.is_flaky or self.missed or self.error or rejected)):
+        if self.has_violation:
             return FAILED
-        return INCONCLUSIVE if self.doubts or not self.attempts else PASSED
+        doubts = {doubt.kind for doubt in self.doubts}
+        has_other_cause = doubts & {"error", "flaky", "failure-without-hit", "connection-rejected"}
+        if self.new_failures and not has_other_cause:
+            return FAILED
+        if doubts or not self.attempts:
+            return INCONCLUSIVE
+        return PASSED
 
     @property
     def counts(self) -> bool:
         """Whether the trial affects the verdict of the run."""
-        return not (self.is_optional and self.missed and not self.new_failures and len(self.doubts) == 1)
-
-    @property
-    def row(self) -> tuple[str, str, str]:
-        """The cells below :data:`COLUMNS`."""
-        if self.status is INCONCLUSIVE:
-            word = "no hit" if self.missed else "FLAKY" if self.is_flaky else str(INCONCLUSIVE)
-        else:
-            word = str(FAILED) if self.status is FAILED else "accepted" if self.failures else "passed"
-        names = self.new_failures or list(self.failures)
-        more = f" and {len(names) - _NAMES_IN_ROW} more" if len(names) > _NAMES_IN_ROW else ""
-        hits = self.attempts[0].hits if self.attempts else None
-        outcome = f"{word}  {', '.join(names[:_NAMES_IN_ROW])}{more}".strip()
-        return self.fault, "-" if hits is None else str(hits), outcome
-
-    @property
-    def details(self) -> list[str]:
-        """The new failures with their messages, the doubts, and the notes on the clients if they may explain those."""
-        lines = [f"{name}: {self.failures[name] or 'failed'}" for name in self.new_failures] + self.doubts
-        if self.attempts and (self.new_failures or self.fault == NO_FAULT):
-            lines += [f"note: {_explain(note)}" for note in self.attempts[0].clients.notes]
-        if self.new_failures:
-            bugs = max((attempt.known_bugs for attempt in self.attempts), key=lambda found: len(found.lines()))
-            lines += bugs.lines()
-        return lines
-
-    @property
-    def tail(self) -> Sequence[str]:
-        """The end of the command's output, if there is a failure that no message explains."""
-        unexplained = {name for name in self.new_failures if name in (EXIT_CODE, TIME_LIMIT) or not self.failures[name]}
-        return next((attempt.tail for attempt in self.attempts if unexplained & attempt.failures.keys()), ())
-
-    @property
-    def heading(self) -> str:
-        name = "without a fault" if self.fault == NO_FAULT else self.fault
-        return f"{name}: {self.advice if self.new_failures and not self.missed else ''}".strip()
-
-    def as_dict(self) -> dict[str, Any]:
-        names = ("fault", "status", "failures", "new_failures", "doubts", "advice", "repeat")
-        return {**{name: getattr(self, name) for name in names}, "attempts": [a.as_dict() for a in self.attempts]}
+        return not self.is_optional or [doubt.kind for doubt in self.doubts] != ["missed"]
 
 
 @dataclass(slots=True, kw_only=True)
 class TrialResults:
     """The trials of a run; the first has no fault. ``left_out`` has the reason for each fault that was not tried."""
 
-    command: str
+    command: str = ""
     trials: list[Trial] = field(default_factory=list)
     left_out: dict[str, str] = field(default_factory=dict)
     accepted: Mapping[str, set[str]] = field(default_factory=dict)
@@ -200,41 +195,121 @@ class TrialResults:
         return self._judge()[1]
 
     def _judge(self) -> tuple[VerdictStatus, str]:
-        first, *others = (trial for trial in self.trials if trial.counts)
+        counted = [trial for trial in self.trials if trial.counts]
+        if not counted:
+            return INCONCLUSIVE, "no test of a service was repeated"
+        baseline, *others = counted
         faults = plural(len(others), "fault")
-        if failed := [trial for trial in (first, *others) if trial.status is FAILED]:
+
+        failed = [trial for trial in counted if trial.status is FAILED]
+        if failed:
             by_tests = any(attempt.failures != attempt.violations for trial in failed for attempt in trial.attempts)
-            when = "without a fault" if first.status is FAILED else f"under {len(failed)} of {faults}"
-            return FAILED, f"{'your tests fail' if by_tests else 'your clients break a rule'} {when}"
-        for trial in (first, *others):
+            what = "your tests fail" if by_tests else "your clients break a rule"
+            when = "without a fault" if baseline.status is FAILED else f"under {len(failed)} of {faults}"
+            return FAILED, f"{what} {when}"
+
+        for trial in counted:
             if trial.status is INCONCLUSIVE:
-                doubt = next(iter(trial.doubts), "the command did not run").partition(";")[0]
-                return INCONCLUSIVE, doubt if trial is first else f"under {trial.fault}, {doubt}"
+                doubt = trial.doubts[0].text if trial.doubts else "your tests did not run"
+                return INCONCLUSIVE, doubt if trial is baseline else f"under {trial.fault}, {doubt}"
         if not others and (self.left_out or len(self.trials) > 1):
             return INCONCLUSIVE, "no fault hit anything"
+
+        reason = f"your tests pass under {faults}" if others else "your tests pass without a fault"
         accepted = sum(len(trial.failures) for trial in self.trials)
-        exception = f", except for {plural(accepted, 'accepted failure')}" if accepted else ""
-        return PASSED, f"your tests pass {f'under {faults}' if others else 'without a fault'}{exception}"
+        if accepted:
+            reason += f", except for {plural(accepted, 'accepted failure')}"
+        return PASSED, reason
 
     @property
     def stale(self) -> list[str]:
         """The accepted failures that did not happen, although their fault was tried to the end."""
-        return [
-            f"{trial.fault} {name}"
-            for trial in self.trials
-            if not trial.doubts and trial.failures.keys().isdisjoint({EXIT_CODE, TIME_LIMIT})
-            for name in sorted(self.accepted.get(trial.fault, set()) - trial.failures.keys())
-        ]
+        stale = []
+        for trial in self.trials:
+            if trial.doubts or trial.failures.keys() & {EXIT_CODE, TIME_LIMIT}:
+                continue
+            names = self.accepted.get(trial.fault, set()) - trial.failures.keys()
+            stale += [f"{trial.fault} {name}" for name in sorted(names)]
+        return stale
 
-    @property
-    def notes(self) -> list[str]:
-        notes = [f"left out: {fault} ({reason})" for fault, reason in self.left_out.items()]
-        notes += [f"accepted, but did not fail; remove the line if it is fixed: {line}" for line in self.stale]
-        if len(self.trials) > 3 and all(trial.new_failures for trial in self.trials[1:]):
-            notes.append("your tests passed only the first time; do they leave data behind, such as in a database?")
-        return [*notes, f"build: {self.build}", f"master address: {self.addressing}"]
+    def as_dict(self, *, traces: bool = True) -> dict[str, Any]:
+        """Return all fields and what was decided from them, as plain values for JSON. The ``traces`` are large."""
+        exclude = None if traces else {"trials": {"__all__": {"attempts": {"__all__": {"traces"}}}}}
+        data = _JSON.dump_python(self, mode="json", exclude=exclude)
+        for trial, entry in zip(self.trials, data["trials"], strict=True):
+            entry.update(
+                status=str(trial.status),
+                failures=trial.failures,
+                new_failures=trial.new_failures,
+                doubts=[{"kind": doubt.kind, "text": explain(doubt)} for doubt in trial.doubts],
+            )
+        return {"format": 1, "status": str(self.status), "reason": self.reason, "stale": self.stale, **data}
 
-    def as_dict(self) -> dict[str, Any]:
-        names = ("status", "reason", "command", "build", "addressing", "left_out", "stale")
-        trials = [trial.as_dict() for trial in self.trials]
-        return {"format": 1, **{name: getattr(self, name) for name in names}, "trials": trials}
+    @staticmethod
+    def from_dict(data: object) -> TrialResults:
+        """Read the fields that :meth:`as_dict` wrote, and decide again. Raises UsageError."""
+        try:
+            return _JSON.validate_python(data)
+        except ValidationError as error:
+            details = [f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors()[:10]]
+            raise UsageError("these are not results of rmqkit run", details=details, hint="repeat the run") from error
+
+
+_JSON: Final = TypeAdapter(TrialResults)
+
+
+# ---- from single tests to a suite ------------------------------------------------------------------------------------
+
+
+def combine(results: Iterable[TrialResults]) -> TrialResults:
+    """Return the results of separate tests as if the tests had run together, with one trial for each fault."""
+    trials: dict[str, list[Trial]] = {}
+    left_out: dict[str, str] = {}
+    for result in results:
+        left_out.update(result.left_out)
+        for trial in result.trials:
+            trials.setdefault(trial.fault, []).append(trial)
+    return TrialResults(
+        trials=[_combine_trials(same_fault) for same_fault in trials.values()],
+        left_out={fault: reason for fault, reason in left_out.items() if fault not in trials},
+    )
+
+
+def _combine_trials(trials: Sequence[Trial]) -> Trial:
+    # A test that passed without messages or hits casts no doubt on what the others have shown.
+    relevant = [trial for trial in trials if _shows_something(trial)] or trials
+    attempts = []
+    for number in range(max(len(trial.attempts) for trial in relevant)):
+        of_tests = [trial.attempts[number] for trial in relevant if number < len(trial.attempts)]
+        attempts.append(_combine_attempts(of_tests))
+    accepted = {name for trial in relevant for name in trial.accepted}
+    refused = {name for trial in relevant for name in trial.new_failures}
+    return replace(
+        trials[0],
+        attempts=attempts,
+        accepted=accepted - refused,
+        is_optional=all(trial.is_optional for trial in trials),
+        error=next((trial.error for trial in trials if trial.error), ""),
+    )
+
+
+def _shows_something(trial: Trial) -> bool:
+    if trial.failures or trial.hits:
+        return True
+    return trial.fault == NO_FAULT and any(attempt.has_messages for attempt in trial.attempts)
+
+
+def _combine_attempts(attempts: Sequence[Attempt]) -> Attempt:
+    clients = replace(
+        attempts[0].clients,
+        violations=_distinct(attempt.clients.violations for attempt in attempts),
+        doubts=_distinct(attempt.doubts for attempt in attempts),
+        notes=_distinct(attempt.clients.notes for attempt in attempts),
+    )
+    hits = [attempt.hits for attempt in attempts if attempt.hits is not None]
+    failed_tests = {name: text for attempt in attempts for name, text in attempt.failed_tests.items()}
+    return Attempt(clients=clients, hits=sum(hits) if hits else None, failed_tests=failed_tests)
+
+
+def _distinct(lists: Iterable[Sequence[Finding]]) -> tuple[Finding, ...]:
+    return tuple(dict.fromkeys(finding for findings in lists for finding in findings))

@@ -3,27 +3,183 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final, Self
 
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.start import start_cluster
-from rmqkit.cluster.topics import create_topic, parse_topic
-from rmqkit.faults import Fault, MessageFault
+from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
+from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
+from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
 from rmqkit.faults.process import NameServerFault
+from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import History
+from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
-from rmqkit.runs.options import BACKEND, NamespaceFaultOptions, Option, broker_keys, reject_cluster_options
+from rmqkit.runs.options import (
+    BACKEND,
+    NamespaceFaultOptions,
+    Option,
+    broker_keys,
+    changed_options,
+    reject_cluster_options,
+)
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.timing import FAST, heartbeat_ms
+from rmqkit.waiting import Pending, wait_until
 
 VERSION: Final = "4.9.7"
 PROXY_VERSION: Final = "5.5.1"
 """The default versions without and with the proxy. Their jars are published, so they need no compiling."""
+WAIT_S: Final = 60.0
+"""The default limit of a wait for a service."""
+
+
+class Sandbox:
+    """A cluster behind an interceptor, for testing a service. Get one from :func:`open_sandbox`.
+
+    Give the service ``namesrv_addr`` or ``environment()``. Its traffic is then recorded, and message faults can hit it.
+    ``cluster.namesrv_addr`` still leads straight to the brokers.
+    """
+
+    def __init__(self, cluster: Cluster, interceptor: Interceptor) -> None:
+        self.cluster = cluster
+        self.interceptor = interceptor
+        self.namesrv_addr = interceptor.namesrv_addr
+        self.grpc_endpoint = interceptor.grpc_endpoint
+        """The address for gRPC clients; "" without a proxy."""
+        self.addressing = interceptor.addressing
+        """How clients find a new master, as a line for results."""
+        self.whole_history = interceptor.history
+        """The events of clients and faults in all tests."""
+        self.test_sends = 0
+        """How often :meth:`send` was called."""
+        self.intercepts_test_sends = False
+        """Whether the messages that rmqkit sends for a test go through the interceptor."""
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment variables that point clients at the sandbox."""
+        return self.interceptor.environment()
+
+    @property
+    def history(self) -> History:
+        """The events of the present test; all events if :meth:`begin_test` was never called."""
+        return self.interceptor.history
+
+    def begin_test(self, history: History | None = None) -> None:
+        """Let ``history``, or a new one, be that of the present test. It begins with the members of consumer groups."""
+        history = history or History()
+        history.parent = self.whole_history
+        self.interceptor.record_to(history)
+
+    def create_topic(self, topic: str, *, queues: int | None = None) -> int:
+        """Create the topic ``NAME[:TYPE]`` on every replica, and return its number of queues, by default 8.
+
+        Without ``queues``, an existing topic stays as it is. Raises UsageError if it has another type.
+        """
+        return create_topic(self.cluster, topic, queues=queues)
+
+    def create_consumer_group(self, name: str) -> bool:
+        """Create a consumer group on every replica. Returns False if it existed."""
+        return create_consumer_group(self.cluster, name)
+
+    def members(self, consumer_group: str) -> tuple[str, ...]:
+        """Return the client ids of the connected members of a consumer group."""
+        return self.interceptor.members(consumer_group)
+
+    def wait_consuming(self, consumer_group: str | None = None, *, members: int = 1, timeout_s: float = WAIT_S) -> None:
+        """Wait until a consumer group (None: each one) has ``members`` members that read all its queues.
+
+        Raises WaitTimeoutError, also if no consumer connects.
+        """
+        self.interceptor.wait_consuming(consumer_group, members=members, timeout_s=timeout_s)
+
+    def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = WAIT_S) -> None:
+        """Wait until a consumer group (None: each one) has committed everything, including retries and copies.
+
+        Raises WaitTimeoutError, also if no consumer connects.
+        """
+        self.interceptor.wait_consumed(consumer_group, timeout_s=timeout_s)
+
+    def inject(self, fault: Fault | str, **options: Any) -> AbstractContextManager[Injection]:
+        """Inject a fault during a block. A text is an item of ``--faults``, such as ``busy:times=5``.
+
+        :func:`~rmqkit.faults.inject` describes the ``options`` and the errors.
+        """
+        if isinstance(fault, str):
+            choice = FaultChoice.parse(fault)
+            if choice.nth or choice.hold_s:
+                raise UsageError(f"{fault}: the fault lasts as long as the block", hint="leave out nth and hold_s")
+            fault = choice.create()
+        return inject(self.cluster, fault, interceptor=self.interceptor, history=self.history, **options)
+
+    def send(self, topic: str, body: bytes, **fields: Any) -> Acknowledged:
+        """Send a message for a test, in place of another service. ``fields`` are arguments of ``Producer.send``.
+
+        Raises ClusterError if it is not acknowledged.
+        """
+        self.test_sends += 1
+        nameservers = self.cluster.nameservers
+        patience_s = 0.0
+        if self.intercepts_test_sends:
+            nameservers = tuple(self.namesrv_addr.split(";"))
+            patience_s = self.cluster.timeout_s
+
+        def try_send() -> Acknowledged | Pending:
+            outcome = Producer(self.cluster.pool, nameservers).send(topic, body, **fields)
+            return outcome if isinstance(outcome, Acknowledged) else Pending(outcome.reason)
+
+        try:
+            return wait_until(try_send, label="the message is acknowledged", timeout_s=patience_s)
+        except WaitTimeoutError as error:
+            hint = "check that the topic exists, and that its broker is running"
+            raise ClusterError(f"the message to {topic} was not acknowledged: {error.last_seen}", hint=hint) from error
+
+    @contextmanager
+    def intercepting_test_sends(self) -> Iterator[None]:
+        """During the block, faults can hit the sends of :meth:`send` and ``rmq_producer``, which repeat failed ones."""
+        self.intercepts_test_sends = True
+        try:
+            yield
+        finally:
+            self.intercepts_test_sends = False
+
+
+@contextmanager
+def open_sandbox(
+    cluster: Cluster, *, stable_address: bool | None = None, advertise: str = LOOPBACK, grpc: bool = False
+) -> Iterator[Sandbox]:
+    """Put a sandbox around a running cluster during the block.
+
+    With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
+    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients.
+
+    Raises UsageError for an invalid address, and NotSupportedError for a cluster with TLS.
+    """
+    if stable_address is None:
+        stable_address = has_stable_address(cluster)
+    history = History()
+    record_peers(history, cluster.peers)
+    with intercept(
+        cluster, history=history, stable_address=stable_address, advertise=advertise, grpc=grpc
+    ) as interceptor:
+        yield Sandbox(cluster, interceptor)
+
+
+def has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
+    """Return whether the timing is fast. Modes without elections have none, so there the user's ``timing`` decides."""
+    if timing and cluster.peer_set.replication.no_election_reason:
+        return timing == FAST
+    return cluster.timing == FAST
+
+
+# ---- the sandbox of a command ----------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,65 +223,57 @@ class SandboxPlan(NamespaceFaultOptions):
     )
 
     def __post_init__(self) -> None:
-        for name in ("config", "topic"):
-            object.__setattr__(self, name, tuple(getattr(self, name)))
         NamespaceFaultOptions.__post_init__(self)
         if self.namespace:
-            reject_cluster_options(SandboxPlan, self.changed(), "--namespace names a running cluster")
+            reject_cluster_options(SandboxPlan, changed_options(self), "--namespace names a running cluster")
         broker_keys(self.config)
         for topic in self.topic:
             parse_topic(topic)
         heartbeat_ms(self.timing or FAST)
         mode_of(self.mode or "single")
 
-    def changed(self) -> dict[str, Any]:
-        """Return the fields that differ from their defaults."""
-        return {item.name: value for item in fields(self) if (value := getattr(self, item.name)) != item.default}
-
     def complete(self) -> Self:
         """Return a copy with the values that the environment sets, for a command that repeats a run elsewhere."""
         if self.namespace:
             return self
-        settings, names = self.settings(), ("version", "backend", "mode", "timing", "proxy")
-        return replace(self, **{name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")})
+        settings = self.settings()
+        names = ("version", "backend", "mode", "timing", "proxy")
+        from_environment = {name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")}
+        return replace(self, **from_environment)
 
-    def settings(self, faults: Sequence[Fault] = ()) -> Settings:
+    def settings(self, fault: Fault | None = None) -> Settings:
         """Return the settings of the environment, overridden by this plan. Faults of brokers get a DLedger group."""
-        options = {name: value for name, value in self.changed().items() if hasattr(Settings, name)}
+        options = {name: value for name, value in changed_options(self).items() if hasattr(Settings, name)}
         defaults = {
             "version": PROXY_VERSION if Settings.read(environ=os.environ, options=options).proxy else VERSION,
-            "mode": "single" if all(isinstance(each, MessageFault | NameServerFault) for each in faults) else "dledger",
+            "mode": "single" if fault is None or isinstance(fault, MessageFault | NameServerFault) else "dledger",
             "timing": FAST,
         }
         return Settings.read(environ=os.environ, options=options, ini=defaults)
 
 
 @contextmanager
-def start_sandbox(
-    plan: SandboxPlan,
-    *,
-    faults: Sequence[Fault] = (),
-    history: History | None = None,
-) -> Iterator[Cluster]:
-    """Start a cluster with the plan's topics and an interceptor, and remove it at the end of the block.
+def start_sandbox(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[Sandbox]:
+    """Start a cluster in a sandbox with the plan's topics, and remove it at the end of the block.
 
-    ``faults`` are not injected: they choose the default mode, and the disks and clocks of the brokers. As in
-    production, brokers do not create topics by themselves. The interceptor records in ``history``. Raises the errors of
-    ``start_cluster``. If the plan names a namespace, its cluster is used instead, and stays with its topics.
+    ``fault`` is not injected: it chooses the default mode, and the disks and clocks of the brokers. As in production,
+    brokers do not create topics by themselves. Raises the errors of ``start_cluster``. If the plan names a namespace,
+    its cluster is used instead, and stays with its topics.
     """
-    settings = plan.settings(faults)
-    starting: AbstractContextManager[Cluster] = start_cluster(
-        settings=settings,
-        if_supported={name: value for fault in faults for name, value in fault.spec_overrides.items()},
-        config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
-    )
+    settings = plan.settings(fault)
     if plan.namespace:
         starting = plan.attach(allow_faults=plan.allow_faults, settings=settings)
+    else:
+        starting = start_cluster(
+            settings=settings,
+            if_supported=fault.spec_overrides if fault else {},
+            config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
+        )
     with starting as cluster:
-        for wait in (False, True):  # all topics are created first, so that the followers copy them in one round
+        for topic in plan.topic:  # all are created first, so that the followers copy them in one round
+            create_topic(cluster, topic, wait=False)
+        is_stable = has_stable_address(cluster, settings.timing)
+        with open_sandbox(cluster, stable_address=is_stable, advertise=plan.advertise, grpc=settings.proxy) as sandbox:
             for topic in plan.topic:
-                create_topic(cluster, topic, wait=wait)
-        # A single broker has no timing profiles, so the settings decide for a new cluster.
-        is_fast = (cluster.timing if plan.namespace else settings.timing) == FAST
-        with intercept(cluster, history=history, stable_address=is_fast, advertise=plan.advertise, grpc=settings.proxy):
-            yield cluster
+                sandbox.create_topic(topic)
+            yield sandbox

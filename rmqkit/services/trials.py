@@ -1,279 +1,216 @@
-"""Run the user's command without a fault, and then under each fault, each time in a new sandbox."""
+"""The trial engine: which faults are tried, when they begin, how hits count, and when a failure is tried again.
+
+``rmqkit run`` and the pytest plugin only supply the function that executes the user's tests.
+"""
 
 from __future__ import annotations
 
 import logging
-import math
-import re
-import shlex
-import shutil
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack
-from dataclasses import asdict, dataclass, replace
-from functools import partial
-from itertools import groupby
-from pathlib import Path
-from typing import Annotated, Final
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from typing import Final
 
-from rmqkit.artifacts.circumstances import read_circumstances
-from rmqkit.artifacts.collect import ArtifactCollector, save_logs
-from rmqkit.artifacts.run_folder import HISTORY
-from rmqkit.bugs.matching import match_bugs
-from rmqkit.checks import judge_clients, traces, traffic_of
+from rmqkit.checks import judge_clients, traffic_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, RmqkitError, UsageError, error_summary, installed_paths
-from rmqkit.faults import Fault, MessageFault, inject
-from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
-from rmqkit.history import History, save_history
+from rmqkit.errors import FaultError, RmqkitError, error_summary, installed_paths
+from rmqkit.faults import DuplicateSend, Fault, MessageFault
+from rmqkit.faults.registry import FaultChoice
+from rmqkit.history import History
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.runs.options import Option, check_duration, command_line
-from rmqkit.runs.recorder import unfinished, unused_folder
-from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
-from rmqkit.services.results import EXIT_CODE, FAILED, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults
-from rmqkit.services.sandbox import SandboxPlan, start_sandbox
-from rmqkit.signals import signals_deferred
-from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
-from rmqkit.waiting import Deadline
+from rmqkit.services.results import FAILED, NO_FAULT, Attempt, Trial, TrialResults
+from rmqkit.services.sandbox import Sandbox
 
 logger = logging.getLogger(__name__)
 
-
-ACCEPTED_FILE: Final = "rmqkit-accepted.txt"
-OUTPUT: Final = "output.log"
-MAX_TRACES: Final = 200
-_SECRET_OPTION: Final = re.compile(rf"(?i)(?<![\w-])(--?[\w.-]*(?:{SECRET_NAME.pattern})[\w.-]*[= \0])(?!-)[^\0]+")
+HOLD_S: Final = 10.0
+"""How long a cluster fault lasts by default. This is enough for an election with stock timing."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TrialPlan:
-    """The options of ``rmqkit run`` that are not about the cluster. Raises UsageError for an invalid value."""
-
-    faults: Annotated[
-        str | None, Option("repeat the command under these faults: all, or a list such as redeliver,busy:times=5,kill")
-    ] = None
-    namesrv_env: Annotated[
-        tuple[str, ...], Option("also set this variable to the NameServer's address; repeatable", metavar="NAME")
-    ] = ()
-    junit: Annotated[
-        tuple[str, ...], Option("the command's JUnit XML files; repeatable (default **/TEST-*.xml)", metavar="GLOB")
-    ] = ()
-    time_limit_s: Annotated[
-        float | None,
-        Option("the command fails if it takes longer (default, under a fault: 2m plus three times its first run)"),
-    ] = None
-    accepted: Annotated[str | None, Option(f"file of accepted failures (default {ACCEPTED_FILE})", metavar="FILE")] = (
-        None
-    )
-    accept: Annotated[bool, Option("add the failures of this run to that file")] = False
-
-    def __post_init__(self) -> None:
-        for name in ("namesrv_env", "junit"):
-            object.__setattr__(self, name, tuple(getattr(self, name)))
-        for name in self.namesrv_env:
-            if not name or "=" in name:
-                raise UsageError(f"--namesrv-env {name!r} is not the name of a variable", hint="for example MQ_ADDRESS")
-        if self.time_limit_s is not None:
-            check_duration("--time-limit", self.time_limit_s)
-        self.choices()
-
-    def choices(self) -> list[FaultChoice]:
-        """Return the faults to try. A named fault replaces the one of its kind in ``all``."""
-        return [] if self.faults is None else parse_faults(self.faults, UnderTest.SERVICE)
+class LeftOutError(FaultError):
+    """A fault is not tried, and the run goes on without it."""
 
 
-def shown_command(argv: Sequence[str]) -> str:
-    """Return a command for results, without the values of options and settings whose names suggest a secret."""
-    words = _SECRET_OPTION.sub(rf"\1{HIDDEN}", "\0".join(argv)).split("\0")
-    return shlex.join(map(hide_secrets, words))
+@dataclass(frozen=True, slots=True)
+class PlannedFault:
+    """The fault of a trial. A cluster fault begins at the ``nth`` send, and lasts ``hold_s`` or until the tests end."""
+
+    fault: Fault
+    nth: int = 1
+    hold_s: float = HOLD_S
+    is_optional: bool = False
 
 
-def middle_send(history: History) -> int:
-    """Return the number of the request in the middle of all sends. Sends in a row to one queue may be one batch."""
-    queues = ((event.connection, event.topic, event.queue) for event in history.client_events() if event.kind == "send")
-    return sum(1 for _ in groupby(queues)) // 2 + 1
+MakeAttempt = Callable[[Trial, PlannedFault | None], None]
+"""Runs the tests inside :func:`under_fault`, and adds the attempt to the trial before a clean-up, which may fail."""
 
 
-def read_accepted(path: Path, *, missing_ok: bool) -> dict[str, set[str]]:
-    """Return the accepted failures of each fault. Raises UsageError, which names an invalid line."""
-    try:
-        text = "" if missing_ok and path.parent.is_dir() and not path.exists() else path.read_text("utf-8-sig")
-    except (OSError, ValueError) as error:
-        raise UsageError(f"{path} cannot be read: {error}", hint="check the path; --accept creates the file") from error
-    accepted: dict[str, set[str]] = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        fault, _, name = " ".join(line.split()).partition(" ")
-        if not fault or fault.startswith("#"):
-            continue
-        try:
-            if not name:
-                raise UsageError("it names no test", hint="for example: redeliver BillingTest.chargesOnce")
-            if not _is_acceptable(fault, name):
-                raise UsageError("this would hide every failure", hint="accept single tests instead")
-            if fault != NO_FAULT:
-                FaultChoice.parse(fault)
-        except UsageError as error:
-            raise UsageError(f"{path}, line {number}: {error.what}", hint=error.hint) from error
-        accepted.setdefault(fault, set()).add(name)
-    return accepted
+# ---- trials ----------------------------------------------------------------------------------------------------------
 
 
-def _is_acceptable(fault: str, name: str) -> bool:
-    return fault != NO_FAULT or name not in (EXIT_CODE, TIME_LIMIT)
+def try_without_fault(results: TrialResults, make_attempt: MakeAttempt, *, confirm: bool = True) -> Trial:
+    """Add the baseline to empty results. With ``confirm``, a failure is tried again. Raises the attempt's errors."""
+    trial = Trial(NO_FAULT, accepted=set(results.accepted.get(NO_FAULT, ())))
+    results.trials.append(trial)
+    logger.info("running the tests without a fault")
+    _make_attempts(trial, None, make_attempt, confirm=confirm)
+    return trial
 
 
-@dataclass(kw_only=True)
-class TrialRunner:
-    """Runs the trials of ``argv``, and writes the files of each attempt below ``folder``. Raises UsageError.
+def try_fault(results: TrialResults, choice: FaultChoice, make_attempt: MakeAttempt) -> Trial | None:
+    """Add a trial to results that have their baseline. Returns None if the fault is left out.
 
-    ``serve`` runs the HTTP API for a cluster, and yields its environment variables. ``on_line`` gets the output of the
-    command. ``results`` grows with each attempt, so it can be shown after an interruption, too.
+    An error of the cluster makes the trial INCONCLUSIVE.
     """
+    baseline = results.trials[0]
+    trial = Trial(
+        choice.name,
+        accepted=baseline.accepted | results.accepted.get(choice.name, set()),
+        is_optional=choice.is_optional,
+        advice=installed_paths(choice.kind.advice),
+        needs=choice.kind.needs,
+    )
+    results.trials.append(trial)
+    try:
+        planned = plan_fault(choice, baseline)
+        logger.info("running the tests under %s", choice.name)
+        _make_attempts(trial, planned, make_attempt, confirm=True)
+    except LeftOutError as error:
+        results.trials.pop()
+        results.left_out[choice.name] = error.what
+        return None
+    except RmqkitError as error:
+        trial.error = error_summary(error)
+        logger.warning("%s", error)
+    return trial
 
-    argv: Sequence[str]
-    sandbox: SandboxPlan
-    plan: TrialPlan
-    folder: Path
-    serve: Callable[[Cluster], AbstractContextManager[Mapping[str, str]]]
 
-    def __post_init__(self) -> None:
-        if not shutil.which(self.argv[0]):
-            hint = "give a program and its arguments after --, without quotes around them: rmqkit run -- mvn -q test"
-            raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
-        if self.plan.faults:
-            self.sandbox.require_consent()
-        self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
-        accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
-        self.results = TrialResults(command=shown_command(self.argv), accepted=accepted)
-        self._environment = uncached_environment()
-        self._limit_s = self.plan.time_limit_s or math.inf
+def _make_attempts(trial: Trial, planned: PlannedFault | None, make_attempt: MakeAttempt, *, confirm: bool) -> None:
+    make_attempt(trial, planned)
+    if confirm and trial.status is FAILED and not trial.has_violation:
+        logger.info("they failed; running them again")
+        make_attempt(trial, planned)
 
-    def run(self) -> None:
-        """Run all trials. An error of the cluster is raised in the first; later, it makes its trial INCONCLUSIVE."""
+
+def plan_fault(choice: FaultChoice, baseline: Trial) -> PlannedFault:
+    """Fit a fault to the traffic of the baseline. Raises LeftOutError, but a named fault is tried with any traffic."""
+    if baseline.status is FAILED or not baseline.attempts:
+        raise LeftOutError("the run without a fault must pass first")
+    attempt = baseline.attempts[-1]
+    if not attempt.has_messages:
+        raise LeftOutError("no message went through the sandbox without a fault")
+    test_sends = attempt.test_sends if _hits_test_sends(choice.kind) else 0
+    fault = choice.for_traffic(replace(attempt.traffic, sends=attempt.traffic.sends + test_sends))
+    if fault is None:
+        raise LeftOutError(f"it needs {choice.kind.needs}")
+    middle_send = (attempt.send_requests + test_sends) // 2 + 1
+    return PlannedFault(fault, choice.nth or middle_send, choice.hold_s or HOLD_S, choice.is_optional)
+
+
+def is_cluster_fault(kind: type[Fault]) -> bool:
+    return not issubclass(kind, MessageFault)
+
+
+def _hits_test_sends(kind: type[Fault]) -> bool:
+    """Return whether a fault reaches a consuming service through the messages that rmqkit sends for a test.
+
+    Other faults must spare these sends, or they would test rmqkit in place of the service.
+    """
+    return issubclass(kind, DuplicateSend) or is_cluster_fault(kind)
+
+
+# ---- one attempt -----------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Observation:
+    """What the sandbox saw of one execution of the tests. It is complete after the block of :func:`under_fault`."""
+
+    history: History
+    mode: str = ""
+    hits: int | None = None
+
+    def attempt(self) -> Attempt:
+        """Judge the clients. The caller adds the outcome of the tests."""
+        # The messages of a batch are recorded with one time.
+        requests = {(event.connection, event.at_ns) for event in self.history.client_events() if event.kind == "send"}
+        return Attempt(
+            clients=judge_clients(self.history),
+            hits=self.hits,
+            traffic=traffic_of(self.history),
+            send_requests=len(requests),
+            mode=self.mode,
+        )
+
+
+@contextmanager
+def under_fault(sandbox: Sandbox, planned: PlannedFault | None) -> Iterator[Observation]:
+    """Let the tests in the block meet a fault, or none.
+
+    Raises FaultError if the fault is not possible in this sandbox, and LeftOutError if ``all`` had chosen it. Raises
+    BrokerExitedError at the end if a broker has crashed, because the tests are not to blame for that.
+    """
+    cluster = sandbox.cluster
+    mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
+    observation = Observation(sandbox.history, mode)
+    with ExitStack() as stack:
+        if planned is not None:
+            _check_possible(planned, cluster)
+            kind = type(planned.fault)
+            if _hits_test_sends(kind):
+                stack.enter_context(sandbox.intercepting_test_sends())
+            injecting = _cluster_fault if is_cluster_fault(kind) else _message_fault
+            stack.enter_context(injecting(sandbox, planned, observation))
+        yield observation
+    cluster.check_alive()
+
+
+def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
+    reason = planned.fault.unsupported_reason(cluster)
+    if not reason and planned.is_optional and is_cluster_fault(type(planned.fault)):
+        reason = cluster.peer_set.replication.no_election_reason
+    if reason and planned.is_optional:
+        raise LeftOutError(reason)
+    if reason:
+        raise FaultError(f"cannot {planned.fault} here: {reason}")
+
+
+@contextmanager
+def _message_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observation) -> Iterator[None]:
+    with sandbox.inject(planned.fault) as injection:
+        yield
+    observation.hits = injection.hits
+
+
+@contextmanager
+def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observation) -> Iterator[None]:
+    """Inject the fault while a send is held back, so that even a short test meets it. That counts as one hit."""
+    fault = planned.fault
+    tests_ended = threading.Event()
+
+    def break_cluster() -> int:
+        with holding:
+            send_arrived.wait()
+            if tests_ended.is_set():
+                return 0
+            if not fault.applies_quickly:
+                holding.close()
+            with sandbox.inject(fault, allow_quorum_loss=True, wait=False) as injection:
+                is_too_late = fault.applies_quickly and tests_ended.is_set()
+                holding.close()
+                tests_ended.wait(max(planned.hold_s, fault.min_duration_s(sandbox.cluster)))
+        if is_too_late or any(event.step == NO_EFFECT for event in injection.events):
+            return 0
+        return 1
+
+    with ExitStack() as holding, ThreadPoolExecutor(thread_name_prefix="rmqkit-fault") as thread:
+        send_arrived = holding.enter_context(sandbox.interceptor.holding_send(planned.nth))
         try:
-            self._run()
-        except BaseException as error:
-            for trial in self.results.trials[-1:]:
-                trial.error = unfinished("run", error).splitlines()[0]
-            raise
-
-    def _run(self) -> None:
-        first = Trial(NO_FAULT)
-        history = self._try(first, None, None)
-        traffic = traffic_of(history)
-        if first.status is FAILED or not (traffic.sends or traffic.deliveries):
-            if self.plan.faults:
-                self.results.left_out[self.plan.faults] = "the run without a fault must pass first"
-            return
-        self._limit_s = self.plan.time_limit_s or 120 + 3 * first.attempts[-1].duration_s
-        for choice in self.plan.choices():
-            trial = Trial(choice.name, accepted={*first.accepted}, is_optional=choice.is_optional)
-            trial.advice, trial.needs = installed_paths(choice.kind.advice), choice.kind.needs
-            if (fault := choice.for_traffic(traffic)) is None:
-                self.results.left_out[choice.name] = f"it needs {trial.needs}"
-                continue
-            try:
-                self._try(trial, fault, replace(choice, nth=choice.nth or middle_send(history)))
-            except RmqkitError as error:
-                trial.error = error_summary(error)
-                logger.warning("rmqkit: %s", error)
-
-    def _try(self, trial: Trial, fault: Fault | None, choice: FaultChoice | None) -> History:
-        """Make the attempts of a trial, and return the history of the last."""
-        options = {**asdict(self.plan), "faults": choice and choice.name, "accept": None}
-        repeat = command_line("run", **self.sandbox.complete().changed(), **options)
-        trial.repeat = f"{repeat} -- {self.results.command}"
-        trial.accepted |= self.results.accepted.get(trial.fault, set())
-        self.results.trials.append(trial)
-        when = f"under {trial.fault}" if fault else "without a fault"
-        logger.info("running the command %s", when)
-        history = self._attempt(trial, fault, choice)
-        if self.plan.faults and trial.status is FAILED and not trial.has_violation:
-            logger.info("it failed; running it again %s", when)
-            history = self._attempt(trial, fault, choice)
-        if self.plan.accept and not trial.missed and not any(attempt.doubts for attempt in trial.attempts):
-            self._accept(trial)
-        return history
-
-    def _accept(self, trial: Trial) -> None:
-        if names := [name for name in trial.new_failures if _is_acceptable(trial.fault, name)]:
-            with self._accepted_file.open("a", encoding="utf-8") as file:
-                file.write("\n" if file.tell() else "# Failures that rmqkit run accepts: FAULT TEST\n")
-                file.writelines(f"{trial.fault} {name}\n" for name in names)
-            trial.accepted.update(names)
-            logger.warning("accepted in %s: %s", self._accepted_file, ", ".join(names))
-
-    def _attempt(self, trial: Trial, fault: Fault | None, choice: FaultChoice | None) -> History:
-        folder = unused_folder(self.folder / (fault.kind if fault else NO_FAULT))
-        folder.mkdir(exist_ok=True)
-        history, old_reports = History(), find_reports(self.plan.junit)
-        with start_sandbox(self.sandbox, faults=[fault] if fault else [], history=history) as cluster:
-            assert cluster.interceptor is not None
-            self.results.build, self.results.addressing = cluster.describe_build(), cluster.interceptor.addressing
-            try:
-                command, hits = self._execute(cluster, fault, choice, log=folder / OUTPUT)
-                cluster.check_alive()  # the tests are not to blame for a broker that crashed
-                failed_tests, unread = read_reports(path for path, _ in find_reports(self.plan.junit) - old_reports)
-                if not (failed_tests and self.plan.junit):  # named reports may be those of pytest or Go
-                    failed_tests |= command.failed_tests
-                attempt = Attempt(
-                    folder=folder.name,
-                    clients=judge_clients(history),
-                    hits=hits,
-                    exit_code=command.exit_code,
-                    timed_out=command.timed_out,
-                    failed_tests=failed_tests,
-                    was_aborted=command.was_aborted,
-                    unread_reports=unread,
-                    duration_s=round(command.duration_s, 3),
-                    mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
-                    tail=list(command.tail),
-                    traces=traces(history, limit=MAX_TRACES),
-                )
-                trial.attempts.append(attempt)
-                if attempt.failures:
-                    with (folder / OUTPUT).open(encoding="utf-8", errors="replace") as output:
-                        run = read_circumstances(cluster, history, output=output)
-                    bugs = match_bugs(attempt.clients, history, run, tests_failed=True)
-                    trial.attempts[-1] = replace(attempt, known_bugs=bugs)
-            finally:
-                with signals_deferred():
-                    save_history(history, folder / HISTORY)
-                    if trial.failures or not trial.attempts:
-                        save_logs(cluster, ArtifactCollector(folder))
-        return history
-
-    def _execute(
-        self, cluster: Cluster, fault: Fault | None, choice: FaultChoice | None, *, log: Path
-    ) -> tuple[Command, int | None]:
-        """Run the command to its end, and return it with the hits of the fault."""
-        interceptor = cluster.interceptor
-        assert interceptor is not None
-        with self.serve(cluster) as api:
-            addresses = interceptor.environment() | dict.fromkeys(self.plan.namesrv_env, interceptor.namesrv_addr)
-            env = {**self._environment, **addresses, **api}
-            start = partial(Command, self.argv, env=env, log=log, limit_s=self._limit_s)
-            if fault is None or choice is None:
-                with start() as command:
-                    command.wait()
-                return command, None
-            if reason := fault.unsupported_reason(cluster):
-                raise FaultError(reason)
-            injecting = inject(cluster, fault, history=interceptor.history, allow_quorum_loss=True, wait=False)
-            if isinstance(fault, MessageFault):
-                with injecting as injection, start() as command:
-                    command.wait()
-                return command, injection.hits
-            with ExitStack() as holding:
-                arrived = holding.enter_context(interceptor.holding_send(choice.nth))
-                with start() as command:
-                    if not command.wait(arrived.is_set):
-                        return command, 0
-                    if not fault.applies_quickly:
-                        holding.close()
-                    with injecting as injection:
-                        in_time = command.exit_code is None or not fault.applies_quickly
-                        holding.close()
-                        end = Deadline.after(max(choice.hold_s or 10.0, fault.min_duration_s(cluster)))
-                        command.wait(lambda: end.passed)
-                    command.wait()
-            return command, int(in_time and all(event.step != NO_EFFECT for event in injection.events))
+            breaking = thread.submit(break_cluster)
+            yield
+        finally:
+            tests_ended.set()
+            send_arrived.set()
+    observation.hits = breaking.result()

@@ -15,7 +15,8 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster.build import image_name
 from rmqkit.drivers import GRPC, Target, open_consumer, open_producer
-from rmqkit.errors import BrokerExitedError
+from rmqkit.errors import BrokerExitedError, ReadOnlyClusterError
+from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.testcontainers import DLedgerCluster, RocketMQContainer
 from rmqkit.transport.pool import ChannelPool
 
@@ -51,6 +52,19 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
                 "Orders", b"from this machine"
             )
             assert isinstance(outcome, Acknowledged), outcome
+
+
+def test_message_faults_hit_the_clients_of_a_container(rmq_version: str) -> None:
+    with RocketMQContainer(rmq_version) as mq, mq.sandbox() as sandbox:
+        sandbox.create_topic("Orders")
+        with RmqProducer([sandbox.namesrv_addr]) as producer, sandbox.inject("duplicate-send:times=1") as fault:
+            producer.send_acked("Orders", b"tea")
+            producer.send_acked("Orders", b"coffee")
+        assert fault.hits == 1
+        with RmqConsumer([sandbox.namesrv_addr], topic="Orders") as consumer:
+            assert sorted(message.body for message in consumer.drain()) == [b"coffee", b"tea", b"tea"]
+        with pytest.raises(ReadOnlyClusterError), sandbox.inject("kill"):
+            pass
 
 
 @pytest.mark.proxy

@@ -10,7 +10,7 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import JAVA, SEND_OK, Client
 
-from rmqkit import intercept, judge_clients
+from rmqkit import judge_clients, open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 
@@ -26,8 +26,8 @@ def send_a_batch(cluster: Cluster, client_version: str) -> BugFinding:
     bodies = ["order-1", "order-2", "order-3"]
     create_topic(cluster, "orders", queues=1)
     with (
-        intercept(cluster) as interceptor,
-        Client(JAVA, interceptor.namesrv_addr, "orders", version=client_version) as client,
+        open_sandbox(cluster) as sandbox,
+        Client(JAVA, sandbox.namesrv_addr, "orders", version=client_version) as client,
     ):
         client.consume("from-first")
         assert client.produce(*bodies) == SEND_OK
@@ -36,7 +36,7 @@ def send_a_batch(cluster: Cluster, client_version: str) -> BugFinding:
         "batch-has-one-id",
         {1: BugStatus.REPRODUCED, 3: BugStatus.NOT_SEEN}[len({call.message_id for call in client.handled})],
         tuple(f"{call.body}: {call.message_id}" for call in client.handled),
-        judged=(judge_clients(interceptor.history), interceptor.history),
+        judged=(judge_clients(sandbox.history), sandbox.history),
     )
 
 

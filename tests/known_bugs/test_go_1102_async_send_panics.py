@@ -10,11 +10,11 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import GO, JAVA, SEND_OK, Client
 
-from rmqkit import intercept, judge_clients
+from rmqkit import judge_clients, open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import DriverError
-from rmqkit.faults import LostAck, inject
+from rmqkit.faults import LostAck
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -27,12 +27,12 @@ def spec_overrides() -> dict[str, str]:
 def lose_the_answer(cluster: Cluster, language: str) -> BugFinding:
     create_topic(cluster, "orders")
     with (
-        intercept(cluster) as interceptor,
-        Client(language, interceptor.namesrv_addr, "orders", version="5.5.1") as client,
+        open_sandbox(cluster) as sandbox,
+        Client(language, sandbox.namesrv_addr, "orders", version="5.5.1") as client,
     ):
         client.produce_until_acknowledged("first")
         assert client.produce("answered", mode="async") == SEND_OK
-        with inject(cluster, LostAck()) as fault:
+        with sandbox.inject(LostAck()) as fault:
             try:
                 result = client.produce("unanswered", mode="async")
                 for _ in range(100):  # the crash follows the callback
@@ -42,7 +42,7 @@ def lose_the_answer(cluster: Cluster, language: str) -> BugFinding:
                 client.release()
                 seen, evidence = BugStatus.REPRODUCED, [line for line in client.last_lines if "SendResponse" in line]
         assert fault.hits == 1
-    judged = judge_clients(interceptor.history), interceptor.history
+    judged = judge_clients(sandbox.history), sandbox.history
     return BugFinding("async-send-panics", seen, tuple(evidence), judged, output=tuple(client.last_lines))
 
 

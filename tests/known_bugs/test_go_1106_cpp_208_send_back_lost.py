@@ -9,10 +9,10 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import CPP, GO, JAVA, SEND_OK, Client
 
-from rmqkit import intercept, judge_clients, traces
+from rmqkit import judge_clients, open_sandbox, traces
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
-from rmqkit.faults import RefuseSendBack, inject
+from rmqkit.faults import RefuseSendBack
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -25,26 +25,26 @@ def spec_overrides() -> dict[str, str]:
 def refuse_the_send_back(cluster: Cluster, language: str) -> BugFinding:
     create_topic(cluster, "orders", queues=1)
     with (
-        intercept(cluster) as interceptor,
-        Client(language, interceptor.namesrv_addr, "orders", version="5.5.1") as client,
+        open_sandbox(cluster) as sandbox,
+        Client(language, sandbox.namesrv_addr, "orders", version="5.5.1") as client,
     ):
         client.consume()
-        interceptor.wait_consuming()
-        with inject(cluster, RefuseSendBack()) as fault:
+        sandbox.wait_consuming()
+        with sandbox.inject(RefuseSendBack()) as fault:
             assert client.produce("fail-1") == SEND_OK
-            interceptor.wait_consumed()
+            sandbox.wait_consumed()
         assert fault.hits == 1
         # These retries work, and take longer than the 5 s after which a client would retry by itself.
         assert client.produce("fail-6") == SEND_OK
         client.wait_handled(*["fail-6"] * 7)
         is_lost = client.bodies.count("fail-1") == 1
-    verdict = judge_clients(interceptor.history)
+    verdict = judge_clients(sandbox.history)
     assert [violation.kind for violation in verdict.violations] == ["lost-after-send-back"] * is_lost
     return BugFinding(
         "send-back-lost",
         BugStatus.REPRODUCED if is_lost else BugStatus.NOT_SEEN,
-        tuple(line for trace in traces(interceptor.history, key="fail-1") for line in trace.lines()),
-        judged=(verdict, interceptor.history),
+        tuple(line for trace in traces(sandbox.history, key="fail-1") for line in trace.lines()),
+        judged=(verdict, sandbox.history),
     )
 
 

@@ -10,7 +10,7 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 from official_clients import CPP, SEND_OK, Client
 
-from rmqkit import intercept, judge_clients, traces
+from rmqkit import judge_clients, open_sandbox, traces
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 
@@ -24,24 +24,24 @@ def spec_overrides() -> dict[str, str]:
 
 def fail_every_attempt(cluster: Cluster, version: str) -> BugFinding:
     create_topic(cluster, "orders", queues=1)
-    with intercept(cluster) as interceptor, Client(CPP, interceptor.namesrv_addr, "orders", version=version) as client:
+    with open_sandbox(cluster) as sandbox, Client(CPP, sandbox.namesrv_addr, "orders", version=version) as client:
         client.consume()
-        interceptor.wait_consuming()
+        sandbox.wait_consuming()
         assert client.produce("fail-99") == SEND_OK
-        interceptor.wait_consumed(timeout_s=90)
+        sandbox.wait_consumed(timeout_s=90)
         assert client.bodies == ["fail-99"] * 17
         # The broker fills its queues in the order of its log, so a dead letter would be visible before this message.
         assert client.produce("later") == SEND_OK
         client.wait_handled("later")
     dead_letters = cluster.broker(cluster.leader()).max_offset("%DLQ%orders", 0)
-    verdict = judge_clients(interceptor.history)
+    verdict = judge_clients(sandbox.history)
     (finding,) = (*verdict.violations, *verdict.notes)
     assert finding.kind == ("dead-letter" if dead_letters else "lost-after-send-back")
     return BugFinding(
         "dead-letter-lost",
         BugStatus.NOT_SEEN if dead_letters else BugStatus.REPRODUCED,
-        (f"messages in %DLQ%orders: {dead_letters}", finding.text, *traces(interceptor.history)[0].lines()[-3:]),
-        judged=(verdict, interceptor.history),
+        (f"messages in %DLQ%orders: {dead_letters}", finding.text, *traces(sandbox.history)[0].lines()[-3:]),
+        judged=(verdict, sandbox.history),
     )
 
 

@@ -1,4 +1,4 @@
-"""A service and its test in one program, for ``rmqkit run``. It bills a duplicate unless it gets ``--idempotent``."""
+"""A service and its test in one program. It bills a duplicate unless it gets ``--idempotent``."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
 
+TOPIC = os.environ.get("TOPIC", "orders")
 ORDERS = ["order-1", "order-2", "<script>order-3"]
 
 
@@ -19,10 +20,10 @@ def main() -> int:
     with ChannelPool() as pool:
         producer = Producer(pool, namesrv, producer_group="desk")
         for order in ORDERS:
-            while not isinstance(producer.send("orders", order.encode(), keys=[order]), Acknowledged):
+            while not isinstance(producer.send(TOPIC, order.encode(), keys=[order]), Acknowledged):
                 time.sleep(0.1)
     charges: list[str] = []
-    with GroupConsumer(namesrv, consumer_group="billing", topics={"orders": "*"}) as consumer:
+    with GroupConsumer(namesrv, consumer_group="billing", topics={TOPIC: "*"}) as consumer:
         while set(charges) != set(ORDERS) or any(queue.behind for queue in consumer.lag()):
             charges += [message.body.decode() for message in consumer.poll(timeout_s=0.1)]
             consumer.commit()
@@ -37,6 +38,8 @@ def main() -> int:
 
 
 def reset() -> None:
+    if "RMQKIT_API_URL" not in os.environ:
+        return
     headers = {"Authorization": f"Bearer {os.environ['RMQKIT_API_TOKEN']}"}
     request = urllib.request.Request(f"{os.environ['RMQKIT_API_URL']}/reset", method="POST", headers=headers)
     urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).close()

@@ -18,15 +18,16 @@ import rmqkit
 from rmqkit.checks import judge_clients, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
-from rmqkit.cluster import Cluster, interception
+from rmqkit.cluster import interception
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.errors import BrokerExitedError
-from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, inject, kill_leader
+from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
 from rmqkit.faults.registry import (
     registered_faults,
 )
 from rmqkit.history import ClientEvent
 from rmqkit.protocol.codes import RequestCode
+from rmqkit.services.sandbox import Sandbox
 from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.waiting import Pending, wait_until
 
@@ -39,9 +40,9 @@ ORDERS = [f"order-{number}" for number in range(6)]
 class Shop:
     """A running ``grpc_shop.py``."""
 
-    def __init__(self, cluster: Cluster, topic: str, process: subprocess.Popen[bytes], output: Path) -> None:
-        assert cluster.interceptor is not None
-        self.cluster, self.interceptor, self.topic = cluster, cluster.interceptor, topic
+    def __init__(self, sandbox: Sandbox, topic: str, process: subprocess.Popen[bytes], output: Path) -> None:
+        self.sandbox = sandbox
+        self.topic = topic
         self.process, self.output = process, output
 
     def printed(self, *events: str) -> list[str]:
@@ -57,51 +58,52 @@ class Shop:
         )
 
     def handled(self) -> list[str]:
-        self.interceptor.wait_consumed()
+        self.sandbox.wait_consumed()
         return self.printed("handled")
 
     def events(self, *kinds: str) -> list[ClientEvent]:
-        return [event for event in self.interceptor.history.client_events() if event.kind in kinds]
+        return [event for event in self.sandbox.history.client_events() if event.kind in kinds]
 
     def findings(self) -> list[str]:
-        verdict = judge_clients(self.interceptor.history)
+        verdict = judge_clients(self.sandbox.history)
         return [finding.kind for finding in (*verdict.violations, *verdict.doubts, *verdict.notes)]
 
 
-def new_topic(cluster: Cluster, message_type: str = "NORMAL") -> str:
+def new_topic(sandbox: Sandbox, message_type: str = "NORMAL") -> str:
     """Create a topic, and a group of the same name that retries twice."""
     topic = f"orders-{secrets.token_hex(4)}"
-    rmqkit.RmqAdmin(cluster).create_topic(f"{topic}:{message_type}")
+    sandbox.create_topic(f"{topic}:{message_type}")
     group = json.dumps({"groupName": topic, "retryMaxTimes": 2, "consumeMessageOrderly": message_type == "FIFO"})
-    cluster.broker(cluster.leader())._request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=group.encode())
+    sandbox.cluster.broker(sandbox.cluster.leader())._request(
+        RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=group.encode()
+    )
     return topic
 
 
 @contextmanager
-def open_shop(cluster: Cluster, folder: Path, topic: str = "", *, consumer: str = "push") -> Iterator[Shop]:
-    assert cluster.interceptor is not None
-    topic, output = topic or new_topic(cluster), folder / secrets.token_hex(4)
-    members = len(cluster.interceptor.members(topic)) + 1
-    env = os.environ | cluster.interceptor.environment() | {"HOME": str(folder)}  # the client writes its log there
+def open_shop(sandbox: Sandbox, folder: Path, topic: str = "", *, consumer: str = "push") -> Iterator[Shop]:
+    topic, output = topic or new_topic(sandbox), folder / secrets.token_hex(4)
+    members = len(sandbox.members(topic)) + 1
+    env = os.environ | sandbox.environment() | {"HOME": str(folder)}  # the client writes its log there
     with (
         output.open("ab") as file,
         subprocess.Popen([*PROGRAM, topic, consumer], 0, stdin=subprocess.PIPE, stdout=file, env=env) as process,
     ):
         try:
-            cluster.interceptor.wait_consuming(topic, members=members, timeout_s=60)
-            yield Shop(cluster, topic, process, output)
+            sandbox.wait_consuming(topic, members=members, timeout_s=60)
+            yield Shop(sandbox, topic, process, output)
         finally:
             process.kill()
 
 
 @pytest.fixture
-def cluster(rmq_cluster, rmq_interceptor) -> Cluster:
-    return rmq_cluster
+def sandbox(rmq_sandbox) -> Sandbox:
+    return rmq_sandbox
 
 
 @pytest.fixture(scope="module")
-def shared_shop(rmq_cluster, rmq_interceptor, tmp_path_factory) -> Iterator[Shop]:
-    with open_shop(rmq_cluster, tmp_path_factory.mktemp("shop")) as shop:
+def shared_shop(rmq_sandbox, tmp_path_factory) -> Iterator[Shop]:
+    with open_shop(rmq_sandbox, tmp_path_factory.mktemp("shop")) as shop:
         shop.send("warm-up")
         shop.handled()
         yield shop
@@ -119,8 +121,8 @@ def open_ports(endpoint: str, host: str) -> int:
     return len(ports_in_use((port, port + 1), host=host))
 
 
-def test_the_proxy_listens_only_on_loopback(rmq_interceptor) -> None:
-    assert [open_ports(rmq_interceptor.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
+def test_the_proxy_listens_only_on_loopback(rmq_sandbox) -> None:
+    assert [open_ports(rmq_sandbox.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
 
 
 def test_a_correct_service_is_recorded_without_a_finding(shop: Shop) -> None:
@@ -146,7 +148,7 @@ def test_a_correct_service_is_recorded_without_a_finding(shop: Shop) -> None:
     ],
 )
 def test_the_effect_of_a_fault(shop: Shop, kind: str, hits: int, handled: list[str]) -> None:
-    with inject(shop.cluster, create_fault(kind)) as injection:
+    with shop.sandbox.inject(create_fault(kind)) as injection:
         shop.send(*ORDERS)
     assert (sorted(shop.handled()), injection.hits) == (sorted(handled), hits)
     assert set(shop.printed("sent")) == set(handled)
@@ -156,22 +158,22 @@ def test_the_effect_of_a_fault(shop: Shop, kind: str, hits: int, handled: list[s
 
 @pytest.mark.parametrize(("kind", "second"), [("redeliver", "handled"), ("deliver-concurrently", "began")])
 def test_only_concurrent_copies_overlap(shop: Shop, kind: str, second: str) -> None:
-    with inject(shop.cluster, create_fault(kind)):
+    with shop.sandbox.inject(create_fault(kind)):
         shop.send("slow")
     steps = [word for word in shop.output.read_text().split() if word in ("began", "handled")]
     assert (len(steps), steps[1]) == (4, second)
 
 
 @pytest.mark.parametrize(("kind", "consumer"), [("redeliver", "simple"), ("deliver-concurrently", "push")])
-def test_a_fault_hits_a_part_of_a_backlog(cluster: Cluster, tmp_path: Path, kind: str, consumer: str) -> None:
-    topic, bodies = new_topic(cluster), [f"order-{number}" for number in range(16)]
-    with rmqkit.RmqProducer([cluster.interceptor.namesrv_addr]) as producer:
+def test_a_fault_hits_a_part_of_a_backlog(sandbox: Sandbox, tmp_path: Path, kind: str, consumer: str) -> None:
+    topic, bodies = new_topic(sandbox), [f"order-{number}" for number in range(16)]
+    with rmqkit.RmqProducer([sandbox.namesrv_addr]) as producer:
         for body in bodies:
             assert isinstance(producer.send_message(OutgoingMessage(topic, body.encode(), tags="order")), Acknowledged)
         producer.send_acked(topic, b"filtered")
     fault = create_fault(kind, nth=2, times=2)
-    with inject(cluster, fault), open_shop(cluster, tmp_path, topic, consumer=consumer) as shop:
-        shop.interceptor.wait_consumed(topic, timeout_s=15)
+    with sandbox.inject(fault), open_shop(sandbox, tmp_path, topic, consumer=consumer) as shop:
+        shop.sandbox.wait_consumed(topic, timeout_s=15)
         first, second = (event.body for event in shop.events("hit"))
         acked = sorted(event.body for event in shop.events("ack"))
         assert sorted(shop.handled()) == acked == sorted([*bodies, first, second])
@@ -183,31 +185,31 @@ def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop:
     events = shop.events("deliver", "ack", "send-back", "dead-letter")
     assert [event.kind for event in events] == ["deliver", "send-back"] * 3 + ["dead-letter"]
     assert shop.findings() == ["dead-letter"]
-    traffic = traffic_of(shop.interceptor.history)
+    traffic = traffic_of(shop.sandbox.history)
     unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
     assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
 
 
-def test_a_lost_commit_is_checked_back(cluster: Cluster, tmp_path: Path) -> None:
-    with open_shop(cluster, tmp_path, new_topic(cluster, "TRANSACTION")) as shop, inject(cluster, LostCommit()):
+def test_a_lost_commit_is_checked_back(sandbox: Sandbox, tmp_path: Path) -> None:
+    with open_shop(sandbox, tmp_path, new_topic(sandbox, "TRANSACTION")) as shop, sandbox.inject(LostCommit()):
         shop.send("transaction")
         assert shop.handled() == shop.printed("checked") == ["transaction"]
         lost, answer = shop.events("end-transaction")
         assert answer.at_ns - lost.at_ns < 5e9
 
 
-def test_later_fifo_messages_do_not_overtake_a_copy(cluster: Cluster, tmp_path: Path) -> None:
-    with open_shop(cluster, tmp_path, new_topic(cluster, "FIFO")) as shop, inject(cluster, Redeliver(times=1)):
+def test_later_fifo_messages_do_not_overtake_a_copy(sandbox: Sandbox, tmp_path: Path) -> None:
+    with open_shop(sandbox, tmp_path, new_topic(sandbox, "FIFO")) as shop, sandbox.inject(Redeliver(times=1)):
         shop.send("fifo-slow")
         wait_until(lambda: shop.printed("began") or Pending("nothing"), label="a delivery", timeout_s=30)
         shop.send("fifo-next")
         assert shop.handled() == ["fifo-slow", "fifo-slow", "fifo-next"]
 
 
-def test_a_send_fails_without_a_route(cluster: Cluster, rmq_topic: str, request: pytest.FixtureRequest) -> None:
-    producer = rmqkit.RmqProducer(cluster.nameservers, driver="grpc", endpoint=cluster.interceptor.grpc_endpoint)
+def test_a_send_fails_without_a_route(sandbox: Sandbox, rmq_topic: str, request: pytest.FixtureRequest) -> None:
+    producer = rmqkit.RmqProducer(sandbox.cluster.nameservers, driver="grpc", endpoint=sandbox.grpc_endpoint)
     request.addfinalizer(producer.close)
-    with inject(cluster, NoRoute(topic=rmq_topic, times=0)):
+    with sandbox.inject(NoRoute(topic=rmq_topic, times=0)):
         assert "no route" in producer.send(rmq_topic, b"order").reason
     wait_until(
         lambda: isinstance(outcome := producer.send(rmq_topic, b"order"), Acknowledged) or Pending(str(outcome)),
@@ -217,28 +219,27 @@ def test_a_send_fails_without_a_route(cluster: Cluster, rmq_topic: str, request:
 
 
 @pytest.mark.long
-def test_nobody_waits_for_killed_members(cluster: Cluster, tmp_path: Path) -> None:
-    with open_shop(cluster, tmp_path) as shop:
-        interceptor = shop.interceptor
-        with open_shop(cluster, tmp_path, shop.topic):
-            assert len(interceptor.members(shop.topic)) == 2
-        wait_until(lambda: len(interceptor.members(shop.topic)) == 1 or Pending("2"), label="1 member", timeout_s=10)
+def test_nobody_waits_for_killed_members(sandbox: Sandbox, tmp_path: Path) -> None:
+    with open_shop(sandbox, tmp_path) as shop:
+        with open_shop(sandbox, tmp_path, shop.topic):
+            assert len(sandbox.members(shop.topic)) == 2
+        wait_until(lambda: len(sandbox.members(shop.topic)) == 1 or Pending("2"), label="1 member", timeout_s=10)
         shop.send("slow")
-    interceptor.wait_consumed(timeout_s=10)
+    sandbox.wait_consumed(timeout_s=10)
 
 
 def test_a_proxy_in_docker_with_batches_of_acks(rmq_version: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(interception, "proxy_config", lambda spec: proxy_config(spec) | {"enableBatchAck": "true"})
     with rmqkit.start_cluster(backend="docker", version=rmq_version, mode="single") as cluster:
-        with rmqkit.intercept(cluster, grpc=True) as interceptor:
-            assert [open_ports(interceptor.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
-            assert list(interceptor.history.client_events()) == []
-            with open_shop(cluster, tmp_path) as shop, inject(cluster, Redeliver()):
+        with rmqkit.open_sandbox(cluster, grpc=True) as sandbox:
+            assert [open_ports(sandbox.grpc_endpoint, host) for host in ("127.0.0.1", "127.0.0.2")] == [2, 0]
+            assert list(sandbox.history.client_events()) == []
+            with open_shop(sandbox, tmp_path) as shop, sandbox.inject(Redeliver()):
                 shop.send(*ORDERS)
                 assert sorted(shop.handled()) == sorted(ORDERS * 2)
                 assert len(shop.events("ack")) == 12
-            assert {event.topic for event in interceptor.history.client_events()} == {shop.topic}
-        assert open_ports(interceptor.grpc_endpoint, "127.0.0.1") == 0
+            assert {event.topic for event in sandbox.history.client_events()} == {shop.topic}
+        assert open_ports(sandbox.grpc_endpoint, "127.0.0.1") == 0
 
 
 @pytest.mark.long
@@ -247,15 +248,15 @@ def test_a_proxy_that_exits_shows_its_log(rmq_version: str, backend: str, monkey
     monkeypatch.setattr(interception, "proxy_config", lambda _spec: {"rocketMQClusterName": "another"})
     with rmqkit.start_cluster(backend=backend, version=rmq_version, mode="single") as cluster:
         with pytest.raises(BrokerExitedError, match="exited at its start") as error:
-            rmqkit.intercept(cluster, grpc=True).__enter__()
+            rmqkit.open_sandbox(cluster, grpc=True).__enter__()
         assert "create system broadcast topic" in "".join(error.value.details)
 
 
 OWNER = """
 import sys, rmqkit
 with rmqkit.start_cluster(backend=sys.argv[1], version=sys.argv[2], mode="single") as cluster:
-    with rmqkit.intercept(cluster, grpc=True, advertise="127.0.0.2") as interceptor:
-        print(interceptor.grpc_endpoint, flush=True)
+    with rmqkit.open_sandbox(cluster, grpc=True, advertise="127.0.0.2") as sandbox:
+        print(sandbox.grpc_endpoint, flush=True)
         input()
 """
 
@@ -278,10 +279,10 @@ def test_a_proxy_on_another_address_is_removed_after_kill_9(rmq_version: str, ba
 def test_a_service_goes_on_after_a_leader_kill(rmq_version: str, tmp_path: Path, stable_address: bool) -> None:
     with (
         rmqkit.start_cluster(backend="process", version=rmq_version, mode="controller") as cluster,
-        rmqkit.intercept(cluster, grpc=True, stable_address=stable_address),
+        rmqkit.open_sandbox(cluster, grpc=True, stable_address=stable_address) as sandbox,
     ):
-        topic = new_topic(cluster)
-        with open_shop(cluster, tmp_path, topic) as shop:
+        topic = new_topic(sandbox)
+        with open_shop(sandbox, tmp_path, topic) as shop:
 
             def send_one() -> bool | Pending:
                 shop.send(body := secrets.token_hex(4))
@@ -291,7 +292,7 @@ def test_a_service_goes_on_after_a_leader_kill(rmq_version: str, tmp_path: Path,
             shop.handled()
             with kill_leader(cluster):
                 wait_until(send_one, label="a send to the new leader", timeout_s=15)
-                shop.interceptor.wait_consumed(topic)
+                shop.sandbox.wait_consumed(topic)
                 assert set(shop.printed("sent")) <= set(shop.printed("handled"))
             assert set(shop.findings()) <= {"send-given-up"}
 

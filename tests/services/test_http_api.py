@@ -7,7 +7,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,10 +22,9 @@ from rmqkit.api import ApiServer, serve_api
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
-from rmqkit.cluster import Cluster
-from rmqkit.errors import PortInUseError
-from rmqkit.faults import Busy, inject
-from rmqkit.interceptor.server import Interceptor
+from rmqkit.faults import Busy, DuplicateSend, Fault
+from rmqkit.services.sandbox import Sandbox
+from rmqkit.services.trials import PlannedFault, under_fault
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -35,8 +33,8 @@ RMQKIT = str(Path(sys.executable).with_name("rmqkit"))
 
 
 @pytest.fixture
-def api(rmq_cluster: Cluster, rmq_interceptor: Interceptor) -> Iterator[ApiServer]:
-    with serve_api(rmq_cluster) as server:
+def api(rmq_sandbox: Sandbox) -> Iterator[ApiServer]:
+    with serve_api(rmq_sandbox) as server:
         yield server
 
 
@@ -48,26 +46,12 @@ def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> 
     return answer.json()
 
 
-def is_sent(cluster: Cluster, topic: str, body: bytes = b"x") -> bool:
-    producer = Producer(cluster.pool, cluster.interceptor.namesrv_addr.split(";"))
+def is_sent(sandbox: Sandbox, topic: str, body: bytes = b"x") -> bool:
+    producer = Producer(sandbox.cluster.pool, sandbox.namesrv_addr.split(";"))
     return isinstance(producer.send(topic, body), Acknowledged)
 
 
 # -- The API
-
-
-def test_every_request_is_documented_and_needs_the_token(api: ApiServer, rmq_cluster: Cluster) -> None:
-    paths = call(api, "GET /openapi.json")["paths"] | {"/openapi.json": ["get"]}
-    described = {(method.upper(), path.replace("fault_id", "id")) for path in paths for method in paths[path]}
-    assert described == set(re.findall(r"^\| `([A-Z]+) (\S+)`", (ROOT / "docs/http-api.md").read_text(), re.MULTILINE))
-    for method, path in described:
-        for header in (None, "Bearer", "Bearer é", f"Bearer {api.token[:-1]}", f"Basic {api.token}"):
-            assert requests.request(method, api.url + path, headers={"Authorization": header}).status_code == 401
-    port = int(api.url.rpartition(":")[2])
-    with pytest.raises(ConnectionRefusedError):
-        socket.create_connection(("127.0.0.2", port))
-    with pytest.raises(PortInUseError), serve_api(rmq_cluster, port=port):
-        pass
 
 
 def test_mistakes_are_explained(api: ApiServer) -> None:
@@ -89,43 +73,53 @@ def test_mistakes_are_explained(api: ApiServer) -> None:
     assert call(api, "GET /faults") == {"faults": []}
 
 
-def test_a_fault_hits_until_it_is_undone(api: ApiServer, rmq_cluster: Cluster) -> None:
+def test_a_fault_hits_until_it_is_undone(api: ApiServer, rmq_sandbox: Sandbox) -> None:
     assert call(api, "POST /topics", name="api_hits", queues=2) == {"name": "api_hits", "queues": 2}
     assert call(api, "POST /faults", fault="busy", topic="api_hits", nth=2, times=0)["id"] == 1
-    assert [is_sent(rmq_cluster, "api_hits", b"order-%d" % number) for number in range(3)] == [True, False, False]
+    assert [is_sent(rmq_sandbox, "api_hits", b"order-%d" % number) for number in range(3)] == [True, False, False]
     assert call(api, "GET /faults/1").items() >= {"active": True, "hits": 2}.items()
     for _ in range(2):
         assert call(api, "DELETE /faults/1").items() >= {"active": False, "hits": 2}.items()
-    assert is_sent(rmq_cluster, "api_hits")
+    assert is_sent(rmq_sandbox, "api_hits")
     (message,) = call(api, "GET /messages?key=order-1")["messages"]
     assert [(event["kind"], event["fault"]) for event in message["events"]] == [("send", "busy")]
     assert call(api, "GET /verdict")["status"] == "PASSED"
 
 
-def test_a_reset_keeps_the_history_and_the_fault_of_the_run(api: ApiServer, rmq_cluster: Cluster) -> None:
-    history = rmq_cluster.interceptor.history
+def test_a_reset_keeps_the_history_and_the_fault_of_the_run(api: ApiServer, rmq_sandbox: Sandbox) -> None:
+    history = rmq_sandbox.whole_history
     call(api, "POST /topics", name="api_reset")
-    with inject(rmq_cluster, Busy(times=0)):
+    with rmq_sandbox.inject(Busy(times=0)):
         call(api, "POST /faults", fault="lost-ack", topic="other")
-        assert not is_sent(rmq_cluster, "api_reset", b"before")
+        assert not is_sent(rmq_sandbox, "api_reset", b"before")
         call(api, "POST /reset")
         assert not call(api, "GET /faults/1")["active"]
         assert call(api, "GET /verdict")["status"] == "INCONCLUSIVE"
-        assert not is_sent(rmq_cluster, "api_reset", b"after")
+        assert not is_sent(rmq_sandbox, "api_reset", b"after")
         call(api, "POST /messages", topic="api_reset", body="past the fault")
     assert [message["body"] for message in call(api, "GET /messages")["messages"]] == ["after"]
-    assert [event.body for event in history.client_events() if event.kind == "send"] == ["before", "after"]
+    assert [event.body for event in history.client_events() if event.kind == "send"][-2:] == ["before", "after"]
     assert call(api, "GET /verdict")["status"] == "PASSED"
     call(api, "POST /faults", fault="busy")
     assert [doubt["kind"] for doubt in call(api, "GET /verdict")["doubts"]] == ["fault-without-hit"]
 
 
-def test_the_fault_of_a_test_comes_before_that_of_the_run(api: ApiServer, rmq_cluster: Cluster) -> None:
+def test_the_fault_of_a_test_comes_before_that_of_the_run(api: ApiServer, rmq_sandbox: Sandbox) -> None:
     call(api, "POST /topics", name="api_order")
-    with inject(rmq_cluster, Busy(times=0)) as of_run:
+    with rmq_sandbox.inject(Busy(times=0)) as of_run:
         call(api, "POST /faults", fault="flush-timeout")
-        assert not any(is_sent(rmq_cluster, "api_order") for _ in range(2))
+        assert not any(is_sent(rmq_sandbox, "api_order") for _ in range(2))
     assert (call(api, "GET /faults/1")["hits"], of_run.hits) == (1, 1)
+
+
+@pytest.mark.parametrize(("fault", "hits"), [(DuplicateSend(), 1), (Busy(), 0)], ids=str)
+def test_a_trial_hits_test_messages_only_to_reach_a_consumer(
+    api: ApiServer, rmq_sandbox: Sandbox, fault: Fault, hits: int
+) -> None:
+    assert call(api, "POST /topics", name="api_trial:NORMAL")["name"] == "api_trial"
+    with under_fault(rmq_sandbox, PlannedFault(fault)) as observation:
+        call(api, "POST /messages", topic="api_trial", body="x")
+    assert observation.hits == hits
 
 
 def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:
@@ -138,15 +132,15 @@ def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:
         assert len(call(api, "GET /consumer-groups/api_group")["members"]) == 1
 
 
-def test_the_end_undoes_faults_and_cuts_waits_short(rmq_cluster: Cluster, rmq_interceptor: Interceptor) -> None:
-    leader = rmq_cluster.leader()
+def test_the_end_undoes_faults_and_cuts_waits_short(rmq_sandbox: Sandbox) -> None:
+    leader = rmq_sandbox.cluster.leader()
     with ThreadPoolExecutor() as pool:
-        with serve_api(rmq_cluster) as api:
+        with serve_api(rmq_sandbox) as api:
             waiting = pool.submit(call, api, "POST /wait/consuming", timeout_s=600)
             assert call(api, "POST /faults", fault="pause", allow_quorum_loss=True)["hits"] is None
-            assert rmq_cluster.state(leader).paused
+            assert rmq_sandbox.cluster.state(leader).paused
         assert waiting.exception(timeout=10)
-    assert not rmq_cluster.state(leader).paused
+    assert not rmq_sandbox.cluster.state(leader).paused
 
 
 # -- rmqkit serve and JUnit

@@ -28,20 +28,20 @@ def test_all_traffic_passes_through_the_interceptor(options) -> None:
         with pytest.raises(FaultError, match="no interceptor"), inject(cluster, Busy()):
             pass
         with (
-            rmqkit.intercept(cluster) as interceptor,
-            rmqkit.RmqProducer(interceptor.namesrv_addr.split(";")) as producer,
-            rmqkit.RmqConsumer(interceptor.namesrv_addr.split(";"), topic="orders") as consumer,
+            rmqkit.open_sandbox(cluster) as sandbox,
+            rmqkit.RmqProducer(sandbox.namesrv_addr.split(";")) as producer,
+            rmqkit.RmqConsumer(sandbox.namesrv_addr.split(";"), topic="orders") as consumer,
         ):
-            with inject(cluster, DuplicateSend()) as injection:
+            with sandbox.inject(DuplicateSend()) as injection:
                 for body in bodies:
                     producer.send_acked("orders", body)
             consumer.drain()
-            verdict = rmqkit.judge_clients(interceptor.history)
+            verdict = rmqkit.judge_clients(sandbox.history)
             assert (verdict.status, injection.hits) == ("PASSED", 16), verdict
-            delivered = [event for event in interceptor.history.client_events() if event.kind == "deliver"]
+            delivered = [event for event in sandbox.history.client_events() if event.kind == "deliver"]
             assert sorted(event.body.encode() for event in delivered) == sorted(bodies * 2)
             assert {event.broker_group for event in delivered} == set(cluster.peer_set.groups)
 
-            with inject(cluster, Busy(topic="another")):
+            with sandbox.inject(Busy(topic="another")):
                 producer.send_acked("orders", b"unharmed")
-            assert [doubt.kind for doubt in rmqkit.judge_clients(interceptor.history).doubts] == ["fault-without-hit"]
+            assert [doubt.kind for doubt in rmqkit.judge_clients(sandbox.history).doubts] == ["fault-without-hit"]

@@ -16,15 +16,14 @@ from typing import Any
 import pytest
 from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
 
-from rmqkit import intercept, start_cluster
+from rmqkit import open_sandbox, start_cluster
 from rmqkit.checks import judge_clients
-from rmqkit.cluster import Cluster
-from rmqkit.cluster.topics import create_topic
-from rmqkit.faults import Injection, MessageFault, create_fault, inject
+from rmqkit.faults import Injection, MessageFault, create_fault
 from rmqkit.faults.registry import (
     registered_faults,
 )
 from rmqkit.history import ClientEvent, History
+from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -37,12 +36,14 @@ PROMPT_S = 5.0
 class Service(ExitStack):
     """An application in one language, with its own topic and groups. ``client`` is its first process."""
 
-    def __init__(self, cluster: Cluster, language: str, jvm: Client | None = None) -> None:
+    def __init__(self, sandbox: Sandbox, language: str, jvm: Client | None = None) -> None:
         super().__init__()
-        self.cluster, self.interceptor, self.language = cluster, cluster.interceptor, language
+        self.sandbox = sandbox
+        self.cluster = sandbox.cluster
+        self.language = language
         self.name = f"{language}-{secrets.token_hex(4)}"
-        self.is_version_5 = cluster.spec.version.startswith("5.")
-        create_topic(cluster, self.name, queues=2)
+        self.is_version_5 = self.cluster.spec.version.startswith("5.")
+        sandbox.create_topic(self.name, queues=2)
         if jvm and language == JAVA:
             self.client, jvm.name, jvm.calls = jvm, self.name, []
             self.callback(jvm.do, "reset")
@@ -51,7 +52,7 @@ class Service(ExitStack):
 
     def start_process(self, *java_options: str) -> Client:
         options = {"version": self.cluster.spec.version, "java_options": [*QUICK_START, *java_options]}
-        return self.enter_context(Client(self.language, self.interceptor.namesrv_addr, self.name, **options))
+        return self.enter_context(Client(self.language, self.sandbox.namesrv_addr, self.name, **options))
 
     def fault(self, kind: str, **fields: Any) -> AbstractContextManager[Injection]:
         group = {
@@ -59,11 +60,11 @@ class Service(ExitStack):
             for name in ("consumer_group", "producer_group")
             if hasattr(registered_faults(MessageFault)[kind], name)
         }
-        return inject(self.cluster, create_fault(kind, topic=self.name, **group, **fields))
+        return self.sandbox.inject(create_fault(kind, topic=self.name, **group, **fields))
 
     def consume(self, mode: str = "push", *, members: int = 1, **options: Any) -> None:
         self.client.consume(mode, **options)
-        self.interceptor.wait_consuming(self.name, members=members)
+        self.sandbox.wait_consuming(self.name, members=members)
 
     def send(self, *bodies: str, **options: str) -> None:
         for body in bodies:
@@ -72,7 +73,7 @@ class Service(ExitStack):
     def assert_handled(self, *bodies: str) -> None:
         """Check that the handler gets exactly these bodies, and that the group then commits everything."""
         self.client.wait_handled(*bodies)
-        self.interceptor.wait_consumed(self.name)
+        self.sandbox.wait_consumed(self.name)
         assert self.client.bodies == sorted(bodies)
 
     def assert_only_intercepted(self) -> None:
@@ -81,11 +82,11 @@ class Service(ExitStack):
         assert not ports & set(self.cluster.spec.ports())
 
     def events(self, *kinds: str) -> list[ClientEvent]:
-        events = self.interceptor.history.client_events()
+        events = self.sandbox.history.client_events()
         return [event for event in events if self.name in (event.topic, event.client_group) and event.kind in kinds]
 
     def findings(self) -> set[str]:
-        verdict = judge_clients(self.interceptor.history)
+        verdict = judge_clients(self.sandbox.history)
         return {finding.kind for finding in (*verdict.violations, *verdict.notes) if self.name in finding.text}
 
     def wait_finding(self, kind: str) -> None:
@@ -97,29 +98,33 @@ class Service(ExitStack):
 
 
 @pytest.fixture(scope="module")
-def cluster(rmq_version: str) -> Iterator[Cluster]:
+def sandbox(rmq_version: str) -> Iterator[Sandbox]:
     """One broker that, as in production, creates no topics by itself."""
     for language in LANGUAGES:
         command_of(language, rmq_version)
     config = {"autoCreateTopicEnable": "false"}
-    with start_cluster(version=rmq_version, backend="process", mode="single", config=config) as new, intercept(new):
+    with (
+        start_cluster(version=rmq_version, backend="process", mode="single", config=config) as cluster,
+        open_sandbox(cluster) as new,
+    ):
         yield new
 
 
 @pytest.fixture(scope="module")
-def jvm(cluster: Cluster, rmq_version: str) -> Iterator[Client]:
+def jvm(sandbox: Sandbox, rmq_version: str) -> Iterator[Client]:
     """The Java program. It is slow to start, so tests share it."""
-    create_topic(cluster, "warm-up")
-    with Client(JAVA, cluster.interceptor.namesrv_addr, "warm-up", version=rmq_version) as client:
+    sandbox.create_topic("warm-up")
+    with Client(JAVA, sandbox.namesrv_addr, "warm-up", version=rmq_version) as client:
         client.produce_until_acknowledged("first")
         client.do("reset")
         yield client
 
 
 @pytest.fixture
-def history(cluster: Cluster) -> Iterator[History]:
+def history(sandbox: Sandbox) -> Iterator[History]:
     """The record of this test. pytest shows it if the test fails."""
-    cluster.interceptor.record_to(recorded := History())
+    sandbox.begin_test()
+    recorded = sandbox.history
     began_ns = time.monotonic_ns()
     yield recorded
     for event in recorded.client_events():
@@ -135,9 +140,9 @@ def with_clients(*languages: str) -> Callable[[Callable[..., None]], Callable[..
 
     def decorate(test: Callable[..., None]) -> Callable[..., None]:
         @wraps(test)
-        def run_all(cluster: Cluster, jvm: Client, history: History, **parameters: Any) -> None:
+        def run_all(sandbox: Sandbox, jvm: Client, history: History, **parameters: Any) -> None:
             def run(language: str) -> None:
-                with Service(cluster, language, jvm) as service:
+                with Service(sandbox, language, jvm) as service:
                     test(service, **parameters)
                     service.assert_only_intercepted()
 
@@ -147,7 +152,7 @@ def with_clients(*languages: str) -> Callable[[Callable[..., None]], Callable[..
                 raise ExceptionGroup(f"failed with {', '.join(errors)}", list(errors.values()))
             assert not [event for event in history.client_events() if event.kind == "rejected"]
 
-        names = ["cluster", "jvm", "history", *list(signature(test).parameters)[1:]]
+        names = ["sandbox", "jvm", "history", *list(signature(test).parameters)[1:]]
         run_all.__signature__ = signature(test).replace(
             parameters=[Parameter(name, Parameter.KEYWORD_ONLY) for name in names]
         )
@@ -372,7 +377,7 @@ def test_no_route_fails_only_a_producer_that_has_none_yet(service: Service) -> N
 def test_each_retry_takes_a_second(service: Service) -> None:
     service.consume()
     service.send("fail-2")
-    service.interceptor.wait_consumed(service.name)
+    service.sandbox.wait_consumed(service.name)
     assert [call.retries for call in service.client.handled] == [0, 1, 2]
     assert all(0.9 < after.at_s - before.at_s < PROMPT_S for before, after in pairwise(service.client.handled))
     assert service.findings() == set()
@@ -440,7 +445,7 @@ def test_an_unknown_topic_is_noted(service: Service) -> None:
 def test_a_consumer_that_skipped_a_heartbeat_does_not_wait_for_the_next_one(service: Service) -> None:
     service.consume()
     service.send("fail-2")  # outlasts the first periodic heartbeat
-    service.interceptor.wait_consumed(service.name)
+    service.sandbox.wait_consumed(service.name)
     assert service.client.do("skip-heartbeat") == ""
     for body in ORDERS:
         service.send(body)
@@ -462,8 +467,8 @@ def test_faults_work_with_the_vip_channel_and_binary_headers(service: Service) -
     assert service.findings() == set()
 
 
-def test_a_tls_client_is_named_in_the_verdict(cluster: Cluster, history: History) -> None:
-    with Service(cluster, JAVA) as service:
+def test_a_tls_client_is_named_in_the_verdict(sandbox: Sandbox, history: History) -> None:
+    with Service(sandbox, JAVA) as service:
         assert service.start_process("-Dtls.enable=true").produce("order").startswith("error")
     verdict = judge_clients(history)
     assert verdict.status == "INCONCLUSIVE"

@@ -81,7 +81,7 @@ def test_a_failure_can_be_accepted() -> None:
 def test_without_a_client_no_fault_is_tried() -> None:
     out = run("--faults all", "true", expect=3)
     assert out.startswith("INCONCLUSIVE: no client connected")
-    assert "left out: all" in out
+    assert "left out: redeliver, " in out
 
 
 def test_a_failure_without_a_client_is_not_accepted() -> None:
@@ -92,7 +92,7 @@ def test_a_failure_without_a_client_is_not_accepted() -> None:
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")
-    assert all(text in out for text in ("FAILED  (time-limit)", "  | waiting\n", "left out: all"))
+    assert all(text in out for text in ("FAILED  (time-limit)", "  | waiting\n", "left out: redeliver, "))
 
 
 @pytest.mark.parametrize(("number", "seen"), [(signal.SIGINT, "INT"), (signal.SIGKILL, "TERM")])
@@ -137,9 +137,10 @@ def test_a_flaky_test_and_a_fault_without_a_hit_are_inconclusive() -> None:
 @pytest.mark.long
 def test_all_tries_each_fault_or_says_why_not() -> None:
     result = json.loads(run("--faults all --json", f"{BILLING} --idempotent", expect=0))
-    assert {trial["fault"] for trial in result["trials"]} ^ set(result["left_out"]) == {
-        "none",
-        *registered_faults(MessageFault),
-        "kill",
+    assert result["left_out"] == {
+        "refuse-send-back": "it needs a handler that fails",
+        "lost-commit": "it needs a committed transaction",
+        "no-route": "it needs a topic that is sent to, but not consumed",
     }
-    assert result["left_out"]["lost-commit"] == "it needs a committed transaction"
+    tried = {"none", "kill", *registered_faults(MessageFault)} - result["left_out"].keys()
+    assert {trial["fault"]: trial["status"] for trial in result["trials"]} == dict.fromkeys(tried, "PASSED")

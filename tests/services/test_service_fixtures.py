@@ -82,12 +82,12 @@ def test_a_service_that_ignores_sigterm_fails_its_stop(rmq_service) -> None:
     assert not start_time(pid)
 
 
-def test_each_copy_is_replaced_and_joins_the_group(rmq_topic, rmq_service, rmq_interceptor) -> None:
+def test_each_copy_is_replaced_and_joins_the_group(rmq_topic, rmq_service, rmq_sandbox) -> None:
     command, env = [sys.executable, BILLING.with_name("billing.py")], {"TOPIC": rmq_topic, "CONSUMER_GROUP": "pair"}
     service = rmq_service(command, consumer_group="pair", env=env, copies=2)
-    before = rmq_interceptor.members("pair")
+    before = rmq_sandbox.members("pair")
     service.replace()
-    assert len({*before, *rmq_interceptor.members("pair")}) == 4
+    assert len({*before, *rmq_sandbox.members("pair")}) == 4
     assert [copy.state for copy in service.copies] == ["stopped", "stopped", "running", "running"]
 
 
@@ -172,16 +172,16 @@ import pytest
 from rmqkit import RmqProducer
 
 @pytest.fixture(scope="session")
-def desk(rmq_cluster):
-    with RmqProducer([rmq_cluster.namesrv_addr]) as producer:
+def desk(rmq_sandbox):
+    with RmqProducer([rmq_sandbox.namesrv_addr]) as producer:
         yield producer
 
 def test_careless(desk, rmq_topic):
     desk.send_acked(rmq_topic, b"tea")
 
 @pytest.fixture
-def sent_in_a_fixture(rmq_cluster, rmq_topic):
-    with RmqProducer([rmq_cluster.namesrv_addr]) as producer:
+def sent_in_a_fixture(rmq_sandbox, rmq_topic):
+    with RmqProducer([rmq_sandbox.namesrv_addr]) as producer:
         producer.send_acked(rmq_topic, b"tea", retries=3)
 
 def test_careful(sent_in_a_fixture): ...
@@ -193,19 +193,65 @@ def test_without_a_service(rmq_producer): ...
 def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> None:
     output = run(EXISTING, "--rmq-faults=busy,lost-commit", "-n2", code=1)
     assert "1 failed, 4 passed, 2 skipped" in output
-    assert "\nnone - 2 - -\nbusy 4 1 1 -\nlost-commit - - - 2\nbusy: An overloaded broker" in output
+    assert re.search(r"\nnone - passed\n(.*\n)?busy 4 FAILED test_careless\S+\n", output)
+    assert "\nlost-commit 0 no hit\n" in output
+    assert "\nbusy: An overloaded broker" in output
     assert "busy (1 hit): An overloaded broker" in output
     assert "never got SEND_OK" in output
     assert "master address: stable" in output
 
 
 def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
-    marked = f"{EXISTING}\npytestmark = pytest.mark.rmq_faults('busy')"
+    marked = f"{EXISTING}\npytestmark = pytest.mark.rmq_faults('lost-commit')"
     output = run(marked, "-k", "careless", "--rmq-timing=stock", code=1)
     assert "1 passed, 1 skipped" in output
-    assert "busy hit nothing: no client used rmq_interceptor.namesrv_addr" in output
-    assert "INCONCLUSIVE: no fault hit anything" in output
+    assert "lost-commit hit nothing: it needs a committed transaction" in output
+    assert "INCONCLUSIVE: under lost-commit, the fault hit nothing" in output
     assert "master address: one for each broker" in output
+
+
+ATTEMPTS = """
+import itertools, pytest
+from rmqkit import RmqProducer
+
+pytestmark = pytest.mark.rmq_faults("duplicate-send")
+RUNS = itertools.count(1)
+
+@pytest.fixture(autouse=True)
+def order(rmq_sandbox, rmq_topic):
+    with RmqProducer([rmq_sandbox.namesrv_addr]) as producer:
+        producer.send(rmq_topic, b"tea")
+
+def test_flaky():
+    assert next(RUNS) != 2
+
+def test_broken():
+    assert False
+
+@pytest.mark.skip
+def test_skipped(): ...
+
+@pytest.mark.rmq_faults("all")
+def test_anything(): ...
+"""
+
+
+def test_a_failure_that_does_not_repeat_is_inconclusive(run: Run) -> None:
+    output = run(ATTEMPTS, "-k", "flaky or skipped", code=1)
+    assert "1 failed, 1 passed, 2 skipped" in output
+    assert "INCONCLUSIVE: under duplicate-send, your tests failed once and passed once" in output
+
+
+def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
+    output = run(ATTEMPTS, "-k", "broken and duplicate", code=1)
+    assert "FAILED: your tests fail without a fault" in output
+    assert "1 failed, " in output
+
+
+def test_all_fits_the_topic_of_a_test_and_its_single_broker(run: Run) -> None:
+    output = run(ATTEMPTS, "-k", "anything and (route or kill or redeliver)", code=0)
+    assert re.search(r"\nno-route \d passed\n", output)
+    assert "left out: redeliver (it needs a delivery)\nleft out: kill (" in output
 
 
 TWO_SUBSCRIPTIONS = f"""
@@ -213,15 +259,15 @@ import sys, time, pytest
 from rmqkit.waiting import Pending, wait_until
 
 @pytest.mark.parametrize("group", ["bad", pytest.param("ok", marks=pytest.mark.rmq_accept("different-subscriptions"))])
-def test_two(rmq_admin, rmq_service, rmq_interceptor, group):
+def test_two(rmq_admin, rmq_service, rmq_sandbox, group):
     for topic in ("bills", "refunds"):
         rmq_admin.create_topic(topic)
         command = [sys.executable, "{BILLING.with_name("billing.py")}"]
         service = rmq_service(command, consumer_group=None, env=dict(TOPIC=topic, CONSUMER_GROUP=group))
-    wait_until(lambda: len(rmq_interceptor.members(group)) == 2 or Pending(""), label="both", timeout_s=60)
+    wait_until(lambda: len(rmq_sandbox.members(group)) == 2 or Pending(""), label="both", timeout_s=60)
     time.sleep(0.2)  # the rule takes a shorter overlap for a restart
     service.kill()
-    wait_until(lambda: len(rmq_interceptor.members(group)) == 1 or Pending(""), label="one", timeout_s=60)
+    wait_until(lambda: len(rmq_sandbox.members(group)) == 1 or Pending(""), label="one", timeout_s=60)
 """
 
 
@@ -235,7 +281,8 @@ def test_a_violation_fails_a_test_unless_it_is_accepted(run: Run) -> None:
 def test_a_kill_lands_inside_a_short_test(run: Run, rmq_version: str) -> None:
     options = ("-k", "careless or charged_once", "--rmq-faults=kill", f"--rmq-version={rmq_version}")
     output = run(EXISTING, str(BILLING), *options, code=1, attach=False)
-    assert "\nnone - 2 - -\nkill 2 1 1 -\n" in output
+    assert "\nnone - passed\nkill 2 FAILED test_careless" in output
+    assert "1 failed, 3 passed" in output
     assert re.search(r"FAILED \S*test_careless\S*kill", output)
 
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 from official_clients import LANGUAGES, Client, command_of
 
-from rmqkit import intercept, judge_clients, start_cluster
+from rmqkit import judge_clients, open_sandbox, start_cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
 
@@ -24,14 +24,14 @@ def test_all_clients_follow_the_stable_address_to_a_new_master(mode: str, versio
     for language in LANGUAGES:
         command_of(language, version)  # a compiler beside the cluster could cause an election
     with start_cluster(version=version, backend="process", mode=mode) as cluster, ExitStack() as stack:
-        interceptor = stack.enter_context(intercept(cluster, stable_address=True))
+        sandbox = stack.enter_context(open_sandbox(cluster, stable_address=True))
         clients = []
         for language in LANGUAGES:
             create_topic(cluster, language, queues=2)
-            clients.append(stack.enter_context(Client(language, interceptor.namesrv_addr, language, version=version)))
+            clients.append(stack.enter_context(Client(language, sandbox.namesrv_addr, language, version=version)))
             clients[-1].consume()
         for client in clients:
-            interceptor.wait_consuming(client.name)
+            sandbox.wait_consuming(client.name)
             client.produce_until_acknowledged("before")
             client.wait_handled("before")
             wait_topic_everywhere(cluster, client.name)
@@ -47,5 +47,5 @@ def test_all_clients_follow_the_stable_address_to_a_new_master(mode: str, versio
             took_s = time.monotonic() - began
             print(f"all clients had sent and consumed {took_s:.1f} s after the election")
             assert took_s < 10
-        verdict = judge_clients(interceptor.history)
+        verdict = judge_clients(sandbox.history)
         assert verdict.status == "PASSED", verdict

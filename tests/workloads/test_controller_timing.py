@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from rmqkit import intercept, start_cluster
+from rmqkit import open_sandbox, start_cluster
 from rmqkit.cluster import Cluster
 from rmqkit.faults import Pause, inject, kill_leader
 
@@ -25,8 +25,8 @@ def test_fast_is_the_default_and_keeps_the_safe_settings(cluster: Cluster) -> No
     assert cluster.timing == cluster.status(timeout_s=10).timing == "fast"
     config = cluster.broker(cluster.leader()).config()
     assert (config["allAckInSyncStateSet"], config["minInSyncReplicas"]) == ("true", "2")
-    with intercept(cluster) as interceptor:
-        assert interceptor.stable_address
+    with open_sandbox(cluster) as sandbox:
+        assert sandbox.interceptor.stable_address
 
 
 def test_sends_succeed_before_the_next_registration_of_a_slave(cluster: Cluster) -> None:

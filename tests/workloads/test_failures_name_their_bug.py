@@ -29,10 +29,10 @@ def fail_once(namesrv_addr, topic):
         client.produce("fail-3")  # the client commits during these retries
         client.wait_handled(*["fail-3"] * 4)
 
-def test_it(rmq_interceptor, rmq_topic, rmq_inject):
+def test_it(rmq_sandbox, rmq_topic, rmq_inject):
     from rmqkit.faults import RefuseSendBack
     with rmq_inject(RefuseSendBack()):
-        fail_once(rmq_interceptor.namesrv_addr, rmq_topic)
+        fail_once(rmq_sandbox.namesrv_addr, rmq_topic)
 
 if __name__ == "__main__":
     fail_once(os.environ["NAMESRV_ADDR"], "orders")

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from rmqkit.checks import Finding, Trace, Traffic, Verdict, VerdictStatus
+from rmqkit.bugs.matching import BugMatch, BugMatches
+from rmqkit.checks import Finding, Trace, Verdict, VerdictStatus
 from rmqkit.cli import main
 from rmqkit.errors import UsageError
-from rmqkit.faults import Busy, Kill, LostCommit, NameServerKill
-from rmqkit.faults.registry import FaultChoice
-from rmqkit.report.trials import render_markdown, render_page
+from rmqkit.faults import Busy, Kill, NameServerKill
+from rmqkit.history import ClientEvent
+from rmqkit.report.trials import render_markdown, render_page, row
+from rmqkit.runs.options import NamespaceFaultOptions, declared_options
+from rmqkit.services.accepted import read_accepted
 from rmqkit.services.results import Attempt, Trial, TrialResults
+from rmqkit.services.runner import TrialPlan, repeat_command, shown_command
 from rmqkit.services.sandbox import SandboxPlan
-from rmqkit.services.trials import TrialPlan, read_accepted, shown_command
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 GOOD = Attempt(folder="busy", clients=CLEAN, hits=3)
@@ -58,7 +64,7 @@ def results_of(*trials: Trial, **fields: Any) -> TrialResults:
 )
 def test_the_verdict(attempts: list[Attempt], fields: dict[str, Any], status: str, cell: str) -> None:
     trial = Trial("busy", attempts, **fields)
-    assert (results_of(Trial("kill", [GOOD]), trial).status, trial.row[2]) == (status, cell)
+    assert (results_of(Trial("kill", [GOOD]), trial).status, row(trial)[2]) == (status, cell)
 
 
 def test_faults_that_hit_nothing_are_not_counted_as_passed() -> None:
@@ -83,23 +89,60 @@ def test_an_invalid_accepted_failure_is_refused(tmp_path: Path, line: str) -> No
         read_accepted(path, missing_ok=False)
 
 
-def test_all_has_the_faults_that_fit_and_a_named_fault_is_always_tried() -> None:
-    choices = TrialPlan(faults="all, busy:times=5:topic=7,lost-commit").choices()
-    faults = {choice.name: choice.for_traffic(Traffic(sends=1)) for choice in choices}
-    assert "busy" not in faults
-    assert faults["busy:times=5:topic=7"] == Busy(times=5, topic="7")
-    assert (faults["kill"], faults["redeliver"], faults["lost-commit"]) == (Kill(), None, LostCommit())
+def test_results_survive_json() -> None:
+    trace = Trace("id", "orders", "key", "body", (ClientEvent(1, "send"),))
+    bugs = BugMatches([BugMatch("id", "title", "why", "workaround", "link")], [], [])
+    attempt = replace(VIOLATION, failed_tests={"T.a": "twice"}, tail=["end"], traces=[trace], known_bugs=bugs)
+    results = results_of(Trial("busy", [attempt], {"T.b"}), left_out={"kill": "why"}, accepted={"busy": {"T.b"}})
+    assert TrialResults.from_dict(json.loads(json.dumps(results.as_dict()))) == results
+    assert TrialResults.from_dict({**results.as_dict(traces=False), "status": "PASSED"}).status == "FAILED"
+    with pytest.raises(UsageError, match=r"trials\.0\.fault"):
+        TrialResults.from_dict({"trials": [{}]})
 
 
-def test_a_cluster_fault_has_a_moment_and_a_duration() -> None:
-    choice = FaultChoice.parse("kill:target=follower:nth=2:hold_s=3")
-    assert (choice.for_traffic(Traffic()), choice.nth, choice.hold_s) == (Kill("follower"), 2, 3)
+TEXTS = {"faults": "busy:times=5", "backend": "process", "mode": "dledger", "timing": "stock", "config": "a=b c"}
+"""Values for the options that do not take just any text."""
+
+
+def other_value(plan: type, name: str) -> object:
+    """Return a value for an option that is not its default."""
+    default = getattr(plan(), name)
+    kind = declared_options(plan)[name][0]
+    text = TEXTS.get(name, "-text")
+    if isinstance(default, bool):
+        return not default
+    if isinstance(default, tuple):
+        return text, f"{text}2"
+    return text if issubclass(str, kind) else 77
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [(kind, name) for kind in (TrialPlan, SandboxPlan) for name in declared_options(kind)]
+)
+def test_the_command_to_repeat_has_the_same_plan(kind: type, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for variable in ("VERSION", "BACKEND", "MODE", "TIMING", "PROXY"):
+        monkeypatch.delenv(f"RMQKIT_{variable}", raising=False)
+    values = {name: other_value(kind, name)}
+    if name in declared_options(NamespaceFaultOptions):
+        values["namespace"] = "staging"
+    plan = TrialPlan(**values) if kind is TrialPlan else TrialPlan()
+    sandbox_plan = SandboxPlan(**values) if kind is SandboxPlan else SandboxPlan()
+    runner = Mock(side_effect=UsageError("parsed"))
+    monkeypatch.setattr("rmqkit.cli.run.CommandRunner", runner)
+
+    line = repeat_command(["sh", "-c", "a b"], plan, sandbox_plan, fault=plan.faults or "none")
+    main(shlex.split(line)[1:])
+
+    parsed = runner.call_args.kwargs
+    assert parsed["argv"] == ["sh", "-c", "a b"]
+    assert parsed["sandbox_plan"] == sandbox_plan
+    assert parsed["plan"] == replace(plan, accept=False)  # or the repetition would hide the failure
 
 
 def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("VERSION", "MODE", "PROXY"):
         monkeypatch.delenv(f"RMQKIT_{name}", raising=False)
-    modes = [SandboxPlan().settings([fault]).mode for fault in (Busy(), NameServerKill(), Kill())]
+    modes = [SandboxPlan().settings(fault).mode for fault in (Busy(), NameServerKill(), Kill())]
     assert modes == ["single", "single", "dledger"]
     assert [SandboxPlan(proxy=proxy).settings().version for proxy in (False, True)] == ["4.9.7", "5.5.1"]
     monkeypatch.setenv("RMQKIT_VERSION", "4.9.8")

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import copy
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import cache, partial
 from pathlib import PurePosixPath
 
 from rmqkit.client.broker import BrokerClient
@@ -15,7 +13,6 @@ from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend
 from rmqkit.cluster.backends.kubernetes.safety import NO_CONSENT
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import PeerSet, discover
 from rmqkit.errors import (
     ClusterError,
@@ -86,10 +83,6 @@ def attach_namespace(
             timeout_s=settings.timeout_s,
             read_only_reason="" if allow_faults else NO_CONSENT,
         )
-        if pool.security.tunnel is not None:
-            # An interceptor of its own, so that message faults do not hit these clients.
-            relay = partial(intercept, copy.copy(cluster), stable_address=False)
-            cluster.forward = cache(lambda: stack.enter_context(relay()).namesrv_addr)
         if allow_faults:
             cluster.wait_ready()
         yield cluster

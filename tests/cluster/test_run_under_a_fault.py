@@ -1,0 +1,52 @@
+"""One quick ``rmqkit run`` that needs only Python. tests/services has the others."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from rmqkit.cli import main
+
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+
+ORDER_DESK = """
+import os, pathlib, sys
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.transport.pool import ChannelPool
+
+with ChannelPool() as pool:
+    outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]]).send("orders", b"tea", timeout_s=30)
+if not isinstance(outcome, Acknowledged):
+    report = pathlib.Path("TEST-desk.xml")
+    if report.exists():
+        sys.exit(7)
+    report.write_text('<testcase classname="Desk" name="keepsOrders"><failure message="lost"/></testcase>')
+    print("FAILED test_desk.py::test_order - lost")
+"""
+"""It does not repeat a refused send. It reports that with failed tests first, and then only with its exit code."""
+
+
+def test_a_service_that_loses_an_order_fails(
+    rmq_version: str,
+    pytestconfig: pytest.Config,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    options = ["--version", rmq_version, "--mode", "single", "--topic", "orders", "--faults", "busy", "--json"]
+    if backend := pytestconfig.getoption("--rmq-backend"):
+        options += ["--backend", backend]
+
+    code = main(["run", *options, "--", sys.executable, "-c", ORDER_DESK])
+
+    result = json.loads(capsys.readouterr().out)
+    assert (code, result["reason"]) == (1, "your tests fail under 1 of 1 fault")
+    baseline, busy = result["trials"]
+    assert baseline["status"] == "PASSED"
+    assert busy["new_failures"] == ["Desk.keepsOrders", "test_desk.py::test_order", "(exit-code)"]
+    assert [attempt["hits"] for attempt in busy["attempts"]] == [1, 1]

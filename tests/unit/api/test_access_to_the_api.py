@@ -1,0 +1,59 @@
+"""Who can use the HTTP API. No request here reaches a broker, so the sandbox is a stub."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+import requests
+
+from rmqkit.api import ApiServer, serve_api
+from rmqkit.errors import PortInUseError
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/http-api.md"
+DOCUMENTED = set(re.findall(r"^\| `([A-Z]+) (\S+)`", PAGE.read_text(), re.MULTILINE))
+
+
+def stub_sandbox() -> Mock:
+    return Mock(cluster=Mock(timeout_s=60))
+
+
+@pytest.fixture(scope="module")
+def api() -> Iterator[ApiServer]:
+    with serve_api(stub_sandbox()) as server:
+        yield server
+
+
+def status_of(api: ApiServer, method: str, path: str, authorization: str | None) -> int:
+    return requests.request(method, api.url + path, headers={"Authorization": authorization}, timeout=60).status_code
+
+
+def test_every_request_is_documented(api: ApiServer) -> None:
+    answer = requests.get(f"{api.url}/openapi.json", headers={"Authorization": f"Bearer {api.token}"}, timeout=60)
+    paths = answer.json()["paths"] | {"/openapi.json": ["get"]}
+    assert {(method.upper(), path.replace("fault_id", "id")) for path in paths for method in paths[path]} == DOCUMENTED
+    faults = {each["title"]: each for each in answer.json()["components"]["schemas"]["NewFault"]["anyOf"]}
+    assert faults["busy"]["properties"]["times"]["type"] == "integer"
+
+
+def test_every_request_needs_the_token(api: ApiServer) -> None:
+    wrong = (None, "Bearer", "Bearer é", f"Bearer {api.token[:-1]}", f"Bearer {api.token}0", f"Basic {api.token}")
+    assert {status_of(api, method, path, header) for method, path in DOCUMENTED for header in wrong} == {401}
+    assert status_of(api, "POST", "/reset", f"Bearer {api.token}") == 200
+
+
+def test_each_server_has_its_own_token(api: ApiServer) -> None:
+    with serve_api(stub_sandbox()) as other:
+        assert status_of(other, "POST", "/reset", f"Bearer {api.token}") == 401
+
+
+def test_the_api_has_its_port_only_on_loopback(api: ApiServer) -> None:
+    port = int(api.url.rpartition(":")[2])
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", port))
+    with pytest.raises(PortInUseError), serve_api(stub_sandbox(), port=port):
+        pass

@@ -15,7 +15,9 @@ WITH changes AS (
 members AS (
   SELECT client_group, connection, address, any_value(client) AS client, min(at_ns) AS joined_ns,
     coalesce(max(at_ns) FILTER (kind = 'leave'), 9e18::BIGINT) AS left_ns,
-    list(detail ORDER BY seq) FILTER (detail <> '') AS subscriptions
+    list((is_broadcast, subscription) ORDER BY seq) FILTER (subscription <> '') AS subscriptions,
+    arg_max(is_broadcast, seq) FILTER (subscription <> '') AS is_broadcast,
+    arg_max(if(is_broadcast, 'broadcast of ', '') || subscription, seq) FILTER (subscription <> '') AS description
   FROM changes GROUP BY client_group, connection, address, stay),
 pairs AS (
   SELECT a.client_group, a, b FROM members a JOIN members b USING (client_group, address)
@@ -44,7 +46,7 @@ CLIENT_RULES = (
         f"""{_MEMBER_PAIRS}
         -- Two members never had the same subscription. While they start, they may have different parts of it.
         SELECT DISTINCT client_group AS about,
-          unnest([a.client || ': ' || a.subscriptions[-1], b.client || ': ' || b.subscriptions[-1]]) AS example
+          unnest([a.client || ': ' || a.description, b.client || ': ' || b.description]) AS example
         FROM pairs WHERE NOT list_has_any(a.subscriptions, b.subscriptions)
         """,
         text="the members of {about} have different subscriptions, so some messages reach none of them",
@@ -56,7 +58,7 @@ CLIENT_RULES = (
         f"""{_MEMBER_PAIRS}
         -- Two members that divide the queues have the same client id.
         SELECT DISTINCT client_group AS about, a.client AS example
-        FROM pairs WHERE a.client = b.client AND a.subscriptions[-1] NOT LIKE 'broadcast of %'
+        FROM pairs WHERE a.client = b.client AND NOT a.is_broadcast
         """,
         text="two members of {about} have the same client id, so both read the same queues and nobody reads the others",
         advice="give each process its own instance name",
@@ -120,7 +122,7 @@ CLIENT_RULES = (
         """
         -- No send of a body was answered with SEND_OK. Ids cannot be compared, because a retry may have a new one.
         SELECT topic AS about, arg_max(label, seq) AS example FROM client_events
-        WHERE kind = 'send' AND detail <> 'one-way' GROUP BY topic, checksum HAVING bool_and(code <> 0)
+        WHERE kind = 'send' AND NOT is_oneway GROUP BY topic, checksum HAVING bool_and(code <> 0)
         """,
         text="{count:message} to {about} never got SEND_OK",
     ),

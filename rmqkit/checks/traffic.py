@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass, fields, replace
 from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, History, execute, open_database
+from rmqkit.history import NO_ANSWER, ClientEvent, Decision, EventKind, History, execute, open_database
 from rmqkit.protocol.codes import response_name
 
 
@@ -30,11 +30,12 @@ class Traffic:
 
 _TRAFFIC = """
 SELECT count(*) > 0, count(*) FILTER (kind = 'send'), count(*) FILTER (kind = 'deliver'),
-  count(*) FILTER (kind = 'send-back' AND detail = ''), count(*) FILTER (kind = 'send' AND detail = 'half'),
-  count(*) FILTER (kind = 'end-transaction' AND detail = 'commit'),
+  count(*) FILTER (kind = 'send-back' AND NOT is_pop AND NOT as_new_message),
+  count(*) FILTER (kind = 'send' AND is_half),
+  count(*) FILTER (kind = 'end-transaction' AND decision = 'commit'),
   EXISTS (
-    SELECT client_group FROM client_events WHERE kind = 'deliver' AND detail = ''
-    INTERSECT SELECT client_group FROM client_events WHERE kind = 'subscribe' AND detail NOT LIKE 'broadcast of %'),
+    SELECT client_group FROM client_events WHERE kind = 'deliver' AND NOT is_pop
+    INTERSECT SELECT client_group FROM client_events WHERE kind = 'subscribe' AND NOT is_broadcast),
   ARRAY(
     SELECT topic FROM client_events WHERE kind = 'send'
     EXCEPT SELECT topic FROM client_events WHERE kind = 'deliver' ORDER BY topic)
@@ -70,7 +71,7 @@ class Trace:
     def as_dict(self) -> dict[str, Any]:
         """Return plain values for JSON."""
         message = {"message_id": self.message_id, "topic": self.topic, "keys": self.keys, "body": self.body}
-        shown = ("kind", "client", "client_group", "topic", "queue", "offset", "attempt", "code", "fault", "detail")
+        shown = ("kind", "client", "client_group", "topic", "queue", "offset", "attempt", "code", "fault")
         events = [
             {"at_s": self._seconds(event), "text": describe_event(event), **{key: values[key] for key in shown}}
             for event, values in zip(self.events, map(asdict, self.events), strict=True)
@@ -84,21 +85,45 @@ class Trace:
 def describe_event(event: ClientEvent) -> str:
     """Return an event of a trace as a sentence."""
     group = event.client_group
-    answer = "no answer" if event.code == NO_ANSWER else f"answer {response_name(event.code)}" if event.code else ""
-    place = f"as a {event.detail} message" if event.detail else f"in queue {event.queue} at offset {event.offset}"
-    stored = f"stored {place}" if event.offset >= 0 else "not stored" if event.fault else ""
+    answer = _describe_answer(event.code)
     parts = {
-        "send": (f"sent by {group}", stored, answer),
-        "late-answer": (f"the answer to the send reached {group}",),
-        "deliver": (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
-        "commit": (f"committed by {group}",),
-        "ack": (f"acknowledged by {group}", answer),
-        "send-back": (f"failed in {group}", f"sent back {event.detail}".rstrip(), answer),
-        "dead-letter": (f"moved to the dead-letter topic of {group}",),
-        "end-transaction": (f"transaction ended by {group}: {event.detail}", "lost" if answer else ""),
-        "check-back": (f"checked back with {group}",),
+        EventKind.SEND: (f"sent by {group}", _describe_storage(event), answer),
+        EventKind.LATE_ANSWER: (f"the answer to the send reached {group}",),
+        EventKind.DELIVER: (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
+        EventKind.COMMIT: (f"committed by {group}",),
+        EventKind.ACK: (f"acknowledged by {group}", answer),
+        EventKind.SEND_BACK: (f"failed in {group}", _describe_send_back(event), answer),
+        EventKind.DEAD_LETTER: (f"moved to the dead-letter topic of {group}",),
+        EventKind.END_TRANSACTION: (f"transaction ended by {group}: {event.decision}", "lost" if event.code else ""),
+        EventKind.CHECK_BACK: (f"checked back with {group}",),
     }.get(event.kind, (event.kind,))
-    return ", ".join(filter(None, parts)) + (f" [{event.fault}]" if event.fault else "")
+    text = ", ".join(filter(None, parts))
+    return f"{text} [{event.fault}]" if event.fault else text
+
+
+def _describe_answer(code: int) -> str:
+    if code == NO_ANSWER:
+        return "no answer"
+    return f"answer {response_name(code)}" if code else ""
+
+
+def _describe_storage(send: ClientEvent) -> str:
+    if send.offset < 0:
+        return "not stored" if send.fault else ""
+    if send.is_half:
+        return "stored as a half message"
+    if send.is_delayed:
+        return "stored as a delayed message"
+    return f"stored in queue {send.queue} at offset {send.offset}"
+
+
+def _describe_send_back(event: ClientEvent) -> str:
+    if event.is_pop:
+        return "sent back through the proxy"
+    if event.as_new_message:
+        return "sent back as a new message"
+    with_known_bugs = {"GO": "sent back by a Go client", "CPP": "sent back by a C++ client"}
+    return with_known_bugs.get(event.language, "sent back")
 
 
 _COLUMNS = ", ".join("queue_offset" if item.name == "offset" else item.name for item in fields(ClientEvent))
@@ -115,7 +140,7 @@ own AS (
 commits AS (
   SELECT first_seq, min(later.seq) AS seq
   FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)
-  WHERE own.kind = 'deliver' AND own.fault = '' AND later.kind = 'commit'
+  WHERE own.kind = 'deliver' AND NOT own.is_copy AND later.kind = 'commit'
     AND later.seq > own.seq AND later.queue_offset > own.queue_offset
   GROUP BY first_seq, own.seq)
 SELECT first_seq, {_COLUMNS}
@@ -136,7 +161,12 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
         rows = execute(db, _TRACES, {"topic": topic or "", "pattern": pattern, "limit": limit})
     found = []
     for _, group in groupby(rows, key=itemgetter(0)):
-        events = tuple(ClientEvent(*row[1:]) for row in group)
+        events = tuple(_event_of(row[1:]) for row in group)
         first = events[0]
         found.append(Trace(first.message_id, first.topic, first.keys, first.body, events, history.start_ns))
     return found
+
+
+def _event_of(row: tuple[Any, ...]) -> ClientEvent:
+    event = ClientEvent(*row)
+    return replace(event, kind=EventKind(event.kind), decision=Decision(event.decision))

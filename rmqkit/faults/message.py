@@ -13,11 +13,15 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
+from rmqkit.history import Decision
 from rmqkit.interceptor.addresses import RouteQuery
-from rmqkit.interceptor.consumers import Delivery, OffsetQuery, Pull, SendBack
-from rmqkit.interceptor.exchange import Exchange, Trigger
+from rmqkit.interceptor.consumers import OffsetQuery, Pull
+from rmqkit.interceptor.deliveries import Delivery
+from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import EndTransaction, Send
+from rmqkit.interceptor.retries import SendBack
 from rmqkit.interceptor.server import Interceptor
+from rmqkit.interceptor.triggers import Trigger
 from rmqkit.protocol.codes import ResponseCode
 
 
@@ -46,7 +50,10 @@ class MessageFault(Fault):
 
     @abc.abstractmethod
     def hit(self, exchange: Any, /) -> None:
-        """Handle a request of the type ``subject``. This runs in the interceptor's thread, and must not block."""
+        """Handle a request of the type ``subject``. The interceptor counts the hit.
+
+        This runs in the interceptor's thread, and must not block; to wait, use ``exchange.call_later``.
+        """
 
     def can_hit(self, _exchange: Any, /) -> bool:
         """Return whether a request of the type ``subject`` counts."""
@@ -164,7 +171,7 @@ class DeliverConcurrently(ConsumerFault):
     )
 
     def hit(self, delivery: Delivery, /) -> None:
-        delivery.deliver(with_copies=True)
+        delivery.deliver_with_copies()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -266,7 +273,7 @@ class Busy(ProducerFault):
     times: int = 3
 
     def trigger(self) -> Trigger:
-        return replace(MessageFault.trigger(self), identify=lambda send: send.fields.messages[0]["checksum"])
+        return replace(MessageFault.trigger(self), follows_first_message=True)
 
     def hit(self, send: Send, /) -> None:
         send.answer(ResponseCode.SYSTEM_BUSY, "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while")
@@ -347,7 +354,7 @@ class LostCommit(ProducerFault):
         return cls() if traffic.committed_transactions else None
 
     def can_hit(self, end: EndTransaction, /) -> bool:
-        return end.decision == "commit" and end.half is not None and not end.answers_check
+        return end.decision is Decision.COMMIT and end.half is not None and not end.answers_check
 
     def hit(self, end: EndTransaction, /) -> None:
         end.lose()
@@ -419,7 +426,7 @@ class NoOffset(ConsumerFault):
         return cls() if traffic.divides_queues else None
 
     def can_hit(self, query: OffsetQuery, /) -> bool:
-        return not query.topic.startswith(RETRY_PREFIX) and query.progress.hidden_by not in query.shared.triggers
+        return not query.topic.startswith(RETRY_PREFIX) and not query.was_hidden
 
     def hit(self, query: OffsetQuery, /) -> None:
         query.hide_offset()

@@ -9,7 +9,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from typing import Any
 
 from rmqkit.errors import MachineError, UsageError
@@ -174,9 +174,38 @@ NO_ANSWER = -1
 """The :attr:`ClientEvent.code` of a request that was not answered."""
 
 
+class EventKind(StrEnum):
+    """What a client did. docs/message-faults.md describes the values."""
+
+    ROUTE = "route"
+    SEND = "send"
+    LATE_ANSWER = "late-answer"
+    END_TRANSACTION = "end-transaction"
+    CHECK_BACK = "check-back"
+    SUBSCRIBE = "subscribe"
+    LEAVE = "leave"
+    START = "start"
+    DELIVER = "deliver"
+    COMMIT = "commit"
+    ACK = "ack"
+    SEND_BACK = "send-back"
+    DEAD_LETTER = "dead-letter"
+    HIT = "hit"
+    REJECTED = "rejected"
+
+
+class Decision(StrEnum):
+    """How a producer ended a transaction."""
+
+    NONE = ""
+    COMMIT = "commit"
+    ROLLBACK = "rollback"
+    UNKNOWN = "unknown"
+
+
 @dataclass(frozen=True, slots=True)
 class ClientEvent:
-    """Something that the interceptor saw a client do. docs/message-faults.md lists the values of ``kind``.
+    """Something that the interceptor saw a client do.
 
     * ``connection`` numbers the connections to the interceptor, and ``address`` is where this one was made.
     * ``client`` is the client id, if the connection had a heartbeat. ``client_group`` is a producer or consumer group.
@@ -185,10 +214,11 @@ class ClientEvent:
     * ``code`` is the response code that the client got, or :data:`NO_ANSWER`.
     * ``reached``, of a commit, is the highest offset that the group had reached or looked up; -1 if it is unknown.
     * ``fault`` is the message fault that caused or changed the event.
+    * ``detail`` is a text for people. Nothing may depend on its wording.
     """
 
     at_ns: int
-    kind: str
+    kind: EventKind
     connection: int = 0
     client: str = ""
     client_group: str = ""
@@ -206,6 +236,24 @@ class ClientEvent:
     detail: str = ""
     address: str = ""
     reached: int = -1
+    # Of a send:
+    is_half: bool = False
+    is_delayed: bool = False
+    is_oneway: bool = False
+    # Of the end of a transaction:
+    decision: Decision = Decision.NONE
+    # Of a member that subscribes:
+    subscription: str = ""
+    """The topics and their filters in a canonical form, which is the same for equal subscriptions."""
+    is_broadcast: bool = False
+    # Of a delivery or a send-back:
+    is_copy: bool = False
+    is_pop: bool = False
+    """Whether RocketMQ's proxy acted for a gRPC client."""
+    as_new_message: bool = False
+    """Whether the client sent a failed message to the retry topic itself."""
+    language: str = ""
+    """The LanguageCode in the header of a send-back, such as JAVA, GO or CPP."""
 
 
 def driver_of(sender: str) -> str:

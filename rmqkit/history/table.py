@@ -25,7 +25,7 @@ from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import Enum, IntEnum
 from functools import cache, lru_cache
 from operator import attrgetter
 from pathlib import Path
@@ -133,7 +133,7 @@ class Part:
 
 
 class Table(Generic[Record]):
-    """All records of one type: a dataclass whose fields are ``str``, ``int``, ``bool`` or an ``IntEnum`` from 0 on.
+    """All records of one type: a dataclass of ``str``, ``int``, ``bool``, ``StrEnum``, and ``IntEnum`` from 0 on.
 
     Any number of threads may append and read at the same time.
     """
@@ -144,7 +144,7 @@ class Table(Generic[Record]):
         self._record: type[Record] = record
         self._storage = storage
         self._types = get_type_hints(record)
-        self._enums = [(at, kind) for at, kind in enumerate(self._types.values()) if issubclass(kind, IntEnum)]
+        self._enums = [(at, kind) for at, kind in enumerate(self._types.values()) if issubclass(kind, Enum)]
         self._values = attrgetter(*self._types)
         self._rows: list[tuple[Any, ...]] = []
         """The rows that are newer than those of the files."""
@@ -197,9 +197,10 @@ class Table(Generic[Record]):
         yield from (self._record(*row) for row in rows if ids is None or row[id_column] in ids)
 
     def _record_of(self, row: tuple[Any, ...]) -> Record:
+        values = list(row)
         for at, kind in self._enums:
-            row = (*row[:at], kind[row[at]], *row[at + 1 :])
-        return self._record(*row)
+            values[at] = kind[row[at]] if issubclass(kind, IntEnum) else kind(row[at])
+        return self._record(*values)
 
     # -- Files
 
@@ -277,7 +278,7 @@ class Table(Generic[Record]):
         import nanoarrow as na  # noqa: PLC0415 - slow to import
 
         def column(kind: type, values: Sequence[Any]) -> Any:
-            if kind is not str:
+            if not issubclass(kind, str):
                 return na.c_array(array("q", values), na.int64())
             return na.c_array(values if "".join(values).isascii() else map(escape_surrogates, values), na.string())
 

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame
-from rmqkit.interceptor.exchange import Exchange, Queue, Shared, Trigger
+from rmqkit.interceptor.exchange import Exchange, Queue, Shared
 from rmqkit.protocol.bodies import READ_PERMISSION, WRITE_PERMISSION, parse_cluster_info, parse_route
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -27,11 +28,12 @@ def with_own_routes(answer: Frame, endpoints: Sequence[Endpoint]) -> Frame:
     by_server = {server.encode(): endpoint for endpoint in endpoints for server in endpoint.servers}
 
     def replace(table: re.Match[bytes]) -> bytes:
-        entries = {
-            quote + (b"0" if endpoint.is_stable else broker_id) + quote: endpoint.address.encode()
-            for quote, broker_id, server in _ENTRY.findall(table[2])
-            if (endpoint := by_server.get(server))
-        }
+        entries = {}
+        for quote, broker_id, server in _ENTRY.findall(table[2]):
+            endpoint = by_server.get(server)
+            if endpoint is not None:
+                own_id = b"0" if endpoint.is_stable else broker_id
+                entries[quote + own_id + quote] = endpoint.address.encode()
         return b"%s{%s}" % (table[1], b",".join(b'%s:"%s"' % entry for entry in entries.items()))
 
     return answer.changed(body=_ADDRESS_TABLE.sub(replace, answer.command.body))
@@ -39,14 +41,16 @@ def with_own_routes(answer: Frame, endpoints: Sequence[Endpoint]) -> Frame:
 
 def with_own_store_host(frame: Frame, endpoint: Endpoint) -> Frame:
     """Replace the address in the stored messages of a frame. The C++ client sends failed messages back to it."""
-    if not (body := frame.command.body):
+    body = frame.command.body
+    if not body:
         return frame
     return frame.changed(body=replace_store_host(body, endpoint.packed))
 
 
 def with_own_ids(answer: Frame, endpoint: Endpoint) -> Frame:
     """Replace the address in the ids of a send's answer. Java's ``viewMessage`` connects to it."""
-    if not (ids := answer.command.ext.get("msgId")):
+    ids = answer.command.ext.get("msgId")
+    if not ids:
         return answer
     host = endpoint.packed.hex().upper()
     return answer.with_ext(msgId=",".join(host + one[-16:] for one in ids.split(",")))
@@ -73,8 +77,9 @@ class RouteQuery(ClusterQuery):
         super().__init__(shared, connection, request)
         self.topic = self.ext["topic"]
 
-    def find_trigger(self) -> Trigger | None:
-        return None if self.topic in self.shared.server_names else super().find_trigger()
+    @property
+    def is_internal(self) -> bool:
+        return super().is_internal or self.topic in self.shared.server_names
 
     def proceed(self) -> None:
         self.forward(self._on_route)
@@ -89,15 +94,15 @@ class RouteQuery(ClusterQuery):
     def reply(self, answer: Frame) -> None:
         if answer.command.code == ResponseCode.SUCCESS:
             route = parse_route(answer.command.body)
-            self.shared.server_names.update(*((broker.cluster, broker.name) for broker in route.brokers))
+            for broker in route.brokers:
+                self.shared.server_names |= {broker.cluster, broker.name}
             self.shared.queues[self.topic] = [
                 Queue(data.broker_name, self.topic, number)
                 for data in route.queues
                 if data.is_readable
                 for number in range(data.read_queues)
             ]
-        if self.topic not in self.shared.server_names:
-            self.record("route", code=answer.command.code, fault=self.record_hit(self.trigger))
+        self.record(EventKind.ROUTE, code=answer.command.code, fault=self.fault)
         super().reply(answer)
 
 

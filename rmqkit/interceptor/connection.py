@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from rmqkit.errors import WireError
 from rmqkit.history import NO_ANSWER
 from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like
+from rmqkit.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like, sender_header
 
 MAX_WAITING_BYTES: Final = 256 << 20
 """The memory that the unanswered requests of one connection may take."""
@@ -32,6 +32,11 @@ class Frame(NamedTuple):
     @classmethod
     def of(cls, command: Command) -> Frame:
         return cls(command, encode(command))
+
+    @property
+    def language(self) -> str:
+        """The sender's LanguageCode, such as JAVA, GO or CPP; empty if the header has none."""
+        return str(sender_header(self.raw).get("language", ""))[:20]
 
     def changed(self, **fields: Any) -> Frame:
         """Return a copy in which fields of the :class:`Command` are replaced."""
@@ -102,7 +107,8 @@ class Connection:
         self.is_open = True
         self.has_server = False
         self._to_server: Write = _discard
-        self._client_frames, self._server_frames = _FrameReader(), _FrameReader()
+        self._client_frames = _FrameReader()
+        self._server_frames = _FrameReader()
         self._waiting: dict[int, tuple[Frame, OnAnswer]] = {}
         self._waiting_bytes = 0
         self._own_numbers = count(-1, -1)  # clients count upwards
@@ -114,7 +120,7 @@ class Connection:
                 raise WireError(f"the client sent more while {len(self._waiting)} of its requests had no answer")
             if not frame.command.is_response:
                 yield frame
-            elif frame.command.opaque >= 0:
+            elif frame.command.opaque >= 0:  # the others answer requests of the interceptor
                 self._to_server(frame.raw)
 
     def from_server(self, data: bytes) -> Iterator[Frame]:
@@ -142,7 +148,8 @@ class Connection:
 
     def server_connected(self, to_server: Write) -> None:
         """Use a new connection to the server. A new master first gets the last heartbeat, or it would refuse pulls."""
-        self._to_server, self._server_frames = to_server, _FrameReader()
+        self._to_server = to_server
+        self._server_frames = _FrameReader()
 
         def begin(_answer: Frame | None = None) -> None:
             self.has_server = self._to_server is to_server
@@ -154,12 +161,14 @@ class Connection:
 
     def server_lost(self) -> None:
         """Fail the requests that wait for the server, and all further ones until :meth:`server_connected`."""
-        self._to_server, self.has_server = _discard, False
+        self._to_server = _discard
+        self.has_server = False
         for request, _ in list(self._waiting.values()):
             self._on_answer(self._failure(request))
 
     def close(self) -> None:
-        self.to_client, self.is_open = _discard, False
+        self.to_client = _discard
+        self.is_open = False
         self.server_lost()
 
     def _send(self, request: Frame, then: OnAnswer) -> None:
@@ -171,7 +180,8 @@ class Connection:
             self._waiting_bytes += len(request.raw) + _BYTES_PER_REQUEST
 
     def _on_answer(self, answer: Frame) -> None:
-        if waiting := self._waiting.pop(answer.command.opaque, None):
+        waiting = self._waiting.pop(answer.command.opaque, None)
+        if waiting is not None:
             request, then = waiting
             self._waiting_bytes -= len(request.raw) + _BYTES_PER_REQUEST
             then(answer)

@@ -1,23 +1,19 @@
-"""The requests of consumers: pulls, offsets, lists of members and send-backs."""
+"""The requests of consumers: pulls, offsets and lists of members."""
 
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
-from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.errors import DamagedMessageError
-from rmqkit.interceptor.addresses import with_own_ids, with_own_store_host
+from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
-from rmqkit.interceptor.exchange import Exchange, Queue, Trigger, is_internal, parse_int
-from rmqkit.interceptor.groups import ConsumerGroups, Copy, Rewind
-from rmqkit.interceptor.producers import SendFields, message_fields
+from rmqkit.interceptor.deliveries import Delivery, Record, body_of
+from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
+from rmqkit.interceptor.groups import ConsumerGroups, Copies, Delivered, Rewind, identity_of
 from rmqkit.protocol.bodies import parse_consumer_ids
 from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.frames import sender_header
-from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
 
 COMMIT_TIMEOUT_S: Final = 10.0
 """How long a copy waits for the commit of its original. It holds up its queue meanwhile."""
@@ -26,23 +22,8 @@ _WITHOUT_COMMIT_S: Final = 0.3
 _REFUSAL_S: Final = 0.2
 """A broker that has not refused a pull after this time is waiting for messages."""
 _HAS_COMMIT: Final = 1  # PullSysFlag
-_FIRST_LEVEL: Final = "1"
-"""The delay level of every retry: 1 s, instead of 10 s to 2 h."""
-_DEFAULT_MAX_RETRIES: Final = 16
-_IS_CPP: Final = re.compile(rb'"language"\s*:\s*"CPP"')
 _INVENTED_MEMBERS: Final = [f"!rebalance-{number:03}" for number in range(256)]
 """They sort before all real members, and so get all queues."""
-
-
-def fields_of(message: StoredMessage) -> dict[str, Any]:
-    """Return the fields of a ``ClientEvent`` that describe a stored message."""
-    return {
-        "topic": message.topic,
-        "queue": message.queue_id,
-        "offset": message.queue_offset,
-        "attempt": message.reconsume_times + 1,
-        **message_fields(message.stored_body, message.properties, message.sys_flag),
-    }
 
 
 class _QueueExchange(Exchange):
@@ -50,20 +31,27 @@ class _QueueExchange(Exchange):
 
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups.shared, connection, request)
-        self.topic, self.client_group = self.ext["topic"], self.ext["consumerGroup"]
+        self.topic = self.ext["topic"]
+        self.client_group = self.ext["consumerGroup"]
         self.queue = Queue(connection.endpoint.group, self.topic, parse_int(self.ext["queueId"]))
-        self.groups, self.group = groups, groups.get(self.client_group)
+        self.about = {"queue": self.queue.queue}
+        self.groups = groups
+        self.group = groups.get(self.client_group)
         self.progress = self.group.progress(self.queue, connection)
 
     def note_commit(self) -> None:
-        offset, progress = parse_int(self.ext["commitOffset"]), self.progress
-        if offset not in (progress.committed, -1):
-            progress.committed = offset
-            reached = max(progress.reached, self.groups.looked_up.get(self.queue, 0)) if progress.position >= 0 else -1
-            self.record("commit", queue=self.queue.queue, offset=offset, reached=reached)
-            if progress.doubled_at is not None and offset >= progress.delivered_end:
-                self.group.allow_for_copy(self.shared.clock.time() - progress.doubled_at)
-                progress.doubled_at = None
+        progress = self.progress
+        offset = parse_int(self.ext["commitOffset"])
+        if offset in (progress.committed, -1):
+            return
+        progress.committed = offset
+        reached = -1
+        if progress.position >= 0:
+            reached = max(progress.reached, self.groups.looked_up.get(self.queue, 0))
+        self.record(EventKind.COMMIT, queue=self.queue.queue, offset=offset, reached=reached)
+        if progress.doubled_at is not None and not progress.is_handling:
+            self.group.allow_for_copy(self.shared.clock.time() - progress.doubled_at)
+            progress.doubled_at = None
 
 
 class Commit(_QueueExchange):
@@ -77,9 +65,13 @@ class Commit(_QueueExchange):
 class OffsetQuery(_QueueExchange):
     """A request for a group's stored offset. A member sends it when it gets a queue."""
 
+    @property
+    def was_hidden(self) -> bool:
+        """Whether a fault that is still active has hidden this offset before."""
+        return self.progress.hidden_by in self.shared.triggers
+
     def hide_offset(self) -> None:
         self.progress.hidden_by = self.trigger
-        self.record_hit(self.trigger, queue=self.queue.queue)
         self.answer(ResponseCode.QUERY_NOT_FOUND, "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first")
 
     def reply(self, answer: Frame) -> None:
@@ -89,7 +81,9 @@ class OffsetQuery(_QueueExchange):
             offset = int(answer.command.ext["offset"])
             if progress.rewind:
                 progress.rewind.is_known = True
-                offset = progress.position = progress.committed = min(offset, progress.rewind.offset)
+                offset = min(offset, progress.rewind.offset)
+                progress.position = offset
+                progress.committed = offset
                 answer = answer.with_ext(offset=str(offset))
             progress.reached = max(progress.reached, offset)
         super().reply(answer)
@@ -131,38 +125,6 @@ def _with_members(answer: Frame, client_ids: Iterable[str]) -> Frame:
     return answer.changed(code=int(ResponseCode.SUCCESS), remark="", body=body)
 
 
-class Delivery(Exchange):
-    """A request for messages. Triggers count the messages in its answer, and get it with those that they took."""
-
-    can_rebalance = False
-    taken: list[tuple[StoredMessage, bytes]]
-    """The messages that the trigger took, with their records."""
-
-    def begin(self) -> None:
-        self.proceed()
-
-    def offer(self, messages: list[tuple[StoredMessage, bytes]]) -> None:
-        """Hand the messages to the first trigger that takes any of them, or else to the client.
-
-        Retries are left out, or a message that always fails would double with each of them.
-        """
-        for trigger in () if is_internal(self.topic) else reversed(self.shared.triggers):
-            self.taken = [item for item in messages if not item[0].reconsume_times and trigger.takes(self)]
-            if self.taken:
-                self.trigger = trigger
-                trigger.action(self)
-                return
-        self.deliver()
-
-    def deliver(self, *, with_copies: bool = False) -> None:
-        """Pass the messages to the client; ``with_copies``, those that were taken twice."""
-        raise NotImplementedError
-
-    def deliver_again_later(self) -> None:
-        """Pass the messages to the client, and those that were taken again once it has finished them."""
-        raise NotImplementedError
-
-
 class Pull(Delivery, _QueueExchange):
     """A pull of one queue. A push consumer sends the next one at once, with its commit, and the broker holds it."""
 
@@ -175,177 +137,148 @@ class Pull(Delivery, _QueueExchange):
         if self.ext.get("subVersion", "") == self.progress.unknown_version and not self.is_signed:
             self.request = request.with_ext(subVersion="0")
         previous = self.progress.pulls.get(connection)
-        self._accepted_at = self._clock.time() + (0 if previous and previous.is_accepted else _REFUSAL_S)
+        self._accepted_at = self._clock.time()
+        if previous is None or not previous.is_accepted:
+            self._accepted_at += _REFUSAL_S
 
     @property
     def is_accepted(self) -> bool:
         return self._accepted_at <= self._clock.time()
 
+    @property
+    def can_rebalance(self) -> bool:
+        return bool(self.group.members) and not self.group.is_broadcast and not self.group.is_rebalancing
+
+    @property
+    def _since_delivery_s(self) -> float:
+        return self._clock.time() - self.progress.delivered_at
+
+    # -- The request
+
     def proceed(self) -> None:
+        self._note_position()
+        copies = self.progress.copies
+        if copies is not None and copies.next_offset == self._offset:
+            if self._must_wait(copies):
+                self.call_later(min(0.005 + self._since_delivery_s / 10, 0.1), self.end_wait)
+                return
+            self._deliver_copies(copies)
+        self.progress.copies = None
+        if not self.is_answered:
+            self._ask_broker()
+
+    def end_wait(self) -> None:
+        if not self.is_answered and not self.taken:  # a fault may be holding its messages back
+            self._answer_here(ResponseCode.PULL_NOT_FOUND, "OFFSET_OVERFLOW_ONE")
+
+    def _note_position(self) -> None:
         progress = self.progress
         if progress.has_no_offset:
             progress.has_no_offset = False
-            self.record("start", queue=self.queue.queue, offset=self._offset)
+            self.record(EventKind.START, queue=self.queue.queue, offset=self._offset)
         if progress.rewind and progress.rewind.is_known:
-            self.record_hit(progress.rewind.trigger, queue=self.queue.queue, offset=self._offset)
+            progress.rewind.hit.count()
             progress.rewind = None
-        progress.position, progress.reached = self._offset, max(progress.reached, self._offset)
+        progress.position = self._offset
+        progress.reached = max(progress.reached, self._offset)
         progress.pulls[self.connection] = self
         if int(self.ext["sysFlag"]) & _HAS_COMMIT:
             self.note_commit()
-        is_handling = progress.committed < progress.delivered_end
-        commits_in_pulls = self.group.is_push and not self.group.is_broadcast
-        waited_s = self._clock.time() - progress.delivered_at
-        if (copy := progress.copy) and copy.next_offset == self._offset:
-            timeout_s = COMMIT_TIMEOUT_S if commits_in_pulls else _WITHOUT_COMMIT_S
-            if copy.waits_for_commit and is_handling and waited_s < timeout_s:
-                self._clock.call_later(min(0.005 + waited_s / 10, 0.1), self.end_wait)
-                return
-            self._deliver_copy(copy, handled_s=waited_s)
-        progress.copy = None
-        if self.is_answered:
-            return
-        self.forward(self._on_answer)
-        if is_handling and commits_in_pulls and self._offset >= self.shared.ends.get(self.queue, 0):
-            # In an idle queue, the next commit would take 5 to 10 s.
-            self._clock.call_later(min(0.05 + waited_s / 4, 1.0), self.end_wait)
 
-    def end_wait(self) -> None:
-        if not self.is_answered:
-            self._answer_here(ResponseCode.PULL_NOT_FOUND, "OFFSET_OVERFLOW_ONE")
+    def _must_wait(self, copies: Copies) -> bool:
+        timeout_s = COMMIT_TIMEOUT_S if self.group.commits_in_pulls else _WITHOUT_COMMIT_S
+        return copies.waits_for_commit and self.progress.is_handling and self._since_delivery_s < timeout_s
+
+    def _deliver_copies(self, copies: Copies) -> None:
+        # A message that was sent back comes again anyway.
+        records = [record for record in copies.records if identity_of(record.fields) not in self.group.retrying]
+        if records:
+            self.group.allow_for_copy(self._since_delivery_s)
+            self._note_deliveries(records)
+            self._answer_here(ResponseCode.SUCCESS, "FOUND", body_of(records))
+
+    def _ask_broker(self) -> None:
+        self.forward(self._on_answer)
+        is_idle = self._offset >= self.shared.ends.get(self.queue, 0)
+        if is_idle and self.progress.is_handling and self.group.commits_in_pulls:
+            # In an idle queue, the next commit would take 5 to 10 s.
+            self.call_later(min(0.05 + self._since_delivery_s / 4, 1.0), self.end_wait)
 
     def _answer_here(self, code: int, remark: str, body: bytes = b"") -> None:
         end = max(self._offset, self.shared.ends.get(self.queue, 0))
         offsets = {"nextBeginOffset": self._offset, "minOffset": 0, "maxOffset": end}
         self.answer(code, remark, body=body, suggestWhichBrokerId=0, **offsets)
 
+    # -- The broker's answer
+
     def _on_answer(self, answer: Frame) -> None:
         if self.is_answered:
             return
         if not self.connection.has_server:  # after an error, clients would pause for 3 s
-            self._clock.call_later(0.1, self.end_wait)
+            self.call_later(0.1, self.end_wait)
             return
         if answer.command.code == ResponseCode.SUBSCRIPTION_NOT_LATEST:
             self.progress.unknown_version = self.ext.get("subVersion")
         ext = answer.command.ext
-        self._accepted_at = 0.0 if "nextBeginOffset" in ext else float("inf")
+        is_refused = "nextBeginOffset" not in ext
+        self._accepted_at = float("inf") if is_refused else 0.0
         self.progress.reached = max(self.progress.reached, int(ext.get("nextBeginOffset", -1)))
         self.shared.note_end(self.queue, int(ext.get("maxOffset", 0)))
         try:
-            self._answer = with_own_store_host(answer, self.connection.endpoint)
-            records = split_records(self._answer.command.body)
-            self._messages = [(message, record) for record in records for message in decode_messages(record)]
+            self._read_answer(answer)
         except DamagedMessageError:
             self.reply(answer)
             return
-        self.can_rebalance = bool(self.group.members) and not (self.group.is_broadcast or self.group.is_rebalancing)
-        self.offer(self._messages)
+        self._offer()
 
-    def deliver(self, *, with_copies: bool = False) -> None:
-        answer = self._answer
-        if self._messages:
-            self.progress.delivered_end = self._messages[-1][0].queue_offset + 1
-            self.progress.delivered_at = self._clock.time()
-            self._record_deliveries(self._messages)
-        if with_copies and self.group.is_push:
+    def deliver(self) -> None:
+        self._note_originals()
+        self.reply(self._answer)
+
+    def deliver_with_copies(self) -> None:
+        if self.group.is_push:
             self.progress.doubled_at = self._clock.time()
-        if with_copies and _IS_CPP.search(self.request.raw):  # it handles a whole answer in one thread
-            self._keep_copy(waits_for_commit=False)
-        elif with_copies:
-            self._record_deliveries(self.taken, self.trigger)
-            # Each copy follows its original, so that two threads start on them together.
-            both = sorted([*self._messages, *self.taken], key=lambda item: item[0].queue_offset)
-            answer = answer.changed(body=b"".join(record for _, record in both))
-        self.reply(answer)
-
-    def _keep_copy(self, *, waits_for_commit: bool) -> None:
-        assert self.trigger is not None
-        next_offset = int(self._answer.command.ext["nextBeginOffset"])
-        self.progress.copy = Copy(self.trigger, self.taken, next_offset, waits_for_commit)
+        if self.request.language == "CPP":  # it handles a whole answer in one thread
+            self._keep_copies(waits_for_commit=False)
+            self.deliver()
+            return
+        copies = self._make_copies()
+        self._note_originals()
+        self._note_deliveries(copies)
+        # Each copy follows its original, so that two threads start on them together.
+        both = sorted([*self.records, *copies], key=lambda record: record.message.queue_offset)
+        self.reply(self._answer.changed(body=body_of(both)))
 
     def deliver_again_later(self) -> None:
-        self._keep_copy(waits_for_commit=True)
+        self._keep_copies(waits_for_commit=True)
         self.deliver()
         for pull in self.progress.pulls.values():
             pull.end_wait()
 
     def deliver_and_rebalance(self) -> None:
         """Pass the messages to the client, and take its queues away before its commit of them is stored."""
-        assert self.trigger is not None
+        hit = self.defer_hits()[0]
         self.deliver()
-        self.group.force_rebalance(self.progress, Rewind(self.trigger, self.taken[0][0].queue_offset))
+        self.group.force_rebalance(self.progress, Rewind(hit, self.taken[0].message.queue_offset))
 
-    def _deliver_copy(self, copy: Copy, *, handled_s: float) -> None:
-        # A message that was sent back comes again anyway.
-        if messages := [item for item in copy.messages if _identity(fields_of(item[0])) not in self.group.retrying]:
-            self.group.allow_for_copy(handled_s)
-            self._record_deliveries(messages, copy.trigger)
-            self._answer_here(ResponseCode.SUCCESS, "FOUND", b"".join(record for _, record in messages))
+    def _keep_copies(self, *, waits_for_commit: bool) -> None:
+        next_offset = int(self._answer.command.ext["nextBeginOffset"])
+        self.progress.copies = Copies(self._make_copies(), next_offset, waits_for_commit)
 
-    def _record_deliveries(
-        self, messages: Iterable[tuple[StoredMessage, bytes]], trigger: Trigger | None = None
-    ) -> None:
-        for message, _ in () if is_internal(self.topic) else messages:
-            fields = fields_of(message)
-            self.shared.active_at = self._clock.time()
+    def _note_originals(self) -> None:
+        if self.records:
+            self.progress.delivered_end = self.records[-1].message.queue_offset + 1
+            self.progress.delivered_at = self._clock.time()
+            self._note_deliveries(self.records)
+
+    def _note_deliveries(self, records: Iterable[Record]) -> None:
+        if self.is_internal:
+            return
+        self.shared.active_at = self._clock.time()
+        for record in records:
+            message = record.message
             topic = message.properties.get("RETRY_TOPIC", message.topic)
-            self.groups.delivered[self.queue.broker_group, message.physical_offset] = topic, fields
+            self.groups.delivered[self.queue.broker_group, message.physical_offset] = Delivered(topic, record.fields)
             if message.reconsume_times:
-                self.group.retrying.pop(_identity(fields), None)
-            self.record("deliver", fault=self.record_hit(trigger, **fields), **fields)
-
-
-def _identity(fields: dict[str, Any]) -> tuple[str, int]:
-    return fields["message_id"], fields["checksum"]
-
-
-class _Retry(Exchange):
-    """A request to deliver a message again because its handler failed. After the last one, it is a dead letter."""
-
-    _groups: ConsumerGroups
-    _message: dict[str, Any]
-    _is_last: bool
-    _detail = ""
-
-    def reply(self, answer: Frame) -> None:
-        fault = self.record_hit(self.trigger, **self._message)
-        self.record("send-back", code=answer.command.code, fault=fault, detail=self._detail, **self._message)
-        if answer.command.code == ResponseCode.SUCCESS:
-            if self._is_last:
-                self.record("dead-letter", **self._message)
-            elif self._message:
-                self._groups.get(self.client_group).retrying[_identity(self._message)] = None
-        super().reply(with_own_ids(answer, self.connection.endpoint))
-
-
-class SendBack(_Retry):
-    """The usual request for a retry. It names the message by its position in the log."""
-
-    def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
-        super().__init__(groups.shared, connection, request)
-        self._groups, self.client_group = groups, self.ext["group"]
-        language = str(sender_header(request.raw).get("language"))
-        self._detail = {"GO": "by a Go client", "CPP": "by a C++ client"}.get(language, "")  # both have known bugs
-        position = connection.endpoint.group, int(self.ext["offset"])
-        self.topic, self._message = groups.delivered.get(position, (self.ext.get("originTopic", ""), {}))
-        level, limit = int(self.ext["delayLevel"]), int(self.ext.get("maxReconsumeTimes", _DEFAULT_MAX_RETRIES))
-        self._is_last = level < 0 or self._message.get("attempt", 1) > limit
-        if level >= 0 and not self.is_signed:
-            self.request = request.with_ext(delayLevel=_FIRST_LEVEL)
-
-
-class RetrySend(_Retry):
-    """A send to a retry topic. Java uses it if a send-back fails, and when an orderly consumer gives a message up."""
-
-    _detail = "as a new message"
-
-    def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame, fields: SendFields) -> None:
-        super().__init__(groups.shared, connection, request)
-        self._groups, self.client_group = groups, fields.topic.removeprefix(RETRY_PREFIX)
-        self.topic, self._message = fields.properties.get("RETRY_TOPIC", fields.topic), fields.messages[0]
-        limit = int(fields.get("maxReconsumeTimes") or _DEFAULT_MAX_RETRIES)
-        self._is_last = int(fields.get("reconsumeTimes") or 0) >= limit
-        if not self.is_signed:
-            self.request = fields.with_properties(
-                re.sub(r"(?<=\bDELAY\x01)\d+", _FIRST_LEVEL, fields.get("properties"))
-            )
+                self.group.retrying.pop(identity_of(record.fields), None)
+            self._record_delivery(record)

@@ -9,8 +9,8 @@ from itertools import count
 
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.errors import WireError
-from rmqkit.history import History
-from rmqkit.interceptor import addresses, consumers, pop, producers
+from rmqkit.history import EventKind, History
+from rmqkit.interceptor import addresses, consumers, deliveries, pop, producers, retries
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, Write
 from rmqkit.interceptor.exchange import Clock, Exchange, Shared
 from rmqkit.interceptor.groups import ConsumerGroups
@@ -23,8 +23,10 @@ class Dispatcher:
     """Handles the bytes of all connections. After a :class:`WireError`, disconnect the connection that caused it."""
 
     def __init__(self, endpoints: Sequence[Endpoint], clock: Clock, history: History) -> None:
-        self.shared = shared = Shared(endpoints, clock, history)
-        self.groups = groups = ConsumerGroups(shared)
+        shared = Shared(endpoints, clock, history)
+        groups = ConsumerGroups(shared)
+        self.shared = shared
+        self.groups = groups
         self.transactions = producers.Transactions(shared)
         self._numbers = count(1)
         self._other = partial(Exchange, shared)
@@ -67,8 +69,9 @@ class Dispatcher:
     def from_client(self, connection: Connection, data: bytes) -> None:
         for request in connection.from_client(data):
             code = request.command.code
+            create_exchange = self._exchanges.get(code, self._other)
             try:
-                self._exchanges.get(code, self._other)(connection, request).begin()
+                create_exchange(connection, request).begin()
             except (KeyError, TypeError, ValueError) as error:
                 raise WireError(f"a field of {request_name(code)} is missing or invalid: {error}") from error
 
@@ -77,13 +80,16 @@ class Dispatcher:
             if request.command.code == RequestCode.RESET_CONSUMER_CLIENT_OFFSET:  # any offset may be committed now
                 queues = self.shared.queues.get(request.command.ext["topic"], ())
                 self.groups.looked_up.update(dict.fromkeys(queues, sys.maxsize))
-            if request.command.code != RequestCode.CHECK_TRANSACTION_STATE:
+            if request.command.code == RequestCode.CHECK_TRANSACTION_STATE:
+                self._forward_check_back(connection, request)
+            else:
                 connection.to_client(request.raw)
-                continue
-            for message in decode_messages(request.command.body):
-                group = message.properties.get("PGROUP", "")
-                self.shared.record("check-back", connection, client_group=group, **consumers.fields_of(message))
-            connection.to_client(addresses.with_own_store_host(request, connection.endpoint).raw)
+
+    def _forward_check_back(self, connection: Connection, request: Frame) -> None:
+        for message in decode_messages(request.command.body):
+            group = message.properties.get("PGROUP", "")
+            self.shared.record(EventKind.CHECK_BACK, connection, client_group=group, **deliveries.fields_of(message))
+        connection.to_client(addresses.with_own_store_host(request, connection.endpoint).raw)
 
     def record_to(self, history: History) -> None:
         self.shared.history = history
@@ -94,7 +100,8 @@ class Dispatcher:
     def unfinished(self, consumer_group: str | None) -> Iterator[str]:
         """Describe everything that keeps a group, or with None any group, from having consumed all messages."""
         yield from self.transactions.unfinished()
-        if not (groups := self.groups.select(consumer_group)):
+        groups = self.groups.select(consumer_group)
+        if not groups:
             yield "no consumer is connected"
         for group in groups:
             yield from group.unfinished()
@@ -104,23 +111,27 @@ class Dispatcher:
         if fields.topic == pop.HEARTBEAT_TOPIC:
             pop.note_heartbeat(self.groups, request.command.body)
         if fields.topic.startswith(RETRY_PREFIX):
-            return consumers.RetrySend(self.groups, connection, request, fields)
+            return retries.RetrySend(self.groups, connection, request, fields)
         return producers.Send(self.transactions, connection, request, fields)
 
     def _send_back(self, connection: Connection, request: Frame) -> Exchange:
-        is_proxy = not connection.client_id and self.groups.get_as(pop.PopGroup, request.command.ext["group"]).leases
-        return (pop.DeadLetter if is_proxy else consumers.SendBack)(self.groups, connection, request)
+        # The proxy sends no heartbeats on this connection.
+        if not connection.client_id and self.groups.get_as(pop.PopGroup, request.command.ext["group"]).leases:
+            return pop.DeadLetter(self.groups, connection, request)
+        return retries.SendBack(self.groups, connection, request)
 
     def _heartbeat(self, connection: Connection, request: Frame) -> Exchange:
         heartbeat = parse_heartbeat(request.command.body)
-        connection.client_id, connection.producer_groups = heartbeat.client_id, heartbeat.producer_groups
+        connection.client_id = heartbeat.client_id
+        connection.producer_groups = heartbeat.producer_groups
         connection.heartbeat = request
         self.groups.on_heartbeat(connection, heartbeat)
         return self._other(connection, request)
 
     def _unregister(self, connection: Connection, request: Frame) -> Exchange:
         connection.producer_groups -= {request.command.ext.get("producerGroup", "")}
-        if name := request.command.ext.get("consumerGroup"):
+        name = request.command.ext.get("consumerGroup")
+        if name:
             connection.heartbeat = None  # it would make the client a member again
             self.groups.get(name).leave(connection)
         return self._other(connection, request)

@@ -1,15 +1,16 @@
-"""A request with its answer, the triggers of faults, and the state that all connections share."""
+"""A request with its answer, and the state that all connections share."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
 from cachetools import LRUCache
 
-from rmqkit.history import ClientEvent, History
+from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, OnAnswer
+from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
 from rmqkit.protocol.frames import ACCESS_KEY, Command
 
 MAX_ENTRIES: Final = 50_000
@@ -31,7 +32,8 @@ def is_internal(name: str) -> bool:
 
 def parse_int(text: str) -> int:
     """Parse a client's number. Raises ValueError if it does not fit into the history."""
-    if not -(1 << 63) <= (number := int(text)) < 1 << 63:
+    number = int(text)
+    if not -(1 << 63) <= number < 1 << 63:
         raise ValueError(f"{text[:30]} is out of range")
     return number
 
@@ -53,49 +55,6 @@ class Queue(NamedTuple):
 
     def __str__(self) -> str:
         return f"queue {self.queue} of {self.topic}"
-
-
-@dataclass(eq=False, kw_only=True)
-class Trigger:
-    """Hands exchanges of the type ``subject`` to ``action``: ``times`` of them (0: all), from the ``nth`` on.
-
-    Only exchanges count that pass the filters ``topic``, ``client_group`` and ``applies``. An exchange that was taken
-    becomes one of the ``hits`` when the client can notice it.
-    """
-
-    fault: str
-    subject: type[Exchange]
-    action: Callable[[Any], None]
-    applies: Callable[[Any], bool] = lambda _exchange: True
-    topic: str | None = None
-    client_group: str | None = None
-    nth: int = 1
-    times: int = 0
-    identify: Callable[[Any], object] = lambda _exchange: None
-    """Tells messages apart. The first one that is taken is taken ``times`` times, whatever comes in between."""
-    seen: int = 0
-    hits: int = 0
-    _first: object = None
-    _attempts: int = 0
-
-    def takes(self, exchange: Exchange) -> bool:
-        """Count an exchange if it passes the filters, and return whether it is due."""
-        if not (
-            isinstance(exchange, self.subject)
-            and self.topic in (None, exchange.topic)
-            and self.client_group in (None, exchange.client_group)
-            and self.applies(exchange)
-        ):
-            return False
-        self.seen += 1
-        if self.seen < self.nth:
-            return False
-        if self.seen == self.nth:
-            self._first = self.identify(exchange)
-        if self.identify(exchange) == self._first:
-            self._attempts += 1
-            return not self.times or self._attempts <= self.times
-        return not self.times or self.seen < self.nth + self.times
 
 
 class Shared:
@@ -121,17 +80,22 @@ class Shared:
     def note_end(self, queue: Queue, end: int) -> None:
         self.ends[queue] = max(end, self.ends.get(queue, 0))
 
-    def record(self, kind: str, connection: Connection, *, at: float | None = None, **fields: Any) -> None:
+    def record(self, kind: EventKind, connection: Connection, *, at: float | None = None, **fields: Any) -> None:
         """Add a :class:`ClientEvent` to the history. ``at`` is its time, if that is not now."""
-        endpoint, at_ns = connection.endpoint, int((self.clock.time() if at is None else at) * 1e9)
+        if at is None:
+            at = self.clock.time()
+        endpoint = connection.endpoint
         known = {"client": connection.client_id, "address": endpoint.address, "broker_group": endpoint.group}
-        self.history.add_client_event(ClientEvent(at_ns, kind, connection.number, **(known | fields)))
+        self.history.add_client_event(ClientEvent(int(at * 1e9), kind, connection.number, **(known | fields)))
 
 
 class Exchange:
     """A client's request and its answer. Subclasses record it, and have the methods that faults call.
 
-    Their constructors raise KeyError or ValueError if a field of the request is missing or invalid.
+    A request that a fault gets counts as a hit. If a client can notice the fault only later, or never, the method that
+    causes it calls :meth:`defer_hits`.
+
+    The constructors raise KeyError or ValueError if a field of the request is missing or invalid.
     """
 
     topic = ""
@@ -143,26 +107,34 @@ class Exchange:
         self.request = request
         self.ext = request.command.ext
         self.is_answered = False
+        self.about: EventFields = {}
+        """The message or queue that the request is about."""
         self.trigger: Trigger | None = None
+        self._hits: list[Hit] = []
 
     @property
     def is_signed(self) -> bool:
         """Whether a broker would refuse a changed request. Without an account, the C++ client signs with empty keys."""
         return self.shared.checks_signatures and bool(self.ext.get(ACCESS_KEY))
 
-    def begin(self) -> None:
-        """Hand the request to the first trigger that takes it, or else to the server."""
-        self.trigger = self.find_trigger()
-        if self.trigger:
-            self.trigger.action(self)
-        else:
-            self.proceed()
+    @property
+    def is_internal(self) -> bool:
+        """Whether this is RocketMQ's own traffic, which is neither recorded nor hit."""
+        return is_internal(self.topic)
 
-    def find_trigger(self) -> Trigger | None:
-        if is_internal(self.topic):
-            return None
-        # The newest comes first, so that the fault of a whole run does not hide one that a test injects.
-        return next((trigger for trigger in reversed(self.shared.triggers) if trigger.takes(self)), None)
+    @property
+    def fault(self) -> str:
+        """The kind of the fault that has hit this request; empty if there is none, or if its hits are deferred."""
+        return self._hits[0].trigger.fault if self._hits else ""
+
+    def begin(self) -> None:
+        """Hand the request to the first trigger for which it is due, or else to the server."""
+        for trigger in self._matching_triggers():
+            is_due = trigger.count(self.about)
+            if is_due:
+                self._hand_to(trigger, [self.about])
+                return
+        self.proceed()
 
     def proceed(self) -> None:
         """Handle the request as if there were no fault."""
@@ -173,6 +145,7 @@ class Exchange:
 
     def reply(self, answer: Frame) -> None:
         """Pass an answer to the client, unless it has one or wants none."""
+        self._count_hits()  # first, because the client may ask for the hits as soon as it has the answer
         if not self.is_answered and not self.request.command.is_oneway:
             self.connection.to_client(answer.raw)
         self.is_answered = True
@@ -181,15 +154,35 @@ class Exchange:
         """Answer in place of the server."""
         self.reply(Frame.of(Command.answer(self.request.command, code=code, remark=remark, ext=ext, body=body)))
 
-    def record(self, kind: str, **fields: Any) -> None:
-        if not is_internal(self.topic):
+    def call_later(self, delay_s: float, callback: Callable[[], object]) -> None:
+        """Call a function later, in the interceptor's thread. A fault waits with this, and never sleeps."""
+        self.shared.clock.call_later(delay_s, callback)
+
+    def record(self, kind: EventKind, **fields: Any) -> None:
+        if not self.is_internal:
             known = {"topic": self.topic, "client_group": self.client_group}
             self.shared.record(kind, self.connection, **(known | fields))
 
-    def record_hit(self, trigger: Trigger | None, **fields: Any) -> str:
-        """Record that the client can notice a fault, and return its kind. Without a trigger, return ""."""
-        if trigger is None:
-            return ""
-        self.record("hit", fault=trigger.fault, **fields)
-        trigger.hits += 1
-        return trigger.fault
+    def defer_hits(self) -> list[Hit]:
+        """Take over the hits of this request. The caller counts each when, and if, a client can notice it."""
+        hits = self._hits
+        self._hits = []
+        return hits
+
+    def _matching_triggers(self) -> list[Trigger]:
+        if self.is_internal:
+            return []
+        # The newest comes first, so that the fault of a whole run does not hide one that a test injects.
+        return [trigger for trigger in reversed(self.shared.triggers) if trigger.matches(self)]
+
+    def _hand_to(self, trigger: Trigger, messages: Sequence[EventFields]) -> None:
+        """Let a fault handle the request, with a hit for each of ``messages``."""
+        record_hit = partial(self.record, EventKind.HIT, fault=trigger.fault)
+        self.trigger = trigger
+        self._hits = [Hit(trigger, partial(record_hit, **message)) for message in messages]
+        trigger.action(self)
+        self._count_hits()
+
+    def _count_hits(self) -> None:
+        for hit in self._hits:
+            hit.count()

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
 from cachetools import LRUCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
 from rmqkit.errors import plural
+from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection
-from rmqkit.interceptor.exchange import MAX_ENTRIES, Queue, Shared, Trigger, is_internal
+from rmqkit.interceptor.deliveries import Record
+from rmqkit.interceptor.exchange import MAX_ENTRIES, Queue, Shared, is_internal
+from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
 from rmqkit.protocol.bodies import ConsumerData, Heartbeat
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage
 
 REBALANCE_S: Final = 2.0
 """How long a group has no queues in a forced rebalance. Java clients of 5.x rebalance at most once per second."""
@@ -37,11 +39,10 @@ class OpenPull(Protocol):
 
 
 @dataclass(frozen=True)
-class Copy:
-    """Messages with their records, to be delivered again in answer to a pull at ``next_offset``."""
+class Copies:
+    """Messages to be delivered again, in answer to a pull at ``next_offset``."""
 
-    trigger: Trigger
-    messages: list[tuple[StoredMessage, bytes]]
+    records: list[Record]
     next_offset: int
     waits_for_commit: bool = True
 
@@ -50,7 +51,7 @@ class Copy:
 class Rewind:
     """The offset at which the next member to get a queue begins."""
 
-    trigger: Trigger
+    hit: Hit
     offset: int
     is_known: bool = False
     """Whether a member has asked for it. An orderly one asks twice before it pulls."""
@@ -76,8 +77,25 @@ class Progress:
     """When a message was last delivered together with a copy; None once it is committed."""
     unknown_version: str | None = None
     """The last version of the subscription that the broker did not know."""
-    copy: Copy | None = None
+    copies: Copies | None = None
     pulls: dict[Connection, OpenPull] = field(default_factory=dict)
+
+    @property
+    def is_handling(self) -> bool:
+        """Whether the group has messages that it has not committed."""
+        return self.committed < self.delivered_end
+
+
+class Delivered(NamedTuple):
+    """A message that a consumer may send back. Its topic is not the original one if it is a retry."""
+
+    original_topic: str
+    fields: EventFields
+
+
+def identity_of(message: EventFields) -> tuple[str, int]:
+    """Return what a message has in common with its retries."""
+    return message["message_id"], message["checksum"]
 
 
 class ConsumerGroup:
@@ -86,7 +104,8 @@ class ConsumerGroup:
     def __init__(self, name: str, shared: Shared) -> None:
         self.name = name
         self.members: dict[Connection, ConsumerData] = {}
-        self.is_push = self.is_broadcast = False
+        self.is_push = False
+        self.is_broadcast = False
         self.is_rebalancing = False
         self.busy_until = 0.0
         """Until when handlers may be working on copies, whose end no commit shows."""
@@ -103,9 +122,15 @@ class ConsumerGroup:
     def is_connected(self) -> bool:
         return bool(self.members)
 
+    @property
+    def commits_in_pulls(self) -> bool:
+        """Whether each pull shows what the group has finished. Other groups commit never, or every few seconds."""
+        return self.is_push and not self.is_broadcast
+
     def progress(self, queue: Queue, connection: Connection) -> Progress:
         """Return the progress of the group; for a broadcast, that of one member."""
-        return self._progress.setdefault((queue, connection.client_id if self.is_broadcast else ""), Progress())
+        member = connection.client_id if self.is_broadcast else ""
+        return self._progress.setdefault((queue, member), Progress())
 
     def join(self, connection: Connection, data: ConsumerData) -> None:
         before = self.members.get(connection)
@@ -115,25 +140,28 @@ class ConsumerGroup:
             # Members discard the answers for queues that they gave up, which would be recorded as deliveries.
             self._shared.clock.call_later(0.5, self.end_waits)
         self.members[connection] = data
-        self.is_push, self.is_broadcast = data.is_push, data.is_broadcast
-        if before is None or _describe(before) != _describe(data):
+        self.is_push = data.is_push
+        self.is_broadcast = data.is_broadcast
+        if before is None or _subscription_of(before) != _subscription_of(data):
             self.record_member(connection)
 
     def record_member(self, connection: Connection) -> None:
         data = self.members[connection]
-        self._shared.record("subscribe", connection, client_group=self.name, detail=_describe(data))
+        self._shared.record(EventKind.SUBSCRIBE, connection, client_group=self.name, **_subscription_of(data))
 
     def leave(self, connection: Connection) -> None:
         for progress in self._progress.values():
             progress.pulls.pop(connection, None)
-        if self.members.pop(connection, None):
-            self._shared.record("leave", connection, client_group=self.name)
+        if connection in self.members:
+            del self.members[connection]
+            self._shared.record(EventKind.LEAVE, connection, client_group=self.name)
             self.end_waits()
 
     def end_waits(self) -> None:
         """End the pulls that wait for messages. Members repeat them only for the queues that they still have."""
         for progress in list(self._progress.values()):
-            pulls, progress.pulls = progress.pulls, {}
+            pulls = progress.pulls
+            progress.pulls = {}
             for pull in pulls.values():
                 pull.end_wait()
 
@@ -149,7 +177,8 @@ class ConsumerGroup:
             if progress.rewind is rewind:
                 progress.rewind = None
 
-        self.is_rebalancing, progress.rewind = True, rewind
+        self.is_rebalancing = True
+        progress.rewind = rewind
         self._notify_members()
         self._shared.clock.call_later(REBALANCE_S, give_back)
         self._shared.clock.call_later(_REWIND_TIMEOUT_S, give_up)
@@ -176,16 +205,19 @@ class ConsumerGroup:
                 yield f"{self.name} subscribes to {topic}, which has no route"
         readers: set[str] = set()
         for queue, progress in self._queues(topics):
-            if not (reading := {other.client_id for other, pull in progress.pulls.items() if pull.is_accepted}):
+            reading = {other.client_id for other, pull in progress.pulls.items() if pull.is_accepted}
+            if not reading:
                 yield f"no member of {self.name} reads {queue}"
             readers |= reading
-        if len(readers) < min(members, max((len(self._shared.queues.get(topic, ())) for topic in topics), default=0)):
+        most_queues = max((len(self._shared.queues.get(topic, ())) for topic in topics), default=0)
+        if len(readers) < min(members, most_queues):
             yield f"only {len(readers)} of the members of {self.name} have a queue"
 
     def undelivered(self, ends: dict[Queue, int]) -> Iterator[str]:
         """Describe the queues in which the group has not received everything before ``ends``."""
         for queue, progress in self._queues(self._topics()):
-            if (behind := ends.get(queue, 0) - max(progress.position, progress.committed, 0)) > 0:
+            behind = ends.get(queue, 0) - max(progress.position, progress.committed, 0)
+            if behind > 0:
                 yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
 
     def under_fault(self) -> Iterator[str]:
@@ -193,7 +225,7 @@ class ConsumerGroup:
         if self.is_rebalancing:
             yield f"{self.name} is rebalancing"
         for queue, progress in self._queues(self._topics()):
-            if progress.copy or progress.rewind:
+            if progress.copies or progress.rewind:
                 yield f"messages in {queue} are still to be delivered to {self.name} again"
         if self.busy_until > self._shared.clock.time():
             yield f"{self.name} is handling copies"
@@ -203,7 +235,7 @@ class ConsumerGroup:
         yield from self.unread()
         yield from self.undelivered(dict(self._shared.ends))
         for queue, progress in self._queues([*self._topics(), retry_topic(self.name)]):
-            if progress.committed < progress.delivered_end and not self.is_broadcast:
+            if progress.is_handling and not self.is_broadcast:
                 yield f"{self.name} has not committed offset {max(progress.committed, 0)} in {queue}"
         if self.retrying:
             yield f"{self.name} waits for the retry of {plural(len(self.retrying), 'message')}"
@@ -214,17 +246,20 @@ class ConsumerGroup:
         return sorted(topics - {retry_topic(self.name)})
 
     def _queues(self, topics: list[str]) -> Iterator[tuple[Queue, Progress]]:
-        for member in list(self.members)[: None if self.is_broadcast else 1]:
+        members = list(self.members)
+        if not self.is_broadcast:  # they share one progress
+            members = members[:1]
+        for member in members:
             for topic in topics:
                 for queue in self._shared.queues.get(topic, ()):
                     yield queue, self.progress(queue, member)
 
 
-def _describe(data: ConsumerData) -> str:
-    """Return the same text for all equal subscriptions, such as ``orders (paid || new), refunds (*)``."""
+def _subscription_of(data: ConsumerData) -> EventFields:
+    """Return the same fields for all equal subscriptions. Their form is ``orders (new || paid), refunds (*)``."""
     own = (item for item in data.subscriptions if not item.topic.startswith(RETRY_PREFIX))
     text = ", ".join(sorted(f"{item.topic} ({item.meaning})" for item in own))
-    return f"broadcast of {text}" if data.is_broadcast else text
+    return {"subscription": text, "is_broadcast": data.is_broadcast}
 
 
 class ConsumerGroups:
@@ -232,8 +267,8 @@ class ConsumerGroups:
 
     def __init__(self, shared: Shared) -> None:
         self.shared = shared
-        self.delivered: LRUCache[tuple[str, int], tuple[str, dict[str, Any]]] = LRUCache(MAX_ENTRIES)
-        """The original topic and the fields of each delivery, by broker group and position in the log."""
+        self.delivered: LRUCache[tuple[str, int], Delivered] = LRUCache(MAX_ENTRIES)
+        """The deliveries by broker group and position in the log."""
         self.looked_up: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The highest offset that any client has looked up, for example to seek to it."""
         self._groups: LRUCache[tuple[type, str], ConsumerGroup] = LRUCache(_MAX_GROUPS)
@@ -251,7 +286,8 @@ class ConsumerGroups:
         """Return the group with this name, or with None all groups that have members."""
         if not name:
             return [group for group in self._groups.values() if group.is_connected]
-        return [group for group in self._groups.values() if group.name == name and group.client_ids] or [self.get(name)]
+        parts = [group for group in self._groups.values() if group.name == name and group.client_ids]
+        return parts or [self.get(name)]
 
     def on_heartbeat(self, connection: Connection, heartbeat: Heartbeat) -> None:
         listed = {data.consumer_group: data for data in heartbeat.consumers if not is_internal(data.consumer_group)}

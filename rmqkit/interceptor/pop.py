@@ -5,21 +5,22 @@ from __future__ import annotations
 import base64
 import json
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from cachetools import LRUCache, TTLCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
 from rmqkit.errors import DamagedMessageError, plural
-from rmqkit.interceptor.addresses import with_own_store_host
+from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
-from rmqkit.interceptor.consumers import Delivery, fields_of
-from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, Trigger, parse_int
+from rmqkit.interceptor.deliveries import Delivery, Record, body_of
+from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
 from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups
+from rmqkit.interceptor.triggers import EventFields
 from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
+from rmqkit.protocol.messages import StoredMessage
 
 HEARTBEAT_TOPIC: Final = "DefaultHeartBeatSyncerTopic"
 """Proxies tell each other about their consumers in this topic (HeartbeatSyncer)."""
@@ -36,22 +37,29 @@ _REVIVE_S: Final = 15.0
 """How long to expect a message after its invisible time. Brokers need at least 2 s (PopReviveService)."""
 _MAX_COPY_BYTES: Final = 64 << 20
 
-_Record = tuple[StoredMessage, bytes]
-_Place = tuple[Queue, bool, int]
-"""A queue, whether it is that of the topic's retries, and an offset."""
+
+class _Place(NamedTuple):
+    """Where a message is: in a queue of its topic, or in that of the topic's retries."""
+
+    queue: Queue
+    is_retry: bool
+    offset: int
 
 
 @dataclass
 class _Lease:
     """A delivered message. Unless it is acknowledged, the broker delivers it again after ``until``."""
 
-    fields: dict[str, Any]
+    fields: EventFields
     physical_offset: int
     until: float
     handlers: int = 0
     is_acked: bool = False
     blocks_queue: bool = False
     """Whether the broker gets only the acknowledgement of a copy, so that later FIFO messages cannot overtake it."""
+
+    def is_being_handled(self, now: float) -> bool:
+        return self.handlers > 0 and self.until > now
 
 
 class PopGroup(ConsumerGroup):
@@ -73,10 +81,11 @@ class PopGroup(ConsumerGroup):
 
     @property
     def client_ids(self) -> tuple[str, ...]:
-        ids = list(self.subscribed)[::-1]
+        newest_first = list(self.subscribed)[::-1]
         if self.is_push:  # each keeps one POP open, while the proxy keeps a killed one for two minutes
-            del ids[max((count for _, count in self.recent_pops), default=0) :]
-        return tuple(sorted(ids))
+            alive = max((count for _, count in self.recent_pops), default=0)
+            newest_first = newest_first[:alive]
+        return tuple(sorted(newest_first))
 
     @property
     def is_connected(self) -> bool:
@@ -96,17 +105,19 @@ class PopGroup(ConsumerGroup):
     def undelivered(self, ends: dict[Queue, int]) -> Iterator[str]:
         for topic in self._topics():
             for queue in self._shared.queues.get(topic, ()):
-                if (behind := ends.get(queue, 0) - self.positions.get(queue, 0)) > 0:
+                behind = ends.get(queue, 0) - self.positions.get(queue, 0)
+                if behind > 0:
                     yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
 
     def under_fault(self) -> Iterator[str]:
         if self.copies:
             yield f"messages are still to be delivered to {self.name} again"
-        if any(lease.handlers and lease.until > self._now() for lease in self.leases.values()):
+        if any(lease.is_being_handled(self._now()) for lease in self.leases.values()):
             yield f"{self.name} is handling messages"
 
     def unfinished(self) -> Iterator[str]:
-        if count := sum(lease.until + _REVIVE_S > self._now() for lease in self.leases.values()):
+        count = sum(lease.until + _REVIVE_S > self._now() for lease in self.leases.values())
+        if count:
             yield f"{self.name} has not acknowledged {plural(count, 'message')}"
         yield from super().unfinished()
 
@@ -129,7 +140,8 @@ class _GroupExchange(Exchange):
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups.shared, connection, request)
         self.client_group = self.ext.get("consumerGroup") or self.ext["group"]
-        self.group, self._clock = groups.get_as(PopGroup, self.client_group), self.shared.clock
+        self.group = groups.get_as(PopGroup, self.client_group)
+        self._clock = self.shared.clock
 
 
 class GroupQuery(_GroupExchange):
@@ -147,8 +159,7 @@ class GroupQuery(_GroupExchange):
 class Pop(Delivery, _GroupExchange):
     """A request for messages of a topic and for their retries. The broker holds it until there are some."""
 
-    _answer: Frame
-    _messages: list[_Record]
+    is_pop = True
 
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups, connection, request)
@@ -157,16 +168,21 @@ class Pop(Delivery, _GroupExchange):
         self._is_orderly = self.ext.get("order") == "true"
         self._invisible_s = parse_int(self.ext["invisibleTime"]) / 1000
         self._leases: dict[_Place, _Lease] = {}
+        self._copies: list[Record] = []
         self._ends: dict[Queue, int] = {}
+        """The ends of the queues at the last call of :meth:`_skip_filtered`."""
 
     def proceed(self) -> None:
         group = self.group
         group.open_pops.add(self)
-        group.recent_pops[self.queue, sum(pop.queue == self.queue for pop in group.open_pops)] = None
+        open_together = sum(pop.queue == self.queue for pop in group.open_pops)
+        group.recent_pops[self.queue, open_together] = None
         originals = [pop for pop in group.copies if pop.queue == self.queue]
-        if any(original.repeat_to(self) for original in originals):
-            return
-        self._watch()
+        for original in originals:
+            original.repeat_to(self)
+            if self.is_answered:
+                return
+        self._skip_filtered()
         if group.is_push and not self.is_signed:
             self.request = self.request.with_ext(pollTime=str(_POLL_FOR_COPY_MS if originals else _POLL_MS))
         self.forward(self._on_answer)
@@ -176,77 +192,92 @@ class Pop(Delivery, _GroupExchange):
         self.group.recent_pops[self.queue, 1] = None
         super().reply(answer)
 
-    def deliver(self, *, with_copies: bool = False) -> None:
-        self._lend(self._messages)
-        if with_copies:
-            self._lend(self.taken, self.trigger)
-            both = sorted([*self._messages, *self.taken], key=lambda item: self._place(item[0]))
-            self._answer = _with_messages(self._answer, both)
+    def deliver(self) -> None:
+        self._lend(self.records)
         self.reply(self._answer)
 
+    def deliver_with_copies(self) -> None:
+        both = [*self.records, *self._make_copies()]
+        self._lend(both)
+        self.reply(_with_messages(self._answer, sorted(both, key=self._place)))
+
     def deliver_again_later(self) -> None:
+        self._copies = self._make_copies()
         self.group.copies[self] = min(4 * len(self._answer.raw) + 4096, _MAX_COPY_BYTES)
         self.deliver()
-        for message, _ in self.taken:
-            self._leases[self._place(message)].blocks_queue = self._is_orderly
+        for copy in self._copies:
+            self._lease_of(copy).blocks_queue = self._is_orderly
 
-    def repeat_to(self, other: Pop) -> bool:
-        """Answer a later POP with the messages that were taken, if their handlers have ended; return whether it did."""
-        now, leases = self._clock.time(), [self._leases[self._place(message)] for message, _ in self.taken]
-        if any(lease.handlers and lease.until > now for lease in leases):
-            return False
+    def repeat_to(self, other: Pop) -> None:
+        """Answer a later POP with the copies, if the handlers of their originals have succeeded."""
+        now = self._clock.time()
+        if any(self._lease_of(copy).is_being_handled(now) for copy in self._copies):
+            return
         del self.group.copies[self]
         # The other messages come again anyway.
-        if messages := [item for item, lease in zip(self.taken, leases, strict=True) if lease.is_acked]:
-            # A copy gets a new invisible time, but brokers ignore the acknowledgement of a FIFO message that has one.
-            elapsed_s = 0 if self._is_orderly else now - self._answered_at
-            pop_ms = int(self._answer.command.ext["popTime"]) + int(elapsed_s * 1000)
-            answer = _with_messages(self._answer, messages).with_ext(popTime=str(pop_ms))
-            other._lend(messages, self.trigger)
-            other.reply(answer.changed(opaque=other.request.command.opaque))
-        return bool(messages)
-
-    def _watch(self) -> None:
-        """Skip the messages that the broker has not delivered since the last call: they were filtered out."""
-        if self.is_answered:
+        copies = [copy for copy in self._copies if self._lease_of(copy).is_acked]
+        if not copies:
             return
-        is_blocked = self._is_orderly and (self.group.leases or self.group.copies)
-        for queue in () if is_blocked else self.shared.queues.get(self.topic, ()):
+        # A copy gets a new invisible time, but brokers ignore the acknowledgement of a FIFO message that has one.
+        elapsed_s = 0 if self._is_orderly else now - self._answered_at
+        pop_ms = int(self._answer.command.ext["popTime"]) + int(elapsed_s * 1000)
+        answer = _with_messages(self._answer, copies).with_ext(popTime=str(pop_ms))
+        other._lend(copies)
+        other.reply(answer.changed(opaque=other.request.command.opaque))
+
+    def _skip_filtered(self) -> None:
+        """Skip the messages that the broker has not delivered since the last call: they were filtered out."""
+        if self.is_answered or self.taken:
+            return
+        self.call_later(_FILTERED_S, self._skip_filtered)
+        if self._is_orderly and (self.group.leases or self.group.copies):  # later messages have to wait
+            return
+        for queue in self.shared.queues.get(self.topic, ()):
             if self.queue in (queue, queue._replace(queue=-1)):
                 self.group.advance(queue, self._ends.get(queue, 0))
                 self._ends[queue] = self.shared.ends.get(queue, 0)
-        self._clock.call_later(_FILTERED_S, self._watch)
 
     def _on_answer(self, answer: Frame) -> None:
         if answer.command.code == _NOTHING_NEW:
-            self._watch()
+            self._skip_filtered()
+        self._answered_at = self._clock.time()
         try:
-            self._answer, self._answered_at = with_own_store_host(answer, self.connection.endpoint), self._clock.time()
-            records = split_records(self._answer.command.body)
-            self._messages = [(message, record) for record in records for message in decode_messages(record)]
+            self._read_answer(answer)
         except DamagedMessageError:
             self.reply(answer)
             return
-        retried = {fields_of(message)["message_id"] for message, _ in self._messages if _is_retry(message)}
-        for place, lease in list(self.group.leases.items()) if retried else ():
+        self._drop_revived_leases()
+        self._offer()
+
+    def _drop_revived_leases(self) -> None:
+        """Forget the expired leases of messages that have come again, from the retry queue."""
+        retried = {record.fields["message_id"] for record in self.records if _is_retry(record.message)}
+        if not retried:
+            return
+        for place, lease in list(self.group.leases.items()):
             if lease.until <= self._answered_at and lease.fields["message_id"] in retried:
                 del self.group.leases[place]
-        self.offer(self._messages)
 
-    def _lend(self, messages: list[_Record], trigger: Trigger | None = None) -> None:
-        for message, _ in messages:
-            now = self.shared.active_at = self._clock.time()
-            place, fields = self._place(message), fields_of(message)
-            lease = self._leases.setdefault(place, _Lease(fields, message.physical_offset, now + self._invisible_s))
-            lease.handlers += 1
-            self.group.leases[place] = lease
-            if not _is_retry(message):
-                self.group.advance(place[0], message.queue_offset + 1)
-            if message.reconsume_times <= self.group.max_retries:  # the proxy makes the others dead letters
-                self.record("deliver", fault=self.record_hit(trigger, **fields), detail="pop", **fields)
+    def _lend(self, records: Sequence[Record]) -> None:
+        now = self._clock.time()
+        for record in records:
+            self.shared.active_at = now
+            place = self._place(record)
+            if place not in self._leases:
+                self._leases[place] = _Lease(record.fields, record.message.physical_offset, now + self._invisible_s)
+            self._leases[place].handlers += 1
+            self.group.leases[place] = self._leases[place]
+            if not place.is_retry:
+                self.group.advance(place.queue, place.offset + 1)
+            if record.message.reconsume_times <= self.group.max_retries:  # the proxy makes the others dead letters
+                self._record_delivery(record)
 
-    def _place(self, message: StoredMessage) -> _Place:
-        return self.queue._replace(queue=message.queue_id), _is_retry(message), message.queue_offset
+    def _lease_of(self, record: Record) -> _Lease:
+        return self._leases[self._place(record)]
+
+    def _place(self, record: Record) -> _Place:
+        message = record.message
+        return _Place(self.queue._replace(queue=message.queue_id), _is_retry(message), message.queue_offset)
 
 
 def _is_retry(message: StoredMessage) -> bool:
@@ -254,15 +285,16 @@ def _is_retry(message: StoredMessage) -> bool:
     return "POP_CK" in message.properties or message.topic.startswith(RETRY_PREFIX)
 
 
-def _with_messages(answer: Frame, messages: list[_Record]) -> Frame:
+def _with_messages(answer: Frame, records: Sequence[Record]) -> Frame:
     """Replace the messages of an answer. The proxy finds their offsets in the header, by position (ExtraInfoUtil)."""
     offsets = defaultdict(list)
-    for message, _ in messages:
+    for record in records:
+        message = record.message
         if not _is_retry(message):
             offsets[message.queue_id].append(str(message.queue_offset))
     entries = [entry for entry in answer.command.ext["msgOffsetInfo"].split(";") if not entry.startswith("0 ")]
     entries += [f"0 {queue} {','.join(own)}" for queue, own in offsets.items()]
-    return answer.with_ext(msgOffsetInfo=";".join(entries)).changed(body=b"".join(record for _, record in messages))
+    return answer.with_ext(msgOffsetInfo=";".join(entries)).changed(body=body_of(records))
 
 
 class Ack(Exchange):
@@ -273,7 +305,8 @@ class Ack(Exchange):
         self._places = [(groups.get_as(PopGroup, name), place) for name, place in _named_places(connection, request)]
 
     def proceed(self) -> None:
-        if all((lease := group.leases.get(place)) and lease.blocks_queue for group, place in self._places):
+        leases = [group.leases.get(place) for group, place in self._places]
+        if all(lease is not None and lease.blocks_queue for lease in leases):
             self.answer(ResponseCode.SUCCESS)
         else:
             super().proceed()
@@ -281,28 +314,35 @@ class Ack(Exchange):
     def reply(self, answer: Frame) -> None:
         self.shared.active_at = self.shared.clock.time()
         for group, place in self._places:
-            if lease := group.leases.get(place):
-                self.record("ack", client_group=group.name, code=answer.command.code, **lease.fields)
-                if answer.command.code == ResponseCode.SUCCESS:
-                    lease.handlers, lease.is_acked = max(lease.handlers - 1, 0), True
-                    if not lease.handlers:
-                        del group.leases[place]
+            lease = group.leases.get(place)
+            if lease is None:
+                continue
+            self.record(EventKind.ACK, client_group=group.name, code=answer.command.code, **lease.fields)
+            if answer.command.code == ResponseCode.SUCCESS:
+                lease.is_acked = True
+                lease.handlers = max(lease.handlers - 1, 0)
+                if not lease.handlers:
+                    del group.leases[place]
         super().reply(answer)
 
 
 def _named_places(connection: Connection, request: Frame) -> Iterator[tuple[str, _Place]]:
     """Yield the consumer group and the place of each message that a request is about."""
-    broker, ext = connection.endpoint.group, request.command.ext
+    broker = connection.endpoint.group
+    ext = request.command.ext
     if not request.command.body:
-        name, is_retry = ext["consumerGroup"], ext["topic"].startswith(RETRY_PREFIX)
+        name = ext["consumerGroup"]
+        is_retry = ext["topic"].startswith(RETRY_PREFIX)
         topic = ext["topic"][len(retry_topic(name)) + 1 :] if is_retry else ext["topic"]
-        yield name, (Queue(broker, topic, int(ext["queueId"])), is_retry, int(ext["offset"]))
+        yield name, _Place(Queue(broker, topic, int(ext["queueId"])), is_retry, int(ext["offset"]))
         return
     for batch in json.loads(request.command.body)["acks"]:  # BatchAck.java
-        queue, bits = Queue(broker, batch["t"], batch["q"]), base64.b64decode(batch["b"])[: MAX_ENTRIES // 8]
+        queue = Queue(broker, batch["t"], batch["q"])
+        bits = base64.b64decode(batch["b"])[: MAX_ENTRIES // 8]
         for index in range(8 * len(bits)):
-            if bits[index // 8] >> index % 8 & 1:
-                yield batch["c"], (queue, batch["r"] != "0", batch["so"] + index)
+            byte, bit = divmod(index, 8)
+            if bits[byte] & (1 << bit):
+                yield batch["c"], _Place(queue, batch["r"] != "0", batch["so"] + index)
 
 
 class InvisibleTimeChange(_GroupExchange):
@@ -318,9 +358,10 @@ class InvisibleTimeChange(_GroupExchange):
         super().proceed()
 
     def reply(self, answer: Frame) -> None:
-        if lease := self.group.leases.get(self._place):
+        lease = self.group.leases.get(self._place)
+        if lease:
             if self._has_failed:
-                self.record("send-back", code=answer.command.code, detail="through the proxy", **lease.fields)
+                self.record(EventKind.SEND_BACK, code=answer.command.code, is_pop=True, **lease.fields)
             if answer.command.code == ResponseCode.SUCCESS:
                 lease.until = self._clock.time() + (0 if self._has_failed else self._delay_ms / 1000)
         super().reply(answer)
@@ -330,9 +371,14 @@ class DeadLetter(_GroupExchange):
     """The proxy's only send-back. It moves a message to the dead-letter topic."""
 
     def reply(self, answer: Frame) -> None:
-        position = self.connection.endpoint.group, int(self.ext["offset"])
-        for place, lease in list(self.group.leases.items()) if answer.command.code == ResponseCode.SUCCESS else ():
-            if (place[0].broker_group, lease.physical_offset) == position:
-                self.record("dead-letter", **lease.fields)
-                self.group.leases.pop(place).handlers = 0
+        if answer.command.code == ResponseCode.SUCCESS:
+            self._end_lease()
         super().reply(answer)
+
+    def _end_lease(self) -> None:
+        position = (self.connection.endpoint.group, int(self.ext["offset"]))
+        for place, lease in list(self.group.leases.items()):
+            if (place.queue.broker_group, lease.physical_offset) == position:
+                self.record(EventKind.DEAD_LETTER, **lease.fields)
+                lease.handlers = 0
+                del self.group.leases[place]

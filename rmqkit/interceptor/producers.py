@@ -8,14 +8,15 @@ import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from cachetools import LRUCache
 
-from rmqkit.history import NO_ANSWER
+from rmqkit.history import NO_ANSWER, Decision, EventKind
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
-from rmqkit.interceptor.exchange import Exchange, Queue, Shared, is_internal, parse_int
+from rmqkit.interceptor.exchange import Exchange, Queue, Shared, parse_int
+from rmqkit.interceptor.triggers import EventFields
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import (
@@ -47,12 +48,12 @@ _SHORT_NAMES: Final = {
     "batch": "m",
 }
 """The names of fields in SendMessageRequestHeaderV2."""
-_DECISIONS: Final = {"8": "commit", "12": "rollback"}
+_DECISIONS: Final = {"8": Decision.COMMIT, "12": Decision.ROLLBACK}  # MessageSysFlag
 _END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
 
 
-def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) -> dict[str, Any]:
-    """Return the fields of a ``ClientEvent`` that describe a message. ``body`` may be compressed."""
+def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) -> EventFields:
+    """Return the fields that describe a message. ``body`` may be compressed."""
     if sys_flag & FLAG_COMPRESSED:  # the checksum must not change if a client compresses a retry
         with suppress(zlib.error):  # LZ4 or ZSTD
             body = zlib.decompressobj().decompress(body, MAX_BODY_BYTES)
@@ -69,13 +70,15 @@ class SendFields:
 
     def __init__(self, request: Frame) -> None:
         self._request = request
-        self.topic, self.queue_id = self.get("topic"), parse_int(self.get("queueId"))
+        self.topic = self.get("topic")
+        self.queue_id = parse_int(self.get("queueId"))
         self.sys_flag = parse_int(self.get("sysFlag"))
         self.properties = decode_properties(self.get("properties"))
         self.is_batch = self.get("batch") == "true"
         body = request.command.body
-        parts = [(part, decode_properties(text)) for part, text in decode_batch(body)] if self.is_batch else None
-        self.messages = [message_fields(*part, self.sys_flag) for part in parts or [(body, self.properties)]]
+        batch = [(part, decode_properties(text)) for part, text in decode_batch(body)] if self.is_batch else []
+        parts = batch or [(body, self.properties)]
+        self.messages = [message_fields(part, properties, self.sys_flag) for part, properties in parts]
 
     def get(self, name: str) -> str:
         return self._request.command.ext.get(self._key(name), "")
@@ -103,9 +106,12 @@ class Send(Exchange):
     def __init__(self, transactions: Transactions, connection: Connection, request: Frame, fields: SendFields) -> None:
         super().__init__(transactions.shared, connection, request)
         self.fields = fields
-        self.topic, self.client_group = fields.topic, fields.get("producerGroup")
+        self.topic = fields.topic
+        self.client_group = fields.get("producerGroup")
+        self.about = fields.messages[0]
         self.is_half = fields.properties.get("TRAN_MSG") == "true"
-        self._is_delayed = fields.properties.get("DELAY", "0") != "0" or "TIMER_DEL" in " ".join(fields.properties)
+        has_timer = any("TIMER_DEL" in name for name in fields.properties)  # such as TIMER_DELIVER_MS
+        self._is_delayed = has_timer or fields.properties.get("DELAY", "0") != "0"
         self._transactions = transactions
         self.is_oneway = request.command.is_oneway
         self._success = NO_ANSWER if self.is_oneway else ResponseCode.SUCCESS
@@ -118,16 +124,18 @@ class Send(Exchange):
 
     def store(self, then: OnAnswer) -> None:
         """Let the broker store the message, and call ``then`` with its answer. A refusal goes to the client instead."""
+        hits = self.defer_hits()  # if the broker refuses the message, the fault changes nothing
 
         def on_answer(answer: Frame) -> None:
             self._receipt = answer.command.ext
             answer = with_own_ids(answer, self.connection.endpoint)
             if answer.command.code != self._success:
-                self.trigger = None
                 self.reply(answer)
                 return
             if self.is_half:
                 self._transactions.open(self)
+            self._hits = hits
+            self._count_hits()
             then(answer)
 
         self._forwarded_at = self.shared.clock.time()
@@ -136,28 +144,32 @@ class Send(Exchange):
     def store_twice(self, *, new_ids: bool) -> None:
         """Let the broker store the message twice. The client gets the first answer."""
         copy = self.connection.renumbered(self.fields.with_new_ids() if new_ids else self.request)
+        hits = self.defer_hits()
+
+        def store_copy(first: Frame) -> None:
+            self.connection.ask(copy, lambda second: finish(first, second.command))
 
         def finish(first: Frame, second: Command) -> None:
-            trigger, self.trigger = self.trigger, None
             self._record(self.fields, first.command.code, self._receipt)
             if second.code == self._success:
-                self.trigger = trigger
+                self._hits = hits
                 self._record(SendFields(copy), second.code, second.ext)
             Exchange.reply(self, first)
 
-        self.store(lambda first: self.connection.ask(copy, lambda second: finish(first, second.command)))
+        self.store(store_copy)
 
     def drop_answer(self, _answer: Frame) -> None:
         self._record(self.fields, NO_ANSWER, self._receipt)
 
     def reply_after(self, delay_s: float, answer: Frame) -> None:
         def reply() -> None:
-            for message in self.fields.messages if self.connection.is_open else ():
-                self.record("late-answer", **message)
+            if self.connection.is_open:
+                for message in self.fields.messages:
+                    self.record(EventKind.LATE_ANSWER, **message)
             Exchange.reply(self, answer)
 
         self._record(self.fields, answer.command.code, self._receipt)
-        self.shared.clock.call_later(delay_s, reply)
+        self.call_later(delay_s, reply)
 
     def answer_with_receipt(self, code: int) -> None:
         """Answer with a status that comes with a receipt, although nothing was stored."""
@@ -170,25 +182,26 @@ class Send(Exchange):
         super().reply(answer)
 
     def _record(self, fields: SendFields, code: int, receipt: Mapping[str, str]) -> None:
-        if is_internal(self.topic):
+        if self.is_internal:
             return
         self.shared.active_at = self.shared.clock.time()
-        queue, first = int(receipt.get("queueId", fields.queue_id)), int(receipt.get("queueOffset", -1))
-        kinds = {"half": self.is_half, "delayed": self._is_delayed, "one-way": self.is_oneway}
-        detail = next((kind for kind, applies in kinds.items() if applies), "")
-        if first >= 0 and not detail:  # other receipts name an internal queue
+        queue = int(receipt.get("queueId", fields.queue_id))
+        first = int(receipt.get("queueOffset", -1))
+        is_in_own_queue = not (self.is_half or self._is_delayed)  # other receipts name an internal queue
+        if first >= 0 and is_in_own_queue:
             self.shared.note_end(Queue(self.connection.endpoint.group, self.topic, queue), first + len(fields.messages))
-        fault = self.record_hit(self.trigger, **fields.messages[0])
         for number, message in enumerate(fields.messages):
             offset = first + number if first >= 0 else -1
             self.record(
-                "send",
+                EventKind.SEND,
                 at=self._forwarded_at,
                 queue=queue,
                 offset=offset,
                 code=code,
-                fault=fault,
-                detail=detail,
+                fault=self.fault,
+                is_half=self.is_half,
+                is_delayed=self._is_delayed,
+                is_oneway=self.is_oneway,
                 **message,
             )
 
@@ -212,7 +225,7 @@ class Transactions:
         self.halves: LRUCache[str, _Half] = LRUCache(_MAX_HALF_BYTES, lambda half: len(half.send.request.raw) + 4096)
 
     def open(self, send: Send) -> None:
-        self.halves[send.fields.messages[0]["message_id"]] = _Half(send)
+        self.halves[send.about["message_id"]] = _Half(send)
 
     def unfinished(self) -> Iterator[str]:
         """Describe the transactions that wait for a check-back or its answer."""
@@ -226,43 +239,51 @@ class EndTransaction(Exchange):
 
     def __init__(self, transactions: Transactions, connection: Connection, request: Frame) -> None:
         super().__init__(transactions.shared, connection, request)
-        self._halves, self._message_id = transactions.halves, self.ext.get("msgId", "")
+        self._halves = transactions.halves
+        self._message_id = self.ext.get("msgId", "")
         self.half = self._halves.get(self._message_id)
         self.topic = self.half.send.topic if self.half else self.ext.get("topic", "")
         self.client_group = self.ext["producerGroup"]
-        self.decision = _DECISIONS.get(self.ext["commitOrRollback"], "unknown")
+        self.decision = _DECISIONS.get(self.ext["commitOrRollback"], Decision.UNKNOWN)
         self.answers_check = self.ext.get("fromTransactionCheck") == "true"
         self._position = {name: parse_int(self.ext[name]) for name in ("commitLogOffset", "tranStateTableOffset")}
-        self._message = self.half.send.fields.messages[0] if self.half else {"message_id": self._message_id}
+        self.about = self.half.send.about if self.half else {"message_id": self._message_id}
 
     def proceed(self) -> None:
-        self.record("end-transaction", detail=self.decision, **self._message)
-        if self.decision == "unknown" or not self.connection.has_server:
+        self.record(EventKind.END_TRANSACTION, decision=self.decision, **self.about)
+        if self.decision is Decision.UNKNOWN or not self.connection.has_server:
             self._schedule_check()
-        elif (half := self._halves.pop(self._message_id, None)) and self.decision == "commit":
+        else:
+            self._close()
+        super().proceed()
+
+    def _close(self) -> None:
+        half = self._halves.pop(self._message_id, None)
+        if half is not None and self.decision is Decision.COMMIT:
             queue = Queue(self.connection.endpoint.group, self.topic, half.send.fields.queue_id)
             self.shared.note_end(queue, self.shared.ends.get(queue, 0) + 1)
-        super().proceed()
 
     def lose(self) -> None:
         """Keep the decision from the broker. No client waits for an answer."""
-        fault = self.record_hit(self.trigger, **self._message)
-        self.record("end-transaction", detail=self.decision, code=NO_ANSWER, fault=fault, **self._message)
+        self.record(EventKind.END_TRANSACTION, decision=self.decision, code=NO_ANSWER, fault=self.fault, **self.about)
         self._schedule_check()
 
     def _schedule_check(self) -> None:
         if self.half is not None and self.half.check_backs < _MAX_CHECK_BACKS:
             self.half.check_backs += 1
             self.half.awaited_until = self.shared.clock.time() + CHECK_BACK_S + _CHECK_TIMEOUT_S
-            self.shared.clock.call_later(CHECK_BACK_S, self._check_back)
+            self.call_later(CHECK_BACK_S, self._check_back)
 
     def _check_back(self) -> None:
-        if (half := self._halves.get(self._message_id)) is None:
+        half = self._halves.get(self._message_id)
+        if half is None:
             return
-        if (producer := self._choose_producer()) is None:
+        producer = self._choose_producer()
+        if producer is None:
             self._schedule_check()
             return
-        fields, host = half.send.fields, producer.endpoint.packed
+        fields = half.send.fields
+        host = producer.endpoint.packed
         record = encode_record(
             half.send.request.command.body,
             fields.get("properties"),
@@ -281,18 +302,17 @@ class EndTransaction(Exchange):
             "topic": self.topic,
             "bname": producer.endpoint.group,
         }
-        self.shared.record("check-back", producer, topic=self.topic, client_group=self.client_group, **self._message)
+        self.shared.record(
+            EventKind.CHECK_BACK, producer, topic=self.topic, client_group=self.client_group, **self.about
+        )
         producer.notify(Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=record))
 
     def _choose_producer(self) -> Connection | None:
         """Prefer another producer of the group: a broker asks any of them (ProducerManager.getAvailableChannel)."""
-        others = (
-            other
-            for other in reversed(self.shared.connections)
-            if other is not self.connection
-            and other.endpoint == self.connection.endpoint
-            and self.client_group in other.producer_groups
-        )
+        for other in reversed(self.shared.connections):
+            is_in_group = other.endpoint == self.connection.endpoint and self.client_group in other.producer_groups
+            if is_in_group and other is not self.connection:
+                return other
         # RocketMQ's proxy sets this property. It takes check-backs only on the connection of its heartbeats.
         is_proxy = self.half is not None and "__BORNHOST" in self.half.send.fields.properties
-        return next(others, self.connection if self.connection.is_open and not is_proxy else None)
+        return self.connection if self.connection.is_open and not is_proxy else None

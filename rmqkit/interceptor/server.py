@@ -15,12 +15,12 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from rmqkit.errors import ConnectFailedError, MachineError, UsageError, WaitTimeoutError, WireError, printable
-from rmqkit.history import History
+from rmqkit.history import EventKind, History
 from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
 from rmqkit.interceptor.consumers import COMMIT_TIMEOUT_S
 from rmqkit.interceptor.dispatcher import Dispatcher
-from rmqkit.interceptor.exchange import Trigger
 from rmqkit.interceptor.producers import Send
+from rmqkit.interceptor.triggers import Trigger
 from rmqkit.resources import Closing
 from rmqkit.signals import signals_deferred
 from rmqkit.transport.connect import Tunnel, parse_address
@@ -185,6 +185,7 @@ class Interceptor(Closing):
         held: list[Send] = []
 
         def hold(send: Send) -> None:
+            send.defer_hits()  # this is no fault
             held.append(send)
             arrived.set()
 
@@ -404,7 +405,7 @@ class _Listener:
             handle(connection, data)
         except Exception as error:  # noqa: BLE001 - even a bug must be in the history, or the user's tests get the blame
             reason = error.what[:300] if isinstance(error, WireError) else f"a bug in rmqkit: {error!r:.300}"
-            self._dispatcher.shared.record("rejected", connection, detail=reason)
+            self._dispatcher.shared.record(EventKind.REJECTED, connection, detail=reason)
             client.reset()
             if reason not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
                 self._warnings.add(reason)

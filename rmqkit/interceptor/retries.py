@@ -1,0 +1,85 @@
+"""Requests to deliver a message again because its handler failed."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.history import EventKind
+from rmqkit.interceptor.addresses import with_own_ids
+from rmqkit.interceptor.connection import Connection, Frame
+from rmqkit.interceptor.exchange import Exchange
+from rmqkit.interceptor.groups import ConsumerGroups, identity_of
+from rmqkit.interceptor.producers import SendFields
+from rmqkit.protocol.codes import ResponseCode
+
+_FIRST_LEVEL: Final = "1"
+"""The delay level of every retry: 1 s, instead of 10 s to 2 h."""
+_DELAY_LEVEL: Final = re.compile(r"(?<=\bDELAY\x01)\d+")
+_DEFAULT_MAX_RETRIES: Final = 16
+
+
+class _Retry(Exchange):
+    """A request for a retry. After the last one, the message is a dead letter."""
+
+    _as_new_message = False
+    _is_last: bool
+
+    def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
+        super().__init__(groups.shared, connection, request)
+        self._groups = groups
+        self._language = request.language
+
+    def reply(self, answer: Frame) -> None:
+        self.record(
+            EventKind.SEND_BACK,
+            code=answer.command.code,
+            fault=self.fault,
+            language=self._language,
+            as_new_message=self._as_new_message,
+            **self.about,
+        )
+        if answer.command.code == ResponseCode.SUCCESS:
+            if self._is_last:
+                self.record(EventKind.DEAD_LETTER, **self.about)
+            elif self.about:
+                self._groups.get(self.client_group).retrying[identity_of(self.about)] = None
+        super().reply(with_own_ids(answer, self.connection.endpoint))
+
+
+class SendBack(_Retry):
+    """The usual request for a retry. It names the message by its position in the log."""
+
+    def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
+        super().__init__(groups, connection, request)
+        self.client_group = self.ext["group"]
+        self.topic = self.ext.get("originTopic", "")
+        delivered = groups.delivered.get((connection.endpoint.group, int(self.ext["offset"])))
+        if delivered is not None:
+            self.topic = delivered.original_topic
+            self.about = delivered.fields
+
+        gives_up = int(self.ext["delayLevel"]) < 0
+        max_retries = int(self.ext.get("maxReconsumeTimes", _DEFAULT_MAX_RETRIES))
+        self._is_last = gives_up or self.about.get("attempt", 1) > max_retries
+        if not gives_up and not self.is_signed:
+            self.request = request.with_ext(delayLevel=_FIRST_LEVEL)
+
+
+class RetrySend(_Retry):
+    """A send to a retry topic. Java uses it if a send-back fails, and when an orderly consumer gives a message up."""
+
+    _as_new_message = True
+
+    def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame, fields: SendFields) -> None:
+        super().__init__(groups, connection, request)
+        self.client_group = fields.topic.removeprefix(RETRY_PREFIX)
+        self.topic = fields.properties.get("RETRY_TOPIC", fields.topic)
+        self.about = fields.messages[0]
+
+        retries = int(fields.get("reconsumeTimes") or 0)
+        max_retries = int(fields.get("maxReconsumeTimes") or _DEFAULT_MAX_RETRIES)
+        self._is_last = retries >= max_retries
+        if not self.is_signed:
+            self.request = fields.with_properties(_DELAY_LEVEL.sub(_FIRST_LEVEL, fields.get("properties")))

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, Decision, EventKind, History, execute, open_database
+from rmqkit.history import NO_ANSWER, ClientEvent, EventKind, History, TransactionEnd, execute, open_database
 from rmqkit.protocol.codes import response_name
 
 
@@ -169,4 +169,4 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
 
 def _event_of(row: tuple[Any, ...]) -> ClientEvent:
     event = ClientEvent(*row)
-    return replace(event, kind=EventKind(event.kind), decision=Decision(event.decision))
+    return replace(event, kind=EventKind(event.kind), decision=TransactionEnd(event.decision))

@@ -13,7 +13,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
-from rmqkit.history import Decision
+from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import OffsetQuery, Pull
 from rmqkit.interceptor.deliveries import Delivery
@@ -354,7 +354,7 @@ class LostCommit(ProducerFault):
         return cls() if traffic.committed_transactions else None
 
     def can_hit(self, end: EndTransaction, /) -> bool:
-        return end.decision is Decision.COMMIT and end.half is not None and not end.answers_check
+        return end.decision is TransactionEnd.COMMIT and end.half is not None and not end.answers_check
 
     def hit(self, end: EndTransaction, /) -> None:
         end.lose()

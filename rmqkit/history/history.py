@@ -194,7 +194,7 @@ class EventKind(StrEnum):
     REJECTED = "rejected"
 
 
-class Decision(StrEnum):
+class TransactionEnd(StrEnum):
     """How a producer ended a transaction."""
 
     NONE = ""
@@ -241,7 +241,7 @@ class ClientEvent:
     is_delayed: bool = False
     is_oneway: bool = False
     # Of the end of a transaction:
-    decision: Decision = Decision.NONE
+    decision: TransactionEnd = TransactionEnd.NONE
     # Of a member that subscribes:
     subscription: str = ""
     """The topics and their filters in a canonical form, which is the same for equal subscriptions."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from rmqkit.history import NO_ANSWER, Decision, EventKind
+from rmqkit.history import NO_ANSWER, EventKind, TransactionEnd
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
 from rmqkit.interceptor.exchange import Exchange, Queue, Shared, parse_int
@@ -48,7 +48,7 @@ _SHORT_NAMES: Final = {
     "batch": "m",
 }
 """The names of fields in SendMessageRequestHeaderV2."""
-_DECISIONS: Final = {"8": Decision.COMMIT, "12": Decision.ROLLBACK}  # MessageSysFlag
+_DECISIONS: Final = {"8": TransactionEnd.COMMIT, "12": TransactionEnd.ROLLBACK}  # MessageSysFlag
 _END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
 
 
@@ -244,14 +244,14 @@ class EndTransaction(Exchange):
         self.half = self._halves.get(self._message_id)
         self.topic = self.half.send.topic if self.half else self.ext.get("topic", "")
         self.client_group = self.ext["producerGroup"]
-        self.decision = _DECISIONS.get(self.ext["commitOrRollback"], Decision.UNKNOWN)
+        self.decision = _DECISIONS.get(self.ext["commitOrRollback"], TransactionEnd.UNKNOWN)
         self.answers_check = self.ext.get("fromTransactionCheck") == "true"
         self._position = {name: parse_int(self.ext[name]) for name in ("commitLogOffset", "tranStateTableOffset")}
         self.about = self.half.send.about if self.half else {"message_id": self._message_id}
 
     def proceed(self) -> None:
         self.record(EventKind.END_TRANSACTION, decision=self.decision, **self.about)
-        if self.decision is Decision.UNKNOWN or not self.connection.has_server:
+        if self.decision is TransactionEnd.UNKNOWN or not self.connection.has_server:
             self._schedule_check()
         else:
             self._close()
@@ -259,7 +259,7 @@ class EndTransaction(Exchange):
 
     def _close(self) -> None:
         half = self._halves.pop(self._message_id, None)
-        if half is not None and self.decision is Decision.COMMIT:
+        if half is not None and self.decision is TransactionEnd.COMMIT:
             queue = Queue(self.connection.endpoint.group, self.topic, half.send.fields.queue_id)
             self.shared.note_end(queue, self.shared.ends.get(queue, 0) + 1)
 

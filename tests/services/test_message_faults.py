@@ -10,19 +10,16 @@ from contextlib import AbstractContextManager, ExitStack
 from functools import wraps
 from inspect import Parameter, signature
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
 import pytest
 from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
 
 from rmqkit import open_sandbox, start_cluster
-from rmqkit.checks import judge_clients
+from rmqkit.checks import judge_clients, traffic_of
 from rmqkit.faults import Injection, MessageFault, create_fault
-from rmqkit.faults.registry import (
-    registered_faults,
-)
-from rmqkit.history import ClientEvent, History
+from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
+from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
@@ -84,6 +81,14 @@ class Service(ExitStack):
     def events(self, *kinds: str) -> list[ClientEvent]:
         events = self.sandbox.history.client_events()
         return [event for event in events if self.name in (event.topic, event.client_group) and event.kind in kinds]
+
+    def chosen_by_all(self) -> set[str]:
+        """Return the faults that ``all`` chooses for the traffic of this application."""
+        history = History()
+        for event in self.events(*EventKind):
+            history.add_client_event(event)
+        traffic = traffic_of(history)
+        return {choice.name for choice in parse_faults("all", UnderTest.SERVICE) if choice.for_traffic(traffic)}
 
     def findings(self) -> set[str]:
         verdict = judge_clients(self.sandbox.history)
@@ -169,11 +174,6 @@ def steps_of(client: Client, body: str) -> list[str]:
     return [call.kind for call in client.calls if call.body == body]
 
 
-def test_every_message_fault_is_tested_here() -> None:
-    source = Path(__file__).read_text(encoding="utf-8")
-    assert [kind for kind in registered_faults(MessageFault) if f'("{kind}"' not in source] == []
-
-
 # -- Faults on deliveries
 
 
@@ -243,6 +243,7 @@ def test_only_java_keeps_a_message_whose_send_back_is_refused(service: Service) 
         service.send("fail-1")
         service.assert_handled(*["fail-1"] * (2 if service.language == JAVA else 1))
     assert (fault.hits, service.findings()) == (1, set() if service.language == JAVA else {"lost-after-send-back"})
+    assert set(registered_faults(MessageFault)) - service.chosen_by_all() == {"lost-commit", "no-route"}
 
 
 @with_clients()

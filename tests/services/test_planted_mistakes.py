@@ -8,16 +8,22 @@ from pathlib import Path
 import pytest
 from projects import copy_project, notes_of, run_trials
 
+from rmqkit.checks import traffic_of
 from rmqkit.faults import MessageFault
-from rmqkit.faults.registry import (
-    registered_faults,
-)
+from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
+from rmqkit.history import load_history
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 MAVEN, GO = "mvn -q test", "go test ./..."
 REPAIRED_GO_CLIENT = "github.com/apache/rocketmq-client-go/v2@v2.1.3-0.20250427084711-67ec50b93040"
 
 pytestmark = pytest.mark.cluster
+
+
+def chosen_by_all(project: Path) -> set[str]:
+    """Return the faults that ``all`` chooses after the project's run without a fault."""
+    traffic = traffic_of(load_history(project / "report" / "none" / "history"))
+    return {choice.name for choice in parse_faults("all", UnderTest.SERVICE) if choice.for_traffic(traffic)}
 
 
 def long(*values: str) -> object:
@@ -39,6 +45,7 @@ def test_a_mistake_in_spring_boot_is_found(tmp_path: Path, mistake: str, fault: 
     trials = run_trials(project, MAVEN, faults=fault, exit_code=1, MISTAKE=mistake)
     assert failure in trials[fault]["failures"]
     assert fault == "none" or trials["none"]["status"] == "PASSED"
+    assert fault == "none" or fault in chosen_by_all(project)
 
 
 @pytest.mark.parametrize(
@@ -57,6 +64,7 @@ def test_a_mistake_in_go_is_found(tmp_path: Path, mistake: str, fault: str, test
     assert test in trials[fault]["failures"]
     assert not finding or finding in {*trials[fault]["failures"], *notes_of(trials[fault])}
     assert fault == "none" or trials["none"]["status"] == "PASSED"
+    assert fault == "none" or fault in chosen_by_all(project)
 
 
 @pytest.mark.long

@@ -4,113 +4,26 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from wire import FOLLOWER, MASTER, NAMESERVER, QUEUE, STABLE, Client, Wire, consuming
 
 from rmqkit.checks import judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
 from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
-from rmqkit.faults.registry import (
-    registered_faults,
-)
-from rmqkit.history import History, load_history, query, save_history
+from rmqkit.faults.registry import registered_faults
+from rmqkit.history import load_history, query, save_history
 from rmqkit.interceptor import connection
-from rmqkit.interceptor.connection import Endpoint
-from rmqkit.interceptor.dispatcher import Dispatcher
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, FrameDecoder, encode, join_frame
-from rmqkit.protocol.messages import decode_messages, encode_record
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command, FrameDecoder, join_frame
+from rmqkit.protocol.messages import decode_messages
 
-NAMESERVER = Endpoint("127.0.0.1", 20002, ("ns:9876",))
-MASTER = Endpoint("127.0.0.1", 20005, ("b0:1",), "g")
-FOLLOWER = Endpoint("127.0.0.1", 20008, ("b1:1",), "g")
-STABLE = Endpoint("127.0.0.1", 20005, ("b0:1", "b1:1"), "g", is_stable=True)
-QUEUE = {"consumerGroup": "billing", "topic": "orders", "queueId": 0}
-
-
-class Wire:
-    """A dispatcher and its clock."""
-
-    def __init__(self, *faults: MessageFault, brokers: tuple[Endpoint, ...] = (MASTER, FOLLOWER)) -> None:
-        self.now = 0.0
-        self.timers: list[tuple[float, Callable[[], object]]] = []
-        self.history = History()
-        self.history.start_ns = 0
-        self.dispatcher = Dispatcher([NAMESERVER, *brokers], self, self.history)
-        self.dispatcher.shared.triggers += [fault.trigger() for fault in faults]
-
-    def time(self) -> float:
-        return self.now
-
-    def call_later(self, delay: float, callback: Callable[[], object]) -> None:
-        self.timers.append((self.now + delay, callback))
-
-    def advance(self, seconds: float) -> None:
-        self.now += seconds
-        for timer in [timer for timer in self.timers if timer[0] <= self.now]:
-            self.timers.remove(timer)
-            timer[1]()
-
-    def findings(self) -> dict[str, str]:
-        verdict = judge_clients(self.history)
-        by_severity = {"violation": verdict.violations, "doubt": verdict.doubts, "note": verdict.notes}
-        return {finding.kind: severity for severity, findings in by_severity.items() for finding in findings}
-
-
-class Client:
-    """One connection, with what has arrived at both ends."""
-
-    def __init__(self, wire: Wire, endpoint: Endpoint = MASTER) -> None:
-        self.dispatcher = wire.dispatcher
-        self.got: list[Command] = []
-        self.forwarded: list[bytes] = []
-        self.requests = 0
-        self.connection = self.dispatcher.connect(endpoint, lambda data: self.got.extend(FrameDecoder().feed(data)))
-        self.connection.server_connected(self.forwarded.append)
-
-    def ask(self, code: int, body: bytes = b"", **ext: object) -> bool:
-        """Send a request, and return whether it reached the server."""
-        before, self.requests = len(self.forwarded), self.requests + 1
-        self.dispatcher.from_client(self.connection, Command.request(code, ext=ext, body=body).frame(self.requests))
-        return len(self.forwarded) > before
-
-    def serve(self, code: int = 0, body: bytes = b"", **ext: object) -> None:
-        """Answer the last request as the server."""
-        (request,) = FrameDecoder().feed(self.forwarded[-1])
-        self.dispatcher.from_server(self.connection, encode(Command.answer(request, code=code, ext=ext, body=body)))
-
-    def send(self, body: str = "order-0", *, topic: str = "orders", group: str = "desk") -> int:
-        if self.ask(310, body.encode(), a=group, b=topic, e=0, f=0, i=f"UNIQ_KEY\x01id-{body}\x02"):
-            self.serve(msgId="0" * 32, queueId=0, queueOffset=0)
-        return self.got[-1].code
-
-    def join(self, client_id: str = "a", tags: str = "*", model: str = "CLUSTERING") -> Client:
-        consumer = {"groupName": "billing", "consumeType": "CONSUME_PASSIVELY", "messageModel": model}
-        data = [{**consumer, "subscriptionDataSet": [{"topic": "orders", "subString": tags}]}]
-        self.ask(34, json.dumps({"clientID": client_id, "consumerDataSet": data}).encode())
-        self.serve()
-        return self
-
-    def pull(self, offset: int, *, commit: int = 0) -> bool:
-        return self.ask(11, **QUEUE, queueOffset=offset, commitOffset=commit, sysFlag=int(commit > 0))
-
-    def receive(self) -> Client:
-        """Pull the first message of the queue."""
-        self.pull(0)
-        place = {"topic": "orders", "queue_id": 0, "physical_offset": 70, "host": bytes(8)}
-        self.serve(
-            body=encode_record(b"order-0", "UNIQ_KEY\x01id-order-0\x02", **place), nextBeginOffset=1, maxOffset=1
-        )
-        return self
-
-    def send_back(self, *, level: int = 0, **ext: object) -> None:
-        if self.ask(36, group="billing", offset=70, delayLevel=level, **ext):
-            self.serve()
+OK = ResponseCode.SUCCESS
+BUSY = ResponseCode.SYSTEM_BUSY
 
 
 @pytest.mark.parametrize(
@@ -121,7 +34,7 @@ class Client:
         ((STABLE,), '{1:"b0:1",2:"b1:1"}', '{0:"127.0.0.1:20005"}'),
     ],
 )
-@pytest.mark.parametrize("code", [105, 106])
+@pytest.mark.parametrize("code", [RequestCode.GET_ROUTEINTO_BY_TOPIC, RequestCode.GET_BROKER_CLUSTER_INFO])
 def test_routes_lead_only_to_the_interceptor(brokers, table, expected, code) -> None:
     client, route = Client(Wire(brokers=brokers), NAMESERVER), '{"brokerDatas":[{"brokerAddrs":%s,"brokerName":"g"}]}'
     client.ask(code, topic="orders")
@@ -156,13 +69,13 @@ def test_a_fault_counts_only_what_passes_its_filters() -> None:
     wire = Wire(Busy(topic="orders", producer_group="desk", nth=2, times=2))
     client = Client(wire)
     rounds = [(client.send(topic="other"), client.send(group="other"), client.send()) for _ in range(4)]
-    assert rounds == [(0, 0, 0), (0, 0, 2), (0, 0, 2), (0, 0, 0)]
+    assert rounds == [(OK, OK, OK), (OK, OK, BUSY), (OK, OK, BUSY), (OK, OK, OK)]
     assert judge_clients(wire.history).counts["hits"] == 2
 
 
 def test_concurrent_senders_do_not_share_the_refusals_that_make_a_client_give_up() -> None:
     client = Client(Wire(Busy()))
-    assert [client.send(body) for body in "abcabcaa"] == [2, 2, 2, 2, 0, 0, 2, 0]
+    assert [client.send(body) for body in "abcabcaa"] == [BUSY, BUSY, BUSY, BUSY, OK, OK, BUSY, OK]
 
 
 @pytest.mark.parametrize(("backlog", "notes"), [(0, ["no-backlog"]), (1, [])])
@@ -171,7 +84,7 @@ def test_no_offset_says_if_there_was_nothing_to_skip(backlog, notes) -> None:
     client = Client(wire).join()
     for _ in range(backlog):
         client.send()
-    client.ask(14, **QUEUE)
+    client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
     client.send()
     assert [note.kind for note in judge_clients(wire.history).notes] == notes
 
@@ -189,7 +102,7 @@ def test_a_copy_waits_for_the_commit_but_not_forever(commit, after_s) -> None:
     original = client.got[-1].body
     assert not client.pull(1)
     wire.advance(after_s)
-    assert client.got[-1].code == 19
+    assert client.got[-1].code == ResponseCode.PULL_NOT_FOUND
     assert not client.pull(1, commit=commit)
     assert client.got[-1].body == original
     assert client.pull(1, commit=1)
@@ -197,14 +110,14 @@ def test_a_copy_waits_for_the_commit_but_not_forever(commit, after_s) -> None:
 
 def test_a_new_master_gets_the_last_heartbeat_before_any_request() -> None:
     client = Client(Wire(brokers=(STABLE,)), STABLE).join()
-    client.ask(30, **QUEUE)
+    client.ask(RequestCode.GET_MAX_OFFSET, **QUEUE)
     client.connection.server_lost()
     client.connection.server_connected(client.forwarded.append)
     client.send()
     assert b"clientID" in client.forwarded[-1]
     client.serve()
     client.send()
-    assert [answer.code for answer in client.got] == [0, 1, 1, 0]
+    assert [answer.code for answer in client.got] == [OK, ResponseCode.SYSTEM_ERROR, ResponseCode.SYSTEM_ERROR, OK]
 
 
 def test_unanswered_requests_cannot_take_all_memory(monkeypatch) -> None:
@@ -244,6 +157,7 @@ def test_invalid_fields_cause_no_other_error_and_leave_the_history_readable(fiel
         (("a",), ("a",), MASTER, {"duplicate-client-id": "violation"}),
         (("a",), ("a",), FOLLOWER, {}),
         (("a", "*", "BROADCASTING"), ("a", "*", "BROADCASTING"), MASTER, {}),
+        (("a", "*", "BROADCASTING"), ("b",), MASTER, {"different-subscriptions": "violation"}),
     ],
 )
 @pytest.mark.parametrize("together", [True, False])
@@ -261,9 +175,9 @@ def test_members_are_compared_only_if_they_run_together(first, second, endpoint,
 def test_a_commit_beyond_the_deliveries_is_a_violation_unless_it_is_a_seek(commit, looked_up, found) -> None:
     wire = Wire()
     client = Client(wire).join().receive()
-    client.ask(30, **QUEUE)
+    client.ask(RequestCode.GET_MAX_OFFSET, **QUEUE)
     client.serve(offset=looked_up)
-    client.ask(15, **QUEUE, commitOffset=commit)
+    client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, **QUEUE, commitOffset=commit)
     assert wire.findings() == ({"commit-beyond-delivery": "violation"} if found else {})
 
 
@@ -290,12 +204,12 @@ def test_a_verdict_needs_messages_and_notes_what_may_be_intended() -> None:
     wire = Wire(Busy(times=1))
     assert wire.findings() == {"no-client": "doubt"}
     lookup, client = Client(wire, NAMESERVER), Client(wire)
-    lookup.ask(105, topic="ordres")
-    lookup.serve(17)
+    lookup.ask(RequestCode.GET_ROUTEINTO_BY_TOPIC, topic="ordres")
+    lookup.serve(ResponseCode.TOPIC_NOT_EXIST)
     assert wire.findings() == {"no-messages": "doubt", "unknown-topic": "note"}
     client.send()
-    client.ask(14, **QUEUE)
-    client.serve(22)
+    client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
+    client.serve(ResponseCode.QUERY_NOT_FOUND)
     client.pull(3)
     assert wire.findings() == dict.fromkeys(["unknown-topic", "send-given-up", "skipped-backlog"], "note")
     client.send()
@@ -312,6 +226,7 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
     client.pull(1, commit=1)
     save_history(wire.history, tmp_path / "run")
     saved = load_history(tmp_path / "run")
+    assert repr(next(saved.client_events())) == repr(next(wire.history.client_events()))
     (trace,) = traces(saved, key="order-0")
     assert trace.lines() == [
         "message id-order-0 in orders: 'order-0'",
@@ -331,7 +246,9 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
 def test_a_trace_begins_with_the_send_even_if_the_delivery_overtakes_its_answer() -> None:
     wire = Wire()
     producer = Client(wire)
-    producer.ask(310, b"order-0", a="desk", b="orders", e=0, f=0, i="UNIQ_KEY\x01id-order-0\x02")
+    producer.ask(
+        RequestCode.SEND_MESSAGE_V2, b"order-0", a="desk", b="orders", e=0, f=0, i="UNIQ_KEY\x01id-order-0\x02"
+    )
     wire.advance(0.001)
     Client(wire).receive()
     producer.serve(msgId="0" * 32, queueId=0, queueOffset=0)
@@ -340,8 +257,9 @@ def test_a_trace_begins_with_the_send_even_if_the_delivery_overtakes_its_answer(
 
 def test_a_consumer_that_skipped_a_heartbeat_is_refused_only_once() -> None:
     client = Client(Wire()).join()
-    for version, code in [(7, 25), (7, 19), (7, 19), (8, 19)]:
-        client.ask(11, **QUEUE, queueOffset=0, sysFlag=0, subVersion=version)
+    accepted = ResponseCode.PULL_NOT_FOUND
+    for version, code in [(7, ResponseCode.SUBSCRIPTION_NOT_LATEST), (7, accepted), (7, accepted), (8, accepted)]:
+        client.ask(RequestCode.PULL_MESSAGE, **QUEUE, queueOffset=0, sysFlag=0, subVersion=version)
         client.serve(code)
     pulls = FrameDecoder().feed(b"".join(client.forwarded[1:]))
     assert [pull.ext["subVersion"] for pull in pulls] == ["7", "0", "0", "8"]
@@ -358,16 +276,8 @@ def test_a_group_keeps_its_members_while_there_is_no_master() -> None:
     wire = Wire(brokers=(STABLE,))
     client, _ = Client(wire, STABLE).join("a"), Client(wire, STABLE).join("b")
     client.connection.server_lost()
-    client.ask(38, consumerGroup="billing")
+    client.ask(RequestCode.GET_CONSUMER_LIST_BY_GROUP, consumerGroup="billing")
     assert (client.got[-1].code, json.loads(client.got[-1].body)) == (0, {"consumerIdList": ["a", "b"]})
-
-
-def consuming(wire: Wire) -> Client:
-    """Return a member that has the route of its only queue, and has received a message."""
-    lookup = Client(wire, NAMESERVER)
-    lookup.ask(105, topic="orders")
-    lookup.serve(body=b'{"queueDatas":[{"brokerName":"g","readQueueNums":1,"writeQueueNums":1,"perm":6}]}')
-    return Client(wire).join().receive()
 
 
 def test_a_consumer_that_crashed_has_not_consumed_everything() -> None:
@@ -392,10 +302,10 @@ def test_the_handler_of_a_copy_gets_time_after_the_commit(kind) -> None:
 def test_a_rebalance_hits_only_when_a_member_reads_again(after_s, offset, hits) -> None:
     wire = Wire(create_fault("rebalance"))
     client, (trigger,) = consuming(wire), wire.dispatcher.shared.triggers
-    client.ask(38, **QUEUE)
+    client.ask(RequestCode.GET_CONSUMER_LIST_BY_GROUP, **QUEUE)
     client.serve(body=b'{"consumerIdList":["a"]}')
     wire.advance(after_s)
-    client.ask(14, **QUEUE)
+    client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
     client.serve(offset=1)
     assert (client.got[-1].ext["offset"], trigger.hits) == (str(offset), 0)
     client.pull(offset)
@@ -406,7 +316,14 @@ def test_a_retry_that_the_client_compressed_is_the_same_message() -> None:
     wire = Wire(RefuseSendBack())
     client = consuming(wire)
     client.send_back()
-    client.ask(310, zlib.compress(b"order-0"), b="%RETRY%billing", e=0, f=1, i="UNIQ_KEY\x01id-order-0\x02")
+    client.ask(
+        RequestCode.SEND_MESSAGE_V2,
+        zlib.compress(b"order-0"),
+        b="%RETRY%billing",
+        e=0,
+        f=1,
+        i="UNIQ_KEY\x01id-order-0\x02",
+    )
     client.serve()
     client.pull(1, commit=1)
     assert wire.findings() == {}
@@ -415,6 +332,9 @@ def test_a_retry_that_the_client_compressed_is_the_same_message() -> None:
 def test_an_offset_that_an_operator_has_reset_is_no_violation() -> None:
     wire = Wire()
     client = consuming(wire)
-    wire.dispatcher.from_server(client.connection, Command.request(220, ext={"topic": "orders"}).frame(1, oneway=True))
-    client.ask(15, **QUEUE, commitOffset=5)
+    wire.dispatcher.from_server(
+        client.connection,
+        Command.request(RequestCode.RESET_CONSUMER_CLIENT_OFFSET, ext={"topic": "orders"}).frame(1, oneway=True),
+    )
+    client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, **QUEUE, commitOffset=5)
     assert wire.findings() == {}

@@ -46,13 +46,13 @@ def is_served(stream: socket.socket) -> bool:
         (Command.request(11).frame(1), "a field of PULL_MESSAGE is missing"),
     ],
 )
-def test_malformed_bytes_close_only_their_connection(data, reason, capsys) -> None:
+def test_malformed_bytes_close_only_their_connection(data, reason, caplog) -> None:
     with in_front_of(echo) as interceptor, connect(interceptor) as good, connect(interceptor) as bad:
         bad.sendall(data)
         with pytest.raises(ConnectionResetError):
             bad.recv(1)
         assert is_served(good)
-    assert reason in capsys.readouterr().out
+    assert reason in caplog.text
     assert reason in str(judge_clients(interceptor.history))
 
 

@@ -6,15 +6,16 @@ import json
 from types import SimpleNamespace
 
 import pytest
-from test_dispatcher import Client, Wire
+from wire import Client, Wire
 
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.interception import _proxy
 from rmqkit.errors import SpecError
-from rmqkit.faults import Redeliver
+from rmqkit.faults import DeliverConcurrently, Redeliver
 from rmqkit.interceptor import pop
-from rmqkit.protocol.messages import encode_record
+from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.messages import decode_messages, encode_record
 from rmqkit.spec.spec import ClusterSpec
 
 GROUP = {"consumerGroup": "billing", "topic": "orders"}
@@ -26,8 +27,9 @@ def receive(wire: Wire, consume_type: str = "CONSUME_PASSIVELY", *, count: int =
         json.dumps({"heartbeatType": "REGISTER", "consumeType": consume_type, **member}), topic=pop.HEARTBEAT_TOPIC
     )
     for queue in range(count):
-        proxy.ask(200050, **GROUP, queueId=-1, invisibleTime=10_000)
-        proxy.serve(body=encode_record(b"order", "", topic="orders", queue_id=queue, physical_offset=0, host=bytes(8)))
+        proxy.ask(RequestCode.POP_MESSAGE, **GROUP, queueId=-1, invisibleTime=10_000)
+        record = encode_record(b"order", "", topic="orders", queue_id=queue, physical_offset=0, host=bytes(8))
+        proxy.serve(body=record, popTime=0, msgOffsetInfo=f"0 {queue} 0")
     return proxy
 
 
@@ -40,6 +42,25 @@ def test_a_group_that_has_stopped_is_not_connected(consume_type: str, seconds: i
     assert list(wire.dispatcher.unfinished(None)) == ["no consumer is connected"]
 
 
+def test_a_concurrent_copy_comes_with_its_offset() -> None:
+    wire = Wire(DeliverConcurrently())
+    answer = receive(wire).got[-1]
+    assert (len(decode_messages(answer.body)), answer.ext["msgOffsetInfo"]) == (2, "0 0 0,0")
+    assert wire.hits() == ["deliver-concurrently"]
+
+
+def test_a_later_copy_follows_the_acknowledgement() -> None:
+    wire = Wire(Redeliver())
+    proxy = receive(wire)
+    original = proxy.got[-1].body
+    assert proxy.ask(RequestCode.POP_MESSAGE, **GROUP, queueId=-1, invisibleTime=10_000)
+    proxy.ask(RequestCode.ACK_MESSAGE, **GROUP, queueId=0, offset=0)
+    proxy.serve()
+    assert wire.hits() == []
+    assert not proxy.ask(RequestCode.POP_MESSAGE, **GROUP, queueId=-1, invisibleTime=10_000)
+    assert (proxy.got[-1].body, wire.hits()) == (original, ["redeliver"])
+
+
 def test_a_popped_message_leads_to_the_interceptor() -> None:
     proxy = receive(Wire())
     assert proxy.connection.endpoint.packed in proxy.got[-1].body
@@ -48,7 +69,7 @@ def test_a_popped_message_leads_to_the_interceptor() -> None:
 @pytest.mark.parametrize("ext", [{"invisibleTime": 60_000}, {"invisibleTime": 1000, "suspend": "true"}])
 def test_the_proxys_own_changes_of_the_invisible_time_are_not_failures(ext) -> None:
     proxy = receive(wire := Wire())
-    proxy.ask(200053, **GROUP, queueId=0, offset=0, **ext)
+    proxy.ask(RequestCode.CHANGE_MESSAGE_INVISIBLETIME, **GROUP, queueId=0, offset=0, **ext)
     proxy.serve()
     assert [event.kind for event in wire.history.client_events()] == ["deliver"]
 

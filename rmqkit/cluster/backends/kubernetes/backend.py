@@ -52,6 +52,8 @@ _PERMISSIONS: Final[Mapping[Feature[Backend], Sequence[tuple[str, str]]]] = {
     features.DELETE_POD: [("delete", "pods")],
     features.DRAIN: [("create", "pods/eviction"), ("get", "nodes"), ("patch", "nodes")],
 }
+_RESTART_S: Final = 4.0
+"""Without a back-off, Kubernetes restarts a container within this time."""
 _MAX_BACK_OFF_S: Final = 300.0
 _TAIL_LOGS: Final = (
     f'cd {DATA_DIR}/logs || cd "$HOME/logs" || exit; for file in *.log */*.log; do '
@@ -77,7 +79,7 @@ class KubernetesBackend(Pods):
         self._removed: set[str] = set()
         """The uid of each pod that was deleted or evicted."""
         self._obstacles: dict[str, Obstacles] = {}
-        logger.info("Kubernetes: %s (%s)", self._api.place, self._api.server)
+        logger.warning("Kubernetes: %s (%s)", self._api.place, self._api.server)
 
     def close(self) -> None:
         """Undo what is left of any fault."""
@@ -194,16 +196,15 @@ class KubernetesBackend(Pods):
         return ""
 
     def _obstacle(self, feature: Feature[Backend], process_id: str) -> str:
-        obstacles = self._obstacles[process_id]
         if feature in (features.DELETE_POD, features.DRAIN):
-            return obstacles.replacement
+            return self._obstacles[process_id].replacement
         if feature is features.KILL:
-            return obstacles.restart or self._signal_obstacle(process_id)
+            return self._obstacles[process_id].restart or self._signal_obstacle(process_id)
         if feature is features.PAUSE:
             return self._signal_obstacle(process_id)
         if feature is features.STOP:
             self._signal_obstacle(process_id)  # SIGTERM reaches PID 1, too, but the command must be able to run
-            return obstacles.restart
+            return self._obstacles[process_id].restart
         return ""
 
     def _require(self, feature: Feature[Backend], process_id: str) -> None:
@@ -266,12 +267,14 @@ class KubernetesBackend(Pods):
         if f"frozen/{process_id}" not in self._lease.entries:
             return
         self.unpause(process_id)
-        if becomes_true(lambda: self.state(process_id).running, timeout_s=4.0):
+        if becomes_true(lambda: self.state(process_id).running, timeout_s=_RESTART_S):
             return
         status = self._container_status(process_id)
         is_delayed = status.get("restartCount", 0) > 0 and "running" not in status["state"]
         if is_delayed and not self.unsupported_reason(features.DELETE_POD, self._api.namespace, process_id):
-            logger.info("deleting pod %s, because Kubernetes delays the restart of its container", _pod_of(process_id))
+            logger.warning(
+                "deleting pod %s, because Kubernetes delays the restart of its container", _pod_of(process_id)
+            )
             self.delete_pod(process_id)
         else:
             logger.info("waiting until Kubernetes restarts %s", process_id)
@@ -293,7 +296,9 @@ class KubernetesBackend(Pods):
                 return Pending(error.what)
             return Pending("it is still frozen") if jvm.is_frozen else True
 
-        self._require(features.FAULTS, process_id)  # otherwise another run may have frozen it
+        self._require(features.FAULTS, process_id)
+        if f"frozen/{process_id}" not in self._lease.entries:  # another run may have frozen it
+            return
         if process_id in self._holds:
             self._holds.pop(process_id).end()
         try:
@@ -368,6 +373,8 @@ class KubernetesBackend(Pods):
         self._set_taint(node, present=True)
 
     def untaint(self, node: str) -> None:
+        if f"tainted/{node}" not in self._lease.entries:
+            return
         with ignoring(HTTPStatus.NOT_FOUND):
             self._set_taint(node, present=False)
         self._lease.remove(f"tainted/{node}")

@@ -69,8 +69,7 @@ class Lease:
 
     def add(self, entry: str) -> None:
         """Record a change before it is made. Raises an error unless this process holds the lease."""
-        self.entries.add(entry)
-        self.renew()
+        self.renew(adding=entry)
 
     def remove(self, entry: str) -> None:
         self.entries.discard(entry)
@@ -86,9 +85,11 @@ class Lease:
             raise FaultError(f"another command has undone the faults of this run in {self._api.place}", hint=hint)
         return lease
 
-    def renew(self) -> Object:
+    def renew(self, *, adding: str = "") -> Object:
         with self._lock:
             lease = self.check()
+            if adding:
+                self.entries.add(adding)
             notes = {self.UNDO: " ".join(sorted(self.entries)), "rmqkit.renewal": str(time.monotonic_ns())}
             metadata = {"resourceVersion": lease["metadata"]["resourceVersion"], "annotations": notes}
             return dict(self._api.call("patch", "leases", self.NAME, {"metadata": metadata}))

@@ -128,7 +128,8 @@ class RocketMQContainer(DockerContainer):
         return self
 
     def _start_on(self, backend: DockerBackend) -> None:
-        taken, address = backend.published_ports(), backend.address
+        taken = backend.published_ports()
+        address = backend.address
         self._address = address
         # Brokers and proxies tell clients their own ports, so these have the same numbers inside and outside the
         # container. The port after a broker's is its replication port.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
@@ -209,8 +209,17 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
         send_arrived = holding.enter_context(sandbox.interceptor.holding_send(planned.nth))
         try:
             breaking = thread.submit(break_cluster)
-            yield
+            try:
+                yield
+            except BaseException:
+                breaking.add_done_callback(_warn_of_error)  # it must not replace a Ctrl-C
+                raise
         finally:
             tests_ended.set()
             send_arrived.set()
     observation.hits = breaking.result()
+
+
+def _warn_of_error(future: Future[int]) -> None:
+    if future.exception() is not None:
+        logger.warning("the fault also failed: %s", future.exception())

@@ -10,7 +10,10 @@ class OrderDesk:
     def __init__(self, namesrv_addr, topic):
         self.topic = topic
         self.producer = Producer("order-desk")
-        self.producer.set_namesrv_addr(namesrv_addr)
+        if hasattr(self.producer, "set_name_server_address"):  # rocketmq-client-python 2.x
+            self.producer.set_name_server_address(namesrv_addr)
+        else:  # rocketmq 0.4.4
+            self.producer.set_namesrv_addr(namesrv_addr)
         self.producer.start()
 
     def place(self, order, patience_s=60):

@@ -14,6 +14,7 @@ from rocketmq.client import PushConsumer
 
 MISTAKE = os.environ.get("MISTAKE")
 PAYMENT_S = 0.2
+CONSUME_SUCCESS = 0  # the ConsumeStatus that rocketmq-client-python 2.x expects; rocketmq 0.4.4 ignores it
 
 background = ThreadPoolExecutor(max_workers=1)
 cancelled = threading.Event()
@@ -23,7 +24,7 @@ class ConsumeLaterError(Exception):
     """Asks RocketMQ to deliver the message again."""
 
     def __bool__(self):
-        # rocketmq 0.4.4 raises a true exception again inside its C callback, whose result is then undefined.
+        # The client raises a true exception again inside its C callback, whose result is then undefined.
         return False
 
 
@@ -43,19 +44,23 @@ def handle(message):
     key = message.id if MISTAKE == "message-id" else order
     if MISTAKE == "early-ack":
         background.submit(charge, order, key)
-        return
+        return CONSUME_SUCCESS
     try:
         charge(order, key)
     except sqlite3.Error as error:
         print(f"could not charge {order}: {error}")
         if MISTAKE != "swallowed-failure":
             raise ConsumeLaterError from error
+    return CONSUME_SUCCESS
 
 
 def main():
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # for sigwait, before any thread starts
     consumer = PushConsumer(os.environ["CONSUMER_GROUP"])
-    consumer.set_namesrv_addr(os.environ["NAMESRV_ADDR"])
+    if hasattr(consumer, "set_name_server_address"):  # rocketmq-client-python 2.x
+        consumer.set_name_server_address(os.environ["NAMESRV_ADDR"])
+    else:  # rocketmq 0.4.4
+        consumer.set_namesrv_addr(os.environ["NAMESRV_ADDR"])
     consumer.set_thread_count(2)
     consumer.subscribe(os.environ["TOPIC"], handle)
     consumer.start()

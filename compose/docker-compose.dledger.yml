@@ -11,8 +11,9 @@
 #
 # Notes
 #   - The services use the host's network, so this file works only on Linux.
-#   - The ports are open on every interface, without a password. Set up a firewall. On RocketMQ up to 4.9.6 (which
-#     includes store_with_dledger) and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
+#   - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every
+#     interface, without a password: set up a firewall. On RocketMQ up to 4.9.6 (which includes store_with_dledger)
+#     and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
 #   - Both clients and the other brokers must be able to reach each broker's address (RMQ_N0_HOST, ...). Followers
 #     copy topics and consumer offsets from their leader's address. If only clients can reach it, the cluster seems
 #     to work, but it loses topics and offsets at the first failover.
@@ -162,6 +163,8 @@ x-process: &process
 x-nameserver-environment: &nameserver-environment
   RMQ_HEAP: ${RMQ_NAMESRV_HEAP:-256m}
   RMQ_JAVA_OPTS: ${RMQ_NAMESRV_JAVA_OPTS:-}
+  # While all of these are 127.0.0.1, the process listens only there. Otherwise it listens on every interface.
+  RMQ_CLUSTER_ADDRESSES: &addresses "${RMQ_NAMESRV_ADDR:-${RMQ_NAMESRV0_HOST:-127.0.0.1}:${RMQ_NAMESRV0_PORT:-9876}};${RMQ_N0_HOST:-127.0.0.1};${RMQ_N1_HOST:-127.0.0.1};${RMQ_N2_HOST:-127.0.0.1}"
 
 # Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.
 # To add keys, put them in a second Compose file and pass it with another `-f`.
@@ -169,6 +172,7 @@ x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
   RMQ_DIRECT: ${RMQ_BROKER_DIRECT:-}
   RMQ_JAVA_OPTS: ${RMQ_BROKER_JAVA_OPTS:-}
+  RMQ_CLUSTER_ADDRESSES: *addresses
   RMQ_TIMING: ${RMQ_TIMING:-stock}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
   RMQ_CONF_brokerName: ${RMQ_GROUP:-RaftNode00}

@@ -46,7 +46,6 @@ KEY_COMMENTS: Final[Mapping[str, str]] = {
     "allAckInSyncStateSet": "A message is acknowledged when every broker in the SyncStateSet has it.",
     "minInSyncReplicas": "The master refuses messages if the SyncStateSet has fewer brokers than this.",
     "haSendHeartbeatInterval": "How soon a returning broker counts as in sync again (ms).",
-    "haHousekeepingInterval": "How long a frozen broker can block all messages (ms).",
     "registerNameServerPeriod": "How soon a slave finds a new master (ms). Sends fail until then.",
     "enableSplitMetadata": "Slaves copy all topics at once. With pages, they may miss one (rocketmq #11041).",
     "enableControllerInNamesrv": "A controller runs inside this NameServer.",

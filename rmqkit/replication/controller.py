@@ -64,14 +64,17 @@ class Controller(Replication):
             "minInSyncReplicas": "2" if len(own.peers) > 2 else "1",
             # How soon a restarted peer is in sync again, and sees the last messages. The default is 5000.
             "haSendHeartbeatInterval": "500",
-            # How long a frozen peer holds up all messages. The default is 20000.
-            "haHousekeepingInterval": "3000",
             # Sends fail until a slave finds the new master, usually when it next registers. This is the lowest value
             # that brokers accept. The default is 30000.
             "registerNameServerPeriod": "10000",
             # Since 5.4.0, slaves copy topics in pages by default, and may miss the newest one (rocketmq #11041).
             "enableSplitMetadata": "false",
         }
+
+    def local_broker_config(self) -> dict[str, str]:
+        # How long a frozen peer holds up all messages. Production keeps the default of 20000, because an isolated
+        # master begins to acknowledge messages alone after this time (docs/guarantees.md).
+        return {"haHousekeepingInterval": "3000"}
 
     def nameserver_config(self, controller: str, controllers: Sequence[str], *, timing: str) -> dict[str, str]:
         return {

@@ -96,6 +96,10 @@ class Replication(abc.ABC):
         ``host`` is the address at which the other peers reach the broker. ``controllers`` are host:port addresses.
         """
 
+    def local_broker_config(self) -> dict[str, str]:
+        """Return keys of broker.conf that save time in local test clusters, but are not safe for production."""
+        return {}
+
     def nameserver_config(self, controller: str, controllers: Sequence[str], *, timing: str) -> dict[str, str]:
         """Return the keys of ``namesrv.conf`` for a NameServer with the controller at the address ``controller``."""
         return {}

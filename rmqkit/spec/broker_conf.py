@@ -29,7 +29,8 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
     """Return the broker.conf of one peer. The cluster's extra keys override these values, the peer's override both."""
     own = Membership(group.name, peer.id, {other.id: other.replication_address for other in group.peers})
     host = _internal_host(spec, peer.replication_host or peer.host)
-    return {
+    mode = mode_of(spec.mode)
+    config = {
         "brokerClusterName": spec.broker_cluster_name,
         "brokerName": group.name,
         "listenPort": str(peer.listen_port),
@@ -39,11 +40,13 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
         "brokerIP1": peer.host,
         "storePathRootDir": STORE_DIR,
         "storePathCommitLog": f"{STORE_DIR}/commitlog",
-        **mode_of(spec.mode).broker_config(own, host=host, controllers=_controllers(spec)),
-        **({"aclEnable": "true"} if spec.acl is not None else {}),
-        **spec.config,
-        **peer.config,
+        **mode.broker_config(own, host=host, controllers=_controllers(spec)),
     }
+    if spec.topology is Topology.LOCAL:
+        config |= mode.local_broker_config()
+    if spec.acl is not None:
+        config["aclEnable"] = "true"
+    return {**config, **spec.config, **peer.config}
 
 
 def nameserver_config(spec: ClusterSpec, server: NameServerSpec) -> dict[str, str]:
@@ -55,7 +58,7 @@ def nameserver_config(spec: ClusterSpec, server: NameServerSpec) -> dict[str, st
 
 
 def _controllers(spec: ClusterSpec) -> list[str]:
-    return [address for server in spec.nameservers if (address := _controller_address(spec, server))]
+    return [_controller_address(spec, server) for server in spec.nameservers if server.controller_port is not None]
 
 
 def _controller_address(spec: ClusterSpec, server: NameServerSpec) -> str:

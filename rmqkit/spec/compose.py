@@ -391,11 +391,24 @@ class _Renderer:
         return {
             "RMQ_HEAP": self.value("RMQ_NAMESRV_HEAP", self.spec.nameserver_heap, NAMESRV_HEAP),
             "RMQ_JAVA_OPTS": self._java_opts("RMQ_NAMESRV_JAVA_OPTS", broker=False),
-            **self._timers(),
+            **self._common_environment(),
         }
 
-    def _timers(self) -> dict[str, Node]:
-        return {"RMQ_TIMER_SLACK_MS": str(self.spec.timer_slack_ms)} if self.spec.timer_slack_ms else {}
+    def _common_environment(self) -> dict[str, Node]:
+        environment: dict[str, Node] = {}
+        if self.spec.timer_slack_ms:
+            environment["RMQ_TIMER_SLACK_MS"] = str(self.spec.timer_slack_ms)
+        # Other clusters do without this list, or Compose would restart every process when a group is added.
+        if all(peer.host in (LOOPBACK, "localhost") for _, peer in self.spec.all_peers()):
+            addresses = [self._namesrv_addr()]
+            for group, peer in self.spec.all_peers():
+                addresses.append(self._broker_value(group, peer, "brokerIP1", peer.host))
+            environment["RMQ_CLUSTER_ADDRESSES"] = ";".join(addresses)
+        return environment
+
+    def _namesrv_addr(self) -> str:
+        addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
+        return self.value("RMQ_NAMESRV_ADDR", ";".join(addresses), NAMESRV_ADDR, nested=True)
 
     def _java_opts(self, variable: str, *, broker: bool) -> str:
         return with_tls(self.spec, self.value(variable, self.spec.java_opts, JAVA_OPTS), broker=broker)
@@ -407,7 +420,7 @@ class _Renderer:
             "RMQ_HEAP": self.value("RMQ_BROKER_HEAP", self.spec.broker_heap, BROKER_HEAP),
             "RMQ_DIRECT": self.value("RMQ_BROKER_DIRECT", "", BROKER_DIRECT),
             "RMQ_JAVA_OPTS": self._java_opts("RMQ_BROKER_JAVA_OPTS", broker=True),
-            **self._timers(),
+            **self._common_environment(),
         }
         if not MODES[self.spec.mode].no_election_reason:
             environment["RMQ_TIMING"] = self.value("RMQ_TIMING", self.spec.timing, TIMING)
@@ -420,8 +433,7 @@ class _Renderer:
     def _broker_value(self, group: GroupSpec, peer: PeerSpec, key: str, value: str) -> str:
         """Return the value of a broker.conf key as text for the file, with its variable if it has one."""
         if key == "namesrvAddr":
-            addresses = (f"{self._host_of(server)}:{self._port_of(server)}" for server in self.spec.nameservers)
-            return self.value("RMQ_NAMESRV_ADDR", ";".join(addresses), NAMESRV_ADDR, nested=True)
+            return self._namesrv_addr()
         if key == "controllerAddr":
             return self.value("RMQ_CONTROLLER_ADDR", self._controllers(), CONTROLLER_ADDR, nested=True)
         if key == "dLegerPeers":
@@ -511,8 +523,9 @@ To check the configuration, run `rmqkit doctor` on the whole folder.
 
 Notes
   - The services use the host's network, so this file works only on Linux.
-  - The ports are open on every interface, without a password. Set up a firewall. On RocketMQ up to 4.9.6 (which
-    includes store_with_dledger) and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
+  - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every
+    interface, without a password: set up a firewall. On RocketMQ up to 4.9.6 (which includes store_with_dledger)
+    and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
   - Both clients and the other brokers must be able to reach each broker's address.
   - If you move a store, keep its broker's id (n0, ...) and the user id that owns its files."""
 

@@ -17,6 +17,7 @@ import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,7 @@ ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "compose" / "docker-compose.dledger.yml"
 STOCK = ClusterSpec.stock()
 UP_TIMEOUT_S = 120
+TCP_LISTEN = "0A"
 QUICK_START = {"RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS, "RMQ_BROKER_JAVA_OPTS": TEST_JAVA_OPTS}
 
 
@@ -95,6 +97,18 @@ class Project:
         lines = self.run("ps", "-a", "--format", "json").stdout.splitlines()
         rows = [json.loads(line) for line in lines]
         return {row["Service"]: row["Health"] for row in rows}
+
+    def listening(self) -> set[tuple[str, int]]:
+        """Return the address and port of every TCP socket on which a container listens, as the kernel lists them."""
+        sockets = set()
+        for service in self.states():
+            files = self.run("exec", "-T", service, "ls", "-l", "/proc/1/fd", check=False).stdout
+            tables = self.run("exec", "-T", service, "sh", "-c", "cat /proc/net/tcp*").stdout
+            for row in map(str.split, tables.splitlines()):
+                if row[3] == TCP_LISTEN and f"socket:[{row[9]}]" in files:
+                    address, port = row[1].split(":")
+                    sockets.add((str(ip_address(bytes.fromhex(address)[::-1])), int(port, 16)))
+        return sockets
 
     def config(self) -> dict[str, Any]:
         """Return the configuration as resolved by Compose."""
@@ -258,6 +272,7 @@ def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() ->
         running.up()
         assert running.states() == dict.fromkeys(("namesrv0", "n0", "n1", "n2"), "healthy")
         run_the_commands_of_the_guide()
+        assert running.listening() == {("127.0.0.1", port) for port in STOCK.ports()}
         addresses = registered(pool, "127.0.0.1:9876")
         assert set(addresses.values()) == {"127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"}
         first = acknowledged(pool, "127.0.0.1:9876", b"x")
@@ -328,6 +343,7 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
             wait_until(registered, label="three brokers are registered", timeout_s=UP_TIMEOUT_S)
         with Cluster.attach("127.0.0.1:9876", backend=engine, project=running.name) as cluster:
             cluster.wait_ready()
+            assert running.listening() == {("127.0.0.1", port) for port in spec.ports()}
             admin = RmqAdmin(cluster)
             admin.create_topic("T")
             with SteadyTraffic(cluster.nameservers, topic="T", history=history) as traffic:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from rmqkit.cluster.build import BuildRequest
-from rmqkit.spec.compose import compose_file
+from rmqkit.spec.compose import compose_file, local_compose_file
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -109,6 +109,13 @@ def test_brokers_and_controllers_find_each_other_on_one_machine_and_on_three_hos
         assert broker["RMQ_CONF_controllerAddr"] == ";".join(f"{host}:9877" for host in hosts)
         assert broker["RMQ_CONF_brokerIP1"] == broker["RMQ_CONF_brokerIP2"] == hosts[number]
         assert (broker["RMQ_CONF_allAckInSyncStateSet"], broker["RMQ_CONF_minInSyncReplicas"]) == ("true", "2")
+
+
+def test_only_test_clusters_let_an_isolated_master_act_alone_sooner() -> None:
+    stock = ClusterSpec.stock(mode="controller", version="5.5.1")
+    local = ClusterSpec.local(base_port=20000, mode="controller", version="5.5.1")
+    assert "haHousekeepingInterval" not in compose_file(stock).text
+    assert "haHousekeepingInterval" in local_compose_file(local, labels={})
 
 
 def test_other_versions_are_built_from_their_own_sources() -> None:

@@ -37,7 +37,12 @@ def without_secrets(text: str, *, login: str = "") -> str:
 
 def installed_paths(text: str) -> str:
     """Replace paths such as ``docs/faults.md`` with the files that the wheel installed. In a checkout, they stay."""
-    return _BUNDLED_PATH.sub(lambda match: str(path) if (path := _WHEEL_DATA / match[0]).exists() else match[0], text)
+
+    def installed(match: re.Match[str]) -> str:
+        path = _WHEEL_DATA / match[0]
+        return str(path) if path.exists() else match[0]
+
+    return _BUNDLED_PATH.sub(installed, text)
 
 
 def plural(count: int, noun: str) -> str:

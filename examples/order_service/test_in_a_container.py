@@ -22,7 +22,8 @@ from docker.models.networks import Network
 from rmqkit import Cluster, ClusterSpec, DockerBackend, RmqAdmin, RmqConsumer, RmqProducer, start_cluster
 
 WORKER = Path(__file__).resolve().parent / "fulfilment"
-ORDERS, SHIPMENTS = "orders", "shipments"
+ORDERS = "orders"
+SHIPMENTS = "shipments"
 
 
 @pytest.fixture(scope="module")

@@ -164,14 +164,19 @@ def with_option_groups(command: Callable[..., int]) -> Callable[..., int]:
 
 def _parameters(group: Any) -> Iterator[inspect.Parameter]:
     """Yield a parameter for each field of a dataclass, and translate each :class:`Option` for typer."""
-    hints, declared = get_type_hints(group, include_extras=True), declared_options(group)
+    hints = get_type_hints(group, include_extras=True)
+    declared = declared_options(group)
     for item in fields(group):
-        annotation, default = hints[item.name], item.default
+        annotation = hints[item.name]
+        default = item.default
         if item.name in declared:
             kind, option = declared[item.name]
-            name = option_name(item.name) + (f"/{option_name(f'no_{item.name}')}" if default is True else "")
+            name = option_name(item.name)
+            if default is True:
+                name += "/" + option_name(f"no_{item.name}")
             if isinstance(default, tuple):
-                kind, default = list[str] | None, None
+                kind = list[str] | None
+                default = None
             more: Any = {"parser": duration, "show_default": False} if item.name.endswith("_s") else {}
             names = filter(None, (name, option.short))
             annotation = Annotated[kind, typer.Option(*names, help=option.help, metavar=option.metavar, **more)]

@@ -100,9 +100,14 @@ def terminal_width() -> int | None:
 
 def wrap_lines(lines: Sequence[str]) -> Sequence[str]:
     """Wrap lines at the width of standard output, if it is a terminal."""
-    if width := terminal_width():
-        return [part for text in lines for line in printable(text).split("\n") for part in wrap_line(line, width)]
-    return lines
+    width = terminal_width()
+    if width is None:
+        return lines
+    wrapped = []
+    for text in lines:
+        for line in printable(text).split("\n"):
+            wrapped += wrap_line(line, width)
+    return wrapped
 
 
 def wrap_line(line: str, width: int) -> list[str]:
@@ -114,8 +119,12 @@ def wrap_line(line: str, width: int) -> list[str]:
 def columns(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
     """Align rows of short cells as a table. The first ``text_columns`` are left-aligned, the others right."""
     widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
-    form = "  ".join(f"{{:{'<' if place < text_columns else '>'}{width}}}" for place, width in enumerate(widths))
-    return [form.format(*row).rstrip() for row in rows]
+    lines = []
+    for row in rows:
+        left = map(str.ljust, row[:text_columns], widths[:text_columns])
+        right = map(str.rjust, row[text_columns:], widths[text_columns:])
+        lines.append("  ".join([*left, *right]).rstrip())
+    return lines
 
 
 def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
@@ -129,9 +138,19 @@ def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[st
     if sum(widths) > room:
         longest_word = [max(map(len, _WORD.findall("\n".join(cells))), default=1) for cells in zip(*rows, strict=True)]
         if sum(longest_word) > room:
-            records = (columns([*zip(rows[0], row, strict=True)]) for row in rows[1:])
-            return [line for record in records for line in ("", *record)][1:] or list(rows[0])
+            return _as_records(rows[0], rows[1:])
         while sum(widths) > room:
-            widths[max(range(len(widths)), key=lambda place: widths[place] - longest_word[place])] -= 1
+            spare = [width - word for width, word in zip(widths, longest_word, strict=True)]
+            widths[spare.index(max(spare))] -= 1
         rows = [line for row in rows for line in zip_longest(*map(textwrap.wrap, row, widths), fillvalue="")]
     return columns(rows, text_columns=text_columns)
+
+
+def _as_records(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return each row as a paragraph of headings and values; without rows, only the headings."""
+    lines: list[str] = []
+    for row in rows:
+        if lines:
+            lines.append("")
+        lines += columns(list(zip(headings, row, strict=True)))
+    return lines or list(headings)

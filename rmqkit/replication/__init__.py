@@ -28,4 +28,8 @@ def mode_of(name: str) -> Replication:
 
 def detect_replication(config: Mapping[str, str]) -> tuple[Replication, Membership] | None:
     """Return the replication mode of a broker and its group, or None if its configuration shows neither."""
-    return next(((mode, own) for mode in MODES.values() if (own := mode.membership(config)) is not None), None)
+    for mode in MODES.values():
+        own = mode.membership(config)
+        if own is not None:
+            return mode, own
+    return None

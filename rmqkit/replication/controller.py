@@ -77,15 +77,17 @@ class Controller(Replication):
         return {"haHousekeepingInterval": "3000"}
 
     def nameserver_config(self, controller: str, controllers: Sequence[str], *, timing: str) -> dict[str, str]:
-        return {
+        config = {
             "enableControllerInNamesrv": "true",
             "controllerDLegerGroup": "controllers",
             "controllerDLegerPeers": ";".join(f"n{number}-{address}" for number, address in enumerate(controllers)),
             "controllerDLegerSelfId": f"n{controllers.index(controller)}",
             "mappedFileSize": "16777216",
-            # How often the controller looks for brokers without heartbeats. The default is 5000.
-            **({"scanNotActiveBrokerInterval": "200"} if heartbeat_ms(timing) <= heartbeat_ms(FAST) else {}),
         }
+        if heartbeat_ms(timing) <= heartbeat_ms(FAST):
+            # How often the controller looks for brokers without heartbeats. The default is 5000.
+            config["scanNotActiveBrokerInterval"] = "200"
+        return config
 
     def describe_timing(self, timing: str) -> str:
         if timing == STOCK:

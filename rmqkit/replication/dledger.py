@@ -72,7 +72,8 @@ class DLedger(Replication):
         }
 
     def membership(self, config: Mapping[str, str]) -> Membership | None:
-        group, peer_id = config.get("dLegerGroup") or config.get("brokerName", ""), config.get("dLegerSelfId", "")
+        group = config.get("dLegerGroup") or config.get("brokerName", "")
+        peer_id = config.get("dLegerSelfId", "")
         if config.get("enableDLegerCommitLog") != "true" or not peer_id:
             return None
         entries = (entry.partition("-") for entry in config.get("dLegerPeers", "").split(";"))

@@ -23,10 +23,13 @@ class FixedMaster(Replication):
 
     def broker_config(self, own: Membership, *, host: str, controllers: Sequence[str]) -> dict[str, str]:
         """Return the keys of a group whose first peer is always the master. The others copy its log."""
-        number, is_alone = list(own.peers).index(own.id), len(own.peers) == 1
+        number = list(own.peers).index(own.id)
+        is_alone = len(own.peers) == 1
+        role = "SYNC_MASTER" if number == 0 else "SLAVE"
+        if is_alone:
+            role = "ASYNC_MASTER"  # before 5.0, a SYNC_MASTER without slaves reports an error for each message
         return {
-            # Before 5.0, a SYNC_MASTER without slaves reports an error for each message.
-            "brokerRole": "ASYNC_MASTER" if is_alone else "SLAVE" if number else "SYNC_MASTER",
+            "brokerRole": role,
             "brokerId": str(number),
             "brokerIP2": host,
             # Since 5.0, the default is 1: a SYNC_MASTER then waits for no slave.

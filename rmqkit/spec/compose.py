@@ -160,6 +160,7 @@ def local_compose_file(
         }
         own_labels = {**cluster_labels, layout.LABEL_ROLE: role, layout.LABEL_PEER: name, **own_labels}
         has_volume = not spec.store.startswith("/")
+        store = volume_name(name) if has_volume else f"{spec.store}/{name}"
         services[name] = {
             **defaults,
             "network_mode": f"service:{NET_SERVICE}",
@@ -167,7 +168,7 @@ def local_compose_file(
             "user": str(uid),
             "environment": {key: value for key, value in environment.items() if value}
             | {f"{CONF}{key}": value for key, value in config.items()},
-            "volumes": [f"{volume_name(name) if has_volume else f'{spec.store}/{name}'}:{DATA_DIR}"],
+            "volumes": [f"{store}:{DATA_DIR}"],
             "labels": own_labels,
         }
         if has_volume:
@@ -215,7 +216,9 @@ def escape_dollars(text: str) -> str:
 
 def with_tls(spec: ClusterSpec, opts: str, *, broker: bool) -> str:
     """Append the JVM options for TLS to ``opts``, so that no variable can remove them."""
-    return " ".join(filter(None, (opts, spec.tls.java_opts(broker=broker) if spec.tls is not None else "")))
+    if spec.tls is None:
+        return opts
+    return f"{opts} {spec.tls.java_opts(broker=broker)}".strip()
 
 
 def volume_name(service: str) -> str:
@@ -250,8 +253,8 @@ class _Renderer:
         """Return ``${name:-default}``. A ``nested`` default contains variables itself, and is not escaped."""
         text = str(default) if nested else escape_dollars(str(default))
         resolved = text
-        while (inner := _INNERMOST_VARIABLE.sub(r"\1", resolved)) != resolved:
-            resolved = inner
+        while _INNERMOST_VARIABLE.search(resolved):
+            resolved = _INNERMOST_VARIABLE.sub(r"\1", resolved)
         self.variables.setdefault(name, Variable(name, resolved, meaning))
         return f"${{{name}:-{text}}}"
 
@@ -338,7 +341,8 @@ class _Renderer:
 
     def _service(self, name: str, *, broker: bool, uid: int, labels: Mapping[str, str], **own: Node) -> Node:
         """Return a service with its ``own`` keys, and add its volume. ``labels`` must be escaped for Compose."""
-        prefix, command = variable_prefix(name), "broker" if broker else "namesrv"
+        prefix = variable_prefix(name)
+        command = "broker" if broker else "namesrv"
         role = layout.ROLE_BROKER if broker else layout.ROLE_NAMESERVER
         labels = {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **labels}
         self.volumes[volume_name(name)] = {"labels": labels}
@@ -368,7 +372,8 @@ class _Renderer:
         environment: dict[str, Node] = {"<<": Merge(self._anchor(group))}
         shared = broker_config(self.spec, group, replace(group.peers[0], config={}))
         own = [key for key in config if config[key] != shared.get(key) and key not in peer.config]
-        for key in dict.fromkeys((*(key for key in _PER_PEER_KEYS if key in config), *own)):
+        per_peer = [key for key in _PER_PEER_KEYS if key in config]
+        for key in per_peer + own:
             environment[f"RMQ_CONF_{key}"] = self._broker_value(group, peer, key, config[key])
         environment |= {f"RMQ_CONF_{key}": escape_dollars(value) for key, value in peer.config.items()}
         if self.spec.own_clocks:
@@ -471,7 +476,8 @@ class _Renderer:
         for server in self.spec.nameservers:
             if server.controller_port is None:
                 continue
-            prefix, host = variable_prefix(server.name), self._host_of(server)
+            prefix = variable_prefix(server.name)
+            host = self._host_of(server)
             port = self.value(f"{prefix}_CONTROLLER_PORT", server.controller_port, CONTROLLER_PORT)
             own_id = f"{nameserver_config(self.spec, server)['controllerDLegerSelfId']}-" if ids else ""
             addresses.append(f"{own_id}{host}:{port}")

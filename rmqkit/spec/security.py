@@ -255,8 +255,9 @@ class AclFile:
 
     def account(self, access_key: str) -> Account | None:
         """Return the account with this access key, or the first admin if the key is empty."""
-        matches = (item for item in self.accounts if (item.access_key == access_key if access_key else item.admin))
-        return next(matches, None)
+        if access_key:
+            return next((account for account in self.accounts if account.access_key == access_key), None)
+        return next((account for account in self.accounts if account.admin), None)
 
     def allows(self, address: str) -> bool:
         """Return whether requests from this IPv4 address need no account."""
@@ -304,7 +305,8 @@ def _matches(pattern: str, address: str) -> bool:
         return address in {head + choice.strip() for choice in choices.split(",")}
     if "," in pattern:
         return address in {choice.strip() for choice in pattern.split(",")}
-    parts, octets = pattern.split("."), address.split(".")
+    parts = pattern.split(".")
+    octets = address.split(".")
     if len(parts) != 4 or len(octets) != 4:
         return pattern == address
     for part, number in zip(parts, octets, strict=True):

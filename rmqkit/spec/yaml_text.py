@@ -52,7 +52,8 @@ def _entry(key: str, value: Node) -> list[str]:
         return [f"<<: *{value.name}"]
     head = f"{_scalar(key)}:"
     if isinstance(value, Anchor):
-        head, value = f"{head} &{value.name}", value.value
+        head = f"{head} &{value.name}"
+        value = value.value
     if isinstance(value, Mapping) and value:
         return [head, *(f"  {line}" for name, entry in value.items() for line in _entry(name, entry))]
     if isinstance(value, Sequence) and not isinstance(value, str) and value:
@@ -107,11 +108,13 @@ def bounded_yaml(text: str) -> str:
         if isinstance(event, yaml.CollectionEndEvent):
             anchor, size = nodes.pop()
         elif isinstance(event, yaml.ScalarEvent):
-            anchor, size = event.anchor, len(event.value) + 1
+            anchor = event.anchor
+            size = len(event.value) + 1
         elif isinstance(event, yaml.AliasEvent):
             if event.anchor not in sizes:
                 raise _problem(f"*{event.anchor} is not defined before it is used", event)
-            anchor, size = None, sizes[event.anchor]
+            anchor = None
+            size = sizes[event.anchor]
         else:
             continue
         if anchor is not None:

@@ -42,14 +42,14 @@ _STORAGE_CLASS = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 MIN_STORE_MB: Final = 4096
 
 DERIVED_KEYS: Final[Mapping[str, str]] = {
-    **dict.fromkeys(BROKER_OWNED_KEYS, "nothing: it follows from the specification"),
-    "sendMessageThreadPoolNums": "brokers.threads",
-    "brokerClusterName": "cluster",
-    "brokerName": "the group's name",
-    "brokerIP1": "the host's address",
-    "listenPort": "ports.listen",
-    "storePathRootDir": "the host's store",
-    "storePathCommitLog": "the host's store",
+    **dict.fromkeys(BROKER_OWNED_KEYS, "remove it: it follows from the specification"),
+    "sendMessageThreadPoolNums": "set brokers.threads instead",
+    "brokerClusterName": "set cluster instead",
+    "brokerName": "set the group's name instead",
+    "brokerIP1": "set the host's address instead",
+    "listenPort": "set ports.listen instead",
+    "storePathRootDir": "set the host's store instead",
+    "storePathCommitLog": "set the host's store instead",
 }
 
 

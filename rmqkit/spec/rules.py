@@ -22,7 +22,7 @@ class Config(dict[str, str]):
 
 
 def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str, str]) -> Config:
-    """Return ``items`` as a :class:`Config`. ``owned`` maps keys that rmqkit sets itself to the fields they come from.
+    """Return ``items`` as a :class:`Config`. ``owned`` maps keys that rmqkit sets itself to the hint of their error.
 
     Raises :class:`SpecError` for an owned key, and for a key or value that does not fit on one line of a properties
     file.
@@ -47,11 +47,8 @@ def validate_config(field: str, items: Mapping[str, str], *, owned: Mapping[str,
                 hint="a properties file holds one line for each key, and is read as Latin-1",
             )
         if key in owned:
-            _, _, reason = owned[key].partition("nothing: ")
             raise SpecError(
-                f"{field}: {key}={value} is decided by the specification itself",
-                field=field,
-                hint=f"remove it: {reason}" if reason else f"set {owned[key]} instead",
+                f"{field}: {key}={value} is decided by the specification itself", field=field, hint=owned[key]
             )
     return Config(sorted(items.items()))
 

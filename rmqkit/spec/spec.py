@@ -21,29 +21,29 @@ from rmqkit.timing import STOCK, heartbeat_ms
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
 
 BROKER_OWNED_KEYS: Mapping[str, str] = {
-    "brokerClusterName": "ClusterSpec.broker_cluster_name",
-    "brokerName": "GroupSpec.name",
-    "brokerId": "PeerSpec.id (n0 is 1; a leader's id becomes 0 by itself)",
-    "brokerIP1": "PeerSpec.host (ClusterSpec.local: advertise)",
-    "listenPort": "PeerSpec.listen_port",
-    "haListenPort": "PeerSpec.listen_port (it is always that plus 1)",
-    "namesrvAddr": "ClusterSpec.nameservers",
-    "enableDLegerCommitLog": "ClusterSpec.mode",
-    "enableControllerMode": "ClusterSpec.mode",
-    "controllerAddr": "NameServerSpec.controller_port",
-    "dLegerGroup": "GroupSpec.name",
-    "dLegerPeers": "GroupSpec.peers",
-    "dLegerSelfId": "PeerSpec.id",
-    "transientStorePoolEnable": "nothing: DLedger does not use that pool, and a leader that began as a slave refuses "
+    "brokerClusterName": "set ClusterSpec.broker_cluster_name instead",
+    "brokerName": "set GroupSpec.name instead",
+    "brokerId": "set PeerSpec.id instead (n0 is 1; a leader's id becomes 0 by itself)",
+    "brokerIP1": "set PeerSpec.host instead (ClusterSpec.local: advertise)",
+    "listenPort": "set PeerSpec.listen_port instead",
+    "haListenPort": "set PeerSpec.listen_port instead (it is always that plus 1)",
+    "namesrvAddr": "set ClusterSpec.nameservers instead",
+    "enableDLegerCommitLog": "set ClusterSpec.mode instead",
+    "enableControllerMode": "set ClusterSpec.mode instead",
+    "controllerAddr": "set NameServerSpec.controller_port instead",
+    "dLegerGroup": "set GroupSpec.name instead",
+    "dLegerPeers": "set GroupSpec.peers instead",
+    "dLegerSelfId": "set PeerSpec.id instead",
+    "transientStorePoolEnable": "remove it: DLedger does not use that pool, and a leader that began as a slave refuses "
     "all messages without it (rocketmq #2457)",
-    "storePathRootDir": "nothing: the store is on the volume; ClusterSpec.store says where that is",
-    "storePathCommitLog": "nothing: the store is on the volume; ClusterSpec.store says where that is",
+    "storePathRootDir": "remove it: the store is on the volume; ClusterSpec.store says where that is",
+    "storePathCommitLog": "remove it: the store is on the volume; ClusterSpec.store says where that is",
 }
 NAMESERVER_OWNED_KEYS: Mapping[str, str] = {
-    "listenPort": "NameServerSpec.port",
-    "enableControllerInNamesrv": "NameServerSpec.controller_port",
-    "controllerDLegerPeers": "NameServerSpec.controller_port",
-    "controllerDLegerSelfId": "NameServerSpec.controller_port",
+    "listenPort": "set NameServerSpec.port instead",
+    "enableControllerInNamesrv": "set NameServerSpec.controller_port instead",
+    "controllerDLegerPeers": "set NameServerSpec.controller_port instead",
+    "controllerDLegerSelfId": "set NameServerSpec.controller_port instead",
 }
 
 

@@ -209,3 +209,22 @@ def test_no_layer_contains_build_secrets(git_image: str) -> None:
     assert set(found) <= {"/root/.bashrc", "/root/.profile"}, "more than what Debian and Ubuntu come with"
     history = docker("history", "--no-trunc", "--format", "{{.CreatedBy}}", git_image).stdout
     assert "BEGIN CERTIFICATE" not in history
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        ("localhost:9876;127.0.0.1", "127.0.0.1:9876"),
+        ("127.0.0.1:9876;10.0.0.1;127.0.0.1", "0.0.0.0:9876"),
+        ("", "0.0.0.0:9876"),
+    ],
+)
+def test_only_a_loopback_cluster_listens_on_loopback(git_image: str, addresses: str, expected: str) -> None:
+    options = ("--network", "none", "-e", f"RMQ_CLUSTER_ADDRESSES={addresses}")
+    container = docker("run", "-d", *options, git_image, "namesrv").stdout.strip()
+    try:
+        wait_until(lambda: health(container)[0] == 0, timeout_s=90, what="the NameServer listens")
+        sockets = docker("exec", container, "ss", "-Hltn").stdout.splitlines()
+        assert [line.split()[3] for line in sockets] == [expected]
+    finally:
+        docker("rm", "-fv", container, check=False)

@@ -205,7 +205,8 @@ class EitherMode:
         before = site.pod(name)
         with kube.power_cut(before["spec"]["nodeName"]):
             eventually("the budget refuses", lambda: not site.may_evict(other), timeout_s=90)
-            site.send()
+            # In Controller mode, sends fail until the slave has left the SyncStateSet (haHousekeepingInterval, 20 s).
+            wait_until(site.send, label="sends succeed", timeout_s=30, tolerate=(AssertionError,))
 
         def is_back() -> bool:
             pod = site.pod(name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shlex
 from pathlib import Path
 from typing import Annotated
@@ -13,6 +14,9 @@ from rmqkit.errors import UsageError
 from rmqkit.ops import kubernetes
 from rmqkit.ops.deployment import read_deployment
 from rmqkit.ops.host_files import deployment_files, write_folder
+from rmqkit.spec.versions import open_port_risk
+
+logger = logging.getLogger(__name__)
 
 
 def render(
@@ -22,7 +26,7 @@ def render(
     target: Annotated[str, typer.Option("--for", help="hosts (Compose files) or kubernetes")] = "hosts",
     force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
 ) -> int:
-    """Each host gets a Compose file, a .env file, and one broker.conf per broker."""
+    """Each host gets a Compose file, a .env file, a script for its stores, and one broker.conf per broker."""
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
     plan = read_deployment(spec)
@@ -35,4 +39,5 @@ def render(
         write_folder(output, deployment_files(plan), force=force)
         for host in plan.deployment.hosts:
             show([f"{output / host.name}: {host.address}, {', '.join(plan.services_on(host)) or 'nothing'}"])
+        logger.warning("note: the ports will be open on all addresses. %s", open_port_risk(plan.spec.version))
     return EXIT_OK

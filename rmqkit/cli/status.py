@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -22,7 +23,7 @@ from rmqkit.cli.status_table import show_processes, show_status, table_rows, vie
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine, fetch_and_examine
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, with_uncopied_topics
 from rmqkit.cluster.security import security_for, verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
@@ -34,6 +35,8 @@ from rmqkit.waiting import Deadline
 if TYPE_CHECKING:
     from rich.console import Console
 
+
+logger = logging.getLogger(__name__)
 
 HOSTS_NOT_CHECKED = "containers and access control. The same command without --wait checks them"
 QUEUES_NOT_CHECKED = "hidden queues, retries and transactions. `rmqkit status --namesrv ADDRESS` checks them"
@@ -144,17 +147,26 @@ def _cluster_status(
             state = f"does not answer gRPC clients: {proxy_error}" if proxy_error else "answers gRPC clients"
             show([f"proxy {grpc_endpoint} {state}"])
         show(consumption.lines())
-    _require_whole(result, wait_s)
+    _report_timeout(result, wait_s)
     return EXIT_OK if result.healthy and consumption.healthy and not proxy_error else EXIT_FAILED
 
 
-def _require_whole(status: ClusterStatus, wait_s: float) -> None:
+def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
     if wait_s and not status.healthy:
-        raise NotReadyError(
+        error = NotReadyError(
             f"the cluster is not whole after {wait_s:g} s: do not stop another host",
             details=describe_obstacles(status),
             hint="read the logs of these processes; a broker with a large store needs a longer --timeout",
         )
+        logger.error("%s", error)
+
+
+def _warn_of_essential_hosts(spec: ClusterSpec) -> None:
+    """Warn if a host cannot stop without an outage, even when the cluster is whole."""
+    for group in spec.groups:
+        for host, replicas in Counter(peer.host for peer in group.peers).items():
+            if replicas * 2 >= len(group.peers):
+                logger.warning("warning: %s has no majority of its replicas while %s is stopped", group.name, host)
 
 
 def _proxy_error(endpoint: str, deadline: Deadline) -> str:
@@ -182,12 +194,17 @@ def _deployment_status(
     found = [] if wait_s else processes.fetch_processes(plan, engine.parse_engines(engines))
     nameservers = [server.address for server in plan.spec.nameservers]
     with ChannelPool(security=security) as pool:
-        fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
-        result = poll_until_whole(lambda: fetch_and_examine(pool, fetch), Deadline.after(wait_s))
+
+        def fetch() -> ClusterStatus:
+            status = fetch_and_examine(pool, partial(fetch_status, pool, from_spec(plan.spec), nameservers))
+            return with_uncopied_topics(pool, status) if wait_s else status
+
+        result = poll_until_whole(fetch, Deadline.after(wait_s))
     healthy = result.healthy and all(process.healthy for process in found)
     not_checked = [*result.not_checked, QUEUES_NOT_CHECKED]
     if wait_s:
         not_checked.append(HOSTS_NOT_CHECKED)
+        _warn_of_essential_hosts(plan.spec)
     elif healthy:
         verify_access_control(plan.spec, security, timeout_s=settings.timeout_s)
     result = replace(result, not_checked=tuple(not_checked))
@@ -197,7 +214,7 @@ def _deployment_status(
         if found:
             show_processes(found)
         show_status(result, wide=wide)
-    _require_whole(result, wait_s)
+    _report_timeout(result, wait_s)
     return EXIT_OK if healthy else EXIT_FAILED
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from rmqkit.client.broker import Capabilities
+from rmqkit.client.broker import BrokerClient, Capabilities
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.status import ClusterStatus, GroupStatus
+from rmqkit.cluster.status import BrokerProblem, ClusterStatus, GroupStatus
 from rmqkit.errors import ClusterError, RemoteError, TransportError, WaitTimeoutError, plural
 from rmqkit.replication import Replication
 from rmqkit.spec.versions import BATCH_PUSH, supports_transfer
@@ -40,6 +40,37 @@ def poll_until_whole(
                 return status
         time.sleep(min(POLL_INTERVAL_S, deadline.left_s))
     return fetch()
+
+
+def with_uncopied_topics(pool: Requester, status: ClusterStatus) -> ClusterStatus:
+    """Add a problem to a healthy status for each follower that lacks topics of its leader.
+
+    Topics are not in the log. Followers copy them every 10 s (SlaveSynchronize), and a failover before that loses them.
+    """
+    if not status.healthy:
+        return status
+    problems = [problem for group in status.groups for problem in _uncopied_topics(pool, group)]
+    return status.with_problems(problems, status.not_checked)
+
+
+def _uncopied_topics(pool: Requester, group: GroupStatus) -> Iterator[BrokerProblem]:
+    def problem(peer: Peer, cause: str) -> BrokerProblem:
+        remedy = "wait 10 s; with access control, every host must be in globalWhiteRemoteAddresses"
+        return BrokerProblem(group.name, "topics-not-copied", peer.id, cause, remedy)
+
+    assert group.leader is not None
+    topics = {}
+    for view in group.peers:
+        assert view.peer.address is not None
+        try:
+            topics[view.peer] = set(BrokerClient(pool, view.peer.address).topic_configs())
+        except (RemoteError, TransportError) as error:
+            yield problem(view.peer, f"{view.peer.id} did not list its topics: {error.what}")
+            return
+    for peer, names in topics.items():
+        missing = topics[group.leader] - names
+        if missing:
+            yield problem(peer, f"{peer.id} lacks {plural(len(missing), 'topic')}, such as {min(missing)}")
 
 
 def describe_obstacles(status: ClusterStatus) -> list[str]:

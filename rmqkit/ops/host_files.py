@@ -13,7 +13,7 @@ from typing import Final
 
 from rmqkit.errors import UsageError, plural, without_secrets
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec
-from rmqkit.resources import replacing
+from rmqkit.resources import program, replacing
 from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.spec.security import SECRET_NAME
@@ -22,6 +22,7 @@ from rmqkit.timing import STOCK
 
 COMPOSE_NAME: Final = "docker-compose.yml"
 ENV_NAME: Final = ".env"
+STORES_SCRIPT_NAME: Final = "create-stores.sh"
 _NEEDS_NO_QUOTES = re.compile(r"[A-Za-z0-9_./:;,@-]*")
 _SETTING = re.compile(r"^ *(\w+)[:=]", re.MULTILINE)
 
@@ -61,20 +62,31 @@ KEY_COMMENTS: Final[Mapping[str, str]] = {
 def deployment_files(plan: DeploymentPlan) -> dict[str, str]:
     """Return every file of the deployment: path below the output folder -> text. Same input, same bytes.
 
-    Each host has ``HOST/.env`` and ``HOST/docker-compose.yml`` (the same on all hosts). ``HOST/SERVICE/broker.conf``
-    and ``HOST/SERVICE/namesrv.conf`` are for processes that run without Docker.
+    Each host has ``HOST/.env``, ``HOST/create-stores.sh`` and ``HOST/docker-compose.yml`` (the same on all hosts).
+    ``HOST/SERVICE/broker.conf`` and ``HOST/SERVICE/namesrv.conf`` are for processes that run without Docker.
     """
     compose = compose_file(plan.spec)
     files: dict[str, str] = {}
     for host in plan.deployment.hosts:
         files[f"{host.name}/{ENV_NAME}"] = host_env(plan, host, compose.variables)
         files[f"{host.name}/{COMPOSE_NAME}"] = compose.text
+        files[f"{host.name}/{STORES_SCRIPT_NAME}"] = stores_script(plan, host)
         for server in plan.nameservers_on(host):
             files[f"{host.name}/{server.name}/namesrv.conf"] = namesrv_conf(plan, host, server)
         for group, peer in plan.brokers_on(host):
             service = plan.spec.service_of(group, peer)
             files[f"{host.name}/{service}/broker.conf"] = broker_conf(plan, host, group, peer)
     return files
+
+
+def stores_script(plan: DeploymentPlan, host: HostSpec) -> str:
+    """Return the script that creates a host's store directories. Docker would create them for root."""
+    if host.store == "volume":
+        return "# The stores of this host are volumes, which Compose creates.\n"
+    users = {server.name: server.uid for server in plan.nameservers_on(host)}
+    users |= {plan.spec.service_of(group, peer): peer.uid for group, peer in plan.brokers_on(host)}
+    calls = [f"create_store {shlex.quote(_home(host, service))} {uid}" for service, uid in users.items()]
+    return "\n".join([program(STORES_SCRIPT_NAME), *calls]) + "\n"
 
 
 def host_env(plan: DeploymentPlan, host: HostSpec, variables: Mapping[str, Variable]) -> str:

@@ -8,18 +8,21 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from commands import VERSION, CommandResult
+import yaml
+from commands import VERSION, CommandResult, ship
 from hosts import Host
 
+from rmqkit.cluster import Cluster
 from rmqkit.waiting import Pending, wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 DOCUMENTED_VERSION = "4.9.8"
-"""The version that the documents deploy, and upgrade to."""
+"""The version that the documents use."""
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -37,7 +40,12 @@ def commands(heading: str, *, of: str = "operations.md") -> list[str]:
     return blocks(heading, "bash", of=of)
 
 
+RENDER, PREPARE, COPY_IMAGE, START, STATUS, CREATE_TOPIC, SEND = commands("Step by step", of="production.md")
+ROLL, REVERT_FIRST_HOST = commands("Make a rolling change", of="production.md")
+(STOP,) = commands("Stop the cluster", of="production.md")
+
 _PROGRAMS = {
+    "sudo": 'exec "$@"',
     "rmqkit": 'exec {python} -m rmqkit "$@"',
     "pytest": 'exec {python} -m pytest "$@"',
     "docker": """\
@@ -63,7 +71,7 @@ case ${to#*:} in /*) to=${to#*:} ;; *) to=$home/${to#*:} ;; esac
 exec cp "${options[@]}" "${files[@]}" "$to"
 """,
 }
-"""Bash stubs on the runner's PATH. ``reach`` maps an address to the simulated host."""
+"""Bash stubs on the runner's PATH. ``reach`` maps a name or an address to the simulated host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,14 +82,15 @@ class DocRunner:
     hosts: tuple[Host, ...]
 
     @classmethod
-    def at(cls, folder: Path, hosts: Sequence[Host]) -> DocRunner:
-        """Create a runner in ``folder``."""
+    @contextmanager
+    def at(cls, folder: Path, hosts: Sequence[Host]) -> Iterator[DocRunner]:
+        """Create a runner in ``folder``. Afterwards, remove all containers and stores from the hosts."""
         instance = cls(folder, tuple(hosts))
         known = ""
         for host in hosts:
             home = folder / "home" / host.name
             home.mkdir(parents=True)
-            known += f"{host.address}) home={home} engine={host.engine} namespace={host.namespace} ;;\n"
+            known += f"{host.address}|{host.name}) home={home} engine={host.engine} namespace={host.namespace} ;;\n"
         reach = f'reach() {{ case ${{1#*@}} in\n{known}*) echo "no host $1" >&2; exit 255 ;;\nesac; }}\n'
         (folder / "bin").mkdir()
         (folder / "etc" / "sysctl.d").mkdir(parents=True)
@@ -89,7 +98,34 @@ class DocRunner:
             whole = text.replace("{python}", sys.executable).replace("{docker}", str(shutil.which("docker")))
             (folder / "bin" / name).write_text(f"#!/bin/bash\n{reach}{whole}\n", encoding="utf-8")
             (folder / "bin" / name).chmod(0o755)
-        return instance
+        try:
+            yield instance
+        finally:
+            for host in hosts:
+                host.reset()
+            shutil.rmtree(instance.stores, ignore_errors=True)
+
+    def copy_image(self) -> None:
+        """Copy the image of cluster.yaml to the hosts that lack it."""
+        version = yaml.safe_load(self.spec.read_text(encoding="utf-8"))["version"]
+        ship(f"rmqkit/rocketmq:{version}", self.hosts)
+
+    def start(self) -> None:
+        """Start the deployment of cluster.yaml as docs/production.md says."""
+        self.copy_image()
+        self.check_output(RENDER)
+        self.check_output(START)
+
+    @contextmanager
+    def attach(self) -> Iterator[Cluster]:
+        """Attach to the deployment through its NameServers, and wait until it is healthy."""
+        with Cluster.attach([f"{host.address}:9876" for host in self.hosts], timeout_s=180) as cluster:
+            cluster.wait_ready()
+            yield cluster
+
+    def containers(self, template: str = "{{.ID}}") -> set[str]:
+        """Describe the containers of all hosts with a template of `docker ps`."""
+        return {line for host in self.hosts for line in host.docker("ps", "--all", "--format", template).splitlines()}
 
     @property
     def spec(self) -> Path:

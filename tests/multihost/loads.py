@@ -39,6 +39,14 @@ class Load:
         for load in self.groups:
             load.history.add_fault_event(kind, step, target)
 
+    @contextmanager
+    def restarting(self) -> Iterator[None]:
+        """Record a block that restarts the hosts, and that ends when the cluster is whole."""
+        self.note("restart", "injected", "all hosts")
+        yield
+        self.note("restart", "undone", "all hosts")
+        self.note("restart", "caught-up", "all hosts")
+
     def wait_acknowledged(self, more: int, *, timeout_s: float = 120) -> None:
         """Wait until each group has acknowledged this many more messages."""
         for load in self.groups:

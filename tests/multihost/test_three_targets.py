@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from commands import VERSION, CommandResult, compose, compose_up, rmqkit, ship, write_spec
+from doc_runner import DocRunner
 from hosts import Host
 
 from rmqkit.cluster import Cluster
@@ -136,9 +137,8 @@ def test_against_a_deployment_on_three_hosts(suite: Path, three_hosts: tuple[Hos
     """Faults are rejected unless they are allowed. If they are, the leader is killed through its host's engine."""
     spec = write_spec(tmp_path / "cluster.yaml", three_hosts)
     nameservers = ";".join(f"{host.address}:9876" for host in three_hosts)
-    try:
-        deployed = rmqkit("deploy", spec, "--timeout", 300)
-        assert deployed.code == 0, str(deployed)
+    with DocRunner.at(tmp_path, three_hosts) as runner:
+        runner.start()
         refused = run(suite, "--rmq-cluster", spec, "-k", "killed_leader")
         assert refused.code == 1, str(refused)
         assert "ReadOnlyClusterError: cannot act on n0: this cluster was up before the tests" in refused.out
@@ -147,6 +147,3 @@ def test_against_a_deployment_on_three_hosts(suite: Path, three_hosts: tuple[Hos
         killed = rmqkit("kill-leader", spec, "--timeout", 180)
         assert killed.code == 0, str(killed)
         wait_until_unchanged(nameservers)
-    finally:
-        gone = rmqkit("down", spec, "--volumes")
-    assert gone.code == 0, str(gone)

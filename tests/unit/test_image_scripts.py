@@ -238,7 +238,7 @@ def test_logs_are_in_utc_and_cluster_events_also_go_to_stdout(tmp_path: Path) ->
 
 
 def test_no_log_pattern_prints_a_brokers_accounts(tmp_path: Path) -> None:
-    """tests/multihost/test_three_hosts_secured.py checks the effect of these patterns on a real broker."""
+    """tests/multihost/test_accounts_and_tls.py checks the effect of these patterns on a real broker."""
     assert logback_after(tmp_path, "logback_broker.xml").returncode == 0
     document = xml.dom.minidom.parse(str(tmp_path / "logback_broker.xml"))
     patterns = [pattern.firstChild.data for pattern in document.getElementsByTagName("pattern")]

@@ -239,6 +239,7 @@ def test_each_host_gets_its_env_file_the_compose_file_and_its_broker_files() -> 
     files = deployment_files(plan())
     assert sorted(path for path in files if path.startswith("b/")) == [
         "b/.env",
+        "b/create-stores.sh",
         "b/docker-compose.yml",
         "b/namesrv1/namesrv.conf",
         "b/raftnode00-n1/broker.conf",

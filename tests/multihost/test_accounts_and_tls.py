@@ -1,7 +1,4 @@
-"""Sets up accounts and TLS on three hosts with the commands of docs/security.md, and checks access and secrecy.
-
-The file name makes it run after the deploy that copies the image.
-"""
+"""Sets up accounts and TLS on three hosts with the commands of docs/security.md, and checks access and secrecy."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from dataclasses import dataclass, replace
 import pytest
 import yaml
 from commands import write_spec
-from doc_runner import DocRunner, blocks, commands
+from doc_runner import RENDER, START, STATUS, DocRunner, blocks, commands
 from hosts import Host
 from loads import under_load
 
@@ -51,34 +48,35 @@ class Secured:
 
 
 @pytest.fixture(scope="module")
-def secured(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
+def doc_runner(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
+    with DocRunner.at(tmp_path_factory.mktemp("secured"), three_hosts) as runner:
+        yield runner
+
+
+@pytest.fixture(scope="module")
+def secured(doc_runner: DocRunner, three_hosts: tuple[Host, ...]) -> Secured:
     """The deployment and the accounts of the document, created step by step."""
-    doc_runner = DocRunner.at(tmp_path_factory.mktemp("secured"), three_hosts)
     accounts, named = (doc_runner.localize(text) for text in blocks(HEADING, "yaml", of=DOCUMENT))
     (client_config,) = blocks(HEADING, "properties", of=DOCUMENT)
-    certificate, files, last = commands(HEADING, of=DOCUMENT)
-    deploy, inspect = last.splitlines()
+    certificate, files, use_account = commands(HEADING, of=DOCUMENT)
     (doc_runner.folder / "plain_acl.yml").write_text(accounts, encoding="utf-8")
     (doc_runner.folder / "client.properties").write_text(client_config, encoding="utf-8")
     write_spec(doc_runner.spec, three_hosts, **yaml.safe_load(named))
-    try:
-        doc_runner.check_output(certificate)
-        doc_runner.check_output(files)
-        result = doc_runner.run(deploy)
-        assert result.code == 0, str(result)
-        seen = doc_runner.retry_until_ok(inspect)
-        service = AclFile.parse(accounts, where="plain_acl.yml").account("orders-service")
-        assert service is not None
-        tls = Tls(ca=doc_runner.folder / "ca.pem")
-        yield Secured(
-            doc_runner,
-            read_client_config(doc_runner.folder / "client.properties"),
-            ClientSecurity(credentials=Credentials(service.access_key, Secret(service.secret_key)), tls=tls),
-            f"{result}{seen}",
-        )
-    finally:
-        gone = doc_runner.run("rmqkit down cluster.yaml --volumes")
-    assert gone.code == 0, str(gone)
+    doc_runner.check_output(certificate)
+    doc_runner.check_output(files)
+    doc_runner.copy_image()
+    result = doc_runner.run(use_account + RENDER + START)
+    assert result.code == 0, str(result)
+    seen = doc_runner.retry_until_ok(use_account + STATUS)
+    service = AclFile.parse(accounts, where="plain_acl.yml").account("orders-service")
+    assert service is not None
+    tls = Tls(ca=doc_runner.folder / "ca.pem")
+    return Secured(
+        doc_runner,
+        read_client_config(doc_runner.folder / "client.properties"),
+        ClientSecurity(credentials=Credentials(service.access_key, Secret(service.secret_key)), tls=tls),
+        f"{result}{seen}",
+    )
 
 
 @pytest.fixture

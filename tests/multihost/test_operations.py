@@ -1,17 +1,15 @@
-"""Runs the commands of docs/operations.md on three hosts while clients send.
-
-The file name makes it run after the deploy that copies the image.
-"""
+"""Runs the commands of docs/operations.md on three hosts while clients send."""
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 from commands import VERSION, write_spec
-from doc_runner import DocRunner, commands
+from doc_runner import STOP, DocRunner, commands
 from hosts import Host
 from loads import under_load
 
@@ -30,22 +28,16 @@ GROUP = "RaftNode00"
 @pytest.fixture(scope="module")
 def doc_runner(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
     """A runner with a healthy deployment."""
-    runner = DocRunner.at(tmp_path_factory.mktemp("desk"), three_hosts)
-    write_spec(runner.spec, three_hosts, host_changes={"store": str(runner.stores)})
-    try:
-        runner.check_output("rmqkit deploy cluster.yaml")
+    with DocRunner.at(tmp_path_factory.mktemp("desk"), three_hosts) as runner:
+        write_spec(runner.spec, three_hosts, host_changes={"store": str(runner.stores)})
+        runner.start()
         yield runner
-    finally:
-        gone = runner.run("rmqkit down cluster.yaml --volumes")
-        shutil.rmtree(runner.stores, ignore_errors=True)
-    assert gone.code == 0, str(gone)
 
 
 @pytest.fixture
 def cluster(doc_runner: DocRunner) -> Iterator[Cluster]:
     """The healthy deployment, attached through its NameServers."""
-    with Cluster.attach(";".join(f"{host.address}:9876" for host in doc_runner.hosts), timeout_s=180) as attached:
-        attached.wait_ready()
+    with doc_runner.attach() as attached:
         yield attached
 
 
@@ -113,7 +105,7 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
 
 
 def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Cluster) -> None:
-    dry_run, deploy = commands("A host is dead")
+    start, wait = commands("A host is dead")
     host = doc_runner.hosts[1]
     with under_load(cluster, "replaced") as load:
         host.power_off()
@@ -121,12 +113,9 @@ def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Clust
         for left in (host.folder / "data", doc_runner.stores / "raftnode00-n1", doc_runner.stores / "namesrv1"):
             shutil.rmtree(left)
         host.power_on()
-        output = doc_runner.check_output(dry_run)
-        assert f"would change {host.name}: create" in output
-        assert not any(f"would change {other.name}" in output for other in doc_runner.hosts if other is not host), (
-            output
-        )
-        doc_runner.check_output(deploy)
+        doc_runner.copy_image()
+        doc_runner.check_output(start)
+        doc_runner.check_output(wait)
         load.note("host-off", "undone", host.name)
         assert_healthy(doc_runner, cluster)
         load.note("host-off", "caught-up", host.name)
@@ -149,9 +138,18 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
         ):
             shutil.rmtree(left)
         host.power_on()
-    deployed = doc_runner.run(commands("A host is dead")[1])
-    assert deployed.code == 0, str(deployed)
-    assert "raftnode00-n0 on rmq-a\n" in deployed.err, f"the two began at once:\n{deployed.err}"
+    doc_runner.copy_image()
+    start, wait = commands("A host is dead")
+
+    def filled() -> bool | Pending:
+        (group,) = json.loads(doc_runner.run("rmqkit status cluster.yaml --json").out)["groups"]
+        _, first, survivor = (peer["committed_position"] for peer in group["peers"])
+        return True if group["leader"] and first == survivor else Pending(str(group))
+
+    doc_runner.check_output(start)
+    wait_until(filled, label="the first empty host has the messages", timeout_s=180, interval_s=1)
+    doc_runner.check_output(start.replace("rmq-b", "rmq-a"))
+    doc_runner.check_output(wait)
     assert_healthy(doc_runner, cluster)
     assert stored(cluster, "two_lost") == 50
 
@@ -161,28 +159,22 @@ def run_on_host(host: Host, *command: str) -> None:
     subprocess.run(["nsenter", f"--net=/run/netns/{host.namespace}", *command], check=True, timeout=30)
 
 
-def test_a_host_changes_its_address_under_load_and_back_while_stopped(doc_runner: DocRunner, cluster: Cluster) -> None:
-    with_both, without = commands("A host gets another address")
+def test_a_host_changes_its_address_and_keeps_its_messages(doc_runner: DocRunner, cluster: Cluster) -> None:
     host = doc_runner.hosts[1]
-    old, new = host.address, f"{host.address}2"
-    with under_load(cluster, "moved") as load:
-        run_on_host(host, "sysctl", "-w", "net.ipv4.conf.eth0.promote_secondaries=1")
+    create_topic(cluster, "moved", queues=8, group=GROUP)
+    wait_topic_everywhere(cluster, "moved", group=GROUP)
+    with RmqProducer(cluster.nameservers) as producer:
+        producer.send_acked("moved", b"before", retries=3)
+    other = f"{host.address}2"
+    for old, new in ((host.address, other), (other, host.address)):
+        doc_runner.check_output(STOP)
+        run_on_host(host, "ip", "address", "del", f"{old}/24", "dev", "eth0")
         run_on_host(host, "ip", "address", "add", f"{new}/24", "dev", "eth0")
-        load.note("address", "injected", host.name)
         doc_runner.edit(f"address: {old}\n", f"address: {new}\n")
-        doc_runner.check_output(with_both)
-        load.note("address", "undone", host.name)
+        doc_runner.start()
         assert f" {new}:" in doc_runner.retry_until_ok(LOOK)
-        load.note("address", "caught-up", host.name)
-    run_on_host(host, "ip", "address", "del", f"{old}/24", "dev", "eth0")
-    assert f" {new}:" in doc_runner.retry_until_ok(LOOK)
-
-    run_on_host(host, "ip", "address", "del", f"{new}/24", "dev", "eth0")
-    run_on_host(host, "ip", "address", "add", f"{old}/24", "dev", "eth0")
-    doc_runner.edit(f"address: {new}\n", f"address: {old}\n")
-    doc_runner.check_output(without)
-    assert_healthy(doc_runner, cluster)
-    assert f" {old}:" in doc_runner.retry_until_ok(LOOK)
+    cluster.wait_ready()
+    assert stored(cluster, "moved") == 1
 
 
 def stored(cluster: Cluster, topic: str) -> int:
@@ -191,20 +183,25 @@ def stored(cluster: Cluster, topic: str) -> int:
     return sum(queue.max_offset for queue in stats.values())
 
 
-def test_an_added_group_takes_a_share_of_a_topic(doc_runner: DocRunner, cluster: Cluster) -> None:
-    dry_run, deploy, update = commands("One more group")
+def test_an_added_group_shares_a_topic_and_can_be_removed(doc_runner: DocRunner, cluster: Cluster) -> None:
+    update, remove = commands("One more group")
+    before = doc_runner.containers()
     create_topic(cluster, "orders", queues=8)
     doc_runner.edit("groups: 1\n", "groups: 2\n")
-    output = doc_runner.check_output(dry_run)
-    assert "create" in output
-    assert "recreate" not in output
-    doc_runner.check_output(deploy)
+    doc_runner.start()
     doc_runner.check_output(update)
     route = doc_runner.check_output(
         "docker --host ssh://10.0.0.1 exec orders-raftnode01-n0-1 rmq mqadmin topicRoute -n 10.0.0.1:9876 -t orders"
     )
     assert GROUP in route
     assert "RaftNode01" in route
+
+    doc_runner.edit("groups: 2\n", "groups: 1\n")
+    assert doc_runner.run(LOOK).out.count("should not run here") == 3
+    doc_runner.check_output(remove)
+    assert doc_runner.containers() == before
+    assert all((doc_runner.stores / f"raftnode01-n{number}" / "store").is_dir() for number in range(3))
+    doc_runner.retry_until_ok(LOOK)
 
 
 def test_a_group_is_restored_from_a_backup(doc_runner: DocRunner, cluster: Cluster) -> None:
@@ -231,25 +228,3 @@ def test_a_group_is_restored_from_a_backup(doc_runner: DocRunner, cluster: Clust
     assert stored(cluster, "backed_up") == 50
     with RmqProducer(cluster.nameservers) as producer:
         producer.send_acked("backed_up", b"and on", retries=3)
-
-
-def test_a_group_is_only_removed_on_request_and_keeps_its_stores(doc_runner: DocRunner) -> None:
-    def containers() -> set[str]:
-        listing = ("ps", "--all", "--format", "{{.Names}} {{.ID}} {{.State}}")
-        return {line for host in doc_runner.hosts for line in host.docker(*listing).splitlines()}
-
-    if "groups: 1\n" in doc_runner.spec.read_text(encoding="utf-8"):  # the test that adds a group has not run
-        doc_runner.edit("groups: 1\n", "groups: 2\n")
-        doc_runner.check_output("rmqkit deploy cluster.yaml")
-    before = containers()
-    second_group = {line for line in before if line.startswith("orders-raftnode01-")}
-    assert len(second_group) == 3, before
-
-    doc_runner.edit("groups: 2\n", "groups: 1\n")
-    assert doc_runner.check_output("rmqkit deploy cluster.yaml").count("(use --remove)") == 3
-    assert containers() == before
-
-    assert "3 of 9 processes changed" in doc_runner.check_output("rmqkit deploy cluster.yaml --remove")
-    assert containers() == before - second_group
-    assert all((doc_runner.stores / f"raftnode01-n{number}" / "store").is_dir() for number in range(3))
-    doc_runner.retry_until_ok(LOOK)

@@ -1,0 +1,193 @@
+"""Runs the commands of docs/production.md: three NameServers and two groups on three hosts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+import yaml
+from commands import SMALL
+from doc_runner import (
+    COPY_IMAGE,
+    CREATE_TOPIC,
+    PREPARE,
+    RENDER,
+    ROLL,
+    SEND,
+    START,
+    STATUS,
+    STOP,
+    DocRunner,
+    blocks,
+    commands,
+)
+from hosts import Host
+from loads import prepare, under_load
+
+from rmqkit.checks import VerdictStatus
+from rmqkit.cluster import Cluster
+from rmqkit.faults import Kill, Schedule, Step
+from rmqkit.runs.execution import drill_schedule, run_schedule
+from rmqkit.runs.plan import RunPlan
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+
+TEST = """
+def test_an_order_survives_a_dead_leader(rmq_topic, rmq_producer, rmq_consumer, rmq_kill_leader):
+    order = rmq_producer.send_acked(rmq_topic, b"order 1", retries=3)
+    with rmq_kill_leader(group="RaftNode00"):
+        rmq_consumer.assert_received([order], timeout_s=60)
+"""
+DOCUMENT = "production.md"
+GROUPS = ("RaftNode00", "RaftNode01")
+
+
+def host_of(cluster: Cluster, hosts: tuple[Host, ...], group: str) -> Host:
+    """Return the host that runs a group's leader."""
+    address = cluster.leader(group).address
+    assert address is not None
+    return next(host for host in hosts if address.startswith(f"{host.address}:"))
+
+
+@pytest.fixture(scope="module")
+def doc_runner(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
+    """The running deployment of the document, scaled down for one small machine."""
+    with DocRunner.at(tmp_path_factory.mktemp("production"), three_hosts) as runner:
+        (text,) = blocks("Step by step", "yaml", of=DOCUMENT)
+        runner.spec.write_text(runner.localize(text) + yaml.safe_dump(dict(SMALL)), encoding="utf-8")
+        runner.edit("cores: 16, memory: 32g", "cores: 2, memory: 4g")
+        runner.check_output(RENDER)
+        for host in three_hosts:
+            runner.check_output(PREPARE, on=host)
+        runner.check_output(COPY_IMAGE)
+        runner.check_output(START)
+        with runner.attach() as cluster:
+            prepare(cluster, "rolling")
+        yield runner
+
+
+def test_the_first_start_gives_two_groups_that_serve_clients(doc_runner: DocRunner) -> None:
+    (tree,) = blocks("Step by step", "text", of=DOCUMENT)
+    for line in tree.splitlines():
+        assert (doc_runner.folder / line.split()[0]).is_file(), line
+    status = json.loads(doc_runner.retry_until_ok(f"{STATUS.strip()} --json"))
+    assert len(status["processes"]) == 9
+    assert len(status["nameservers"]) == 3
+    placement = {
+        group["name"]: [peer["address"].split(":")[0] for peer in group["peers"]] for group in status["groups"]
+    }
+    assert placement == {group: [host.address for host in doc_runner.hosts] for group in GROUPS}
+    doc_runner.check_output(CREATE_TOPIC)
+    doc_runner.retry_until_ok(SEND)
+
+
+def test_a_rolling_change_under_traffic_loses_nothing(doc_runner: DocRunner) -> None:
+    before = doc_runner.containers()
+    doc_runner.edit("heap: 256m", "heap: 300m")
+    doc_runner.edit("  config:\n", "  config:\n    fileReservedTime: 47\n")
+    outdated = doc_runner.run(STATUS)
+    assert outdated.code == 1, str(outdated)
+    assert outdated.out.count("fileReservedTime") == 6
+    with doc_runner.attach() as cluster:
+        with under_load(cluster, "rolling") as load, load.restarting():
+            doc_runner.check_output(ROLL)
+        assert {cluster.broker(peer).config()["fileReservedTime"] for peer in cluster.peers} == {"47"}
+    assert not doc_runner.containers() & before, "every NameServer and broker was replaced"
+
+
+@pytest.mark.long
+def test_a_host_without_power_loses_nothing_and_fails_the_wait(doc_runner: DocRunner) -> None:
+    with doc_runner.attach() as cluster, under_load(cluster, "host_off") as load:
+        victim = host_of(cluster, doc_runner.hosts, GROUPS[0])
+        victim.power_off()
+        load.note("host-off", "injected", victim.name)
+        load.wait_acknowledged(100)
+        status = doc_runner.run(STATUS)
+        waited = doc_runner.run("rmqkit status cluster.yaml --wait --timeout 1")
+        victim.power_on()
+        load.note("host-off", "undone", victim.name)
+        cluster.wait_ready()
+        load.note("host-off", "caught-up", victim.name)
+    assert (status.code, waited.code) == (1, 1)
+    assert f"{victim.name}: cannot reach its Docker engine" in status.out
+    assert "do not stop another host" in waited.err
+    assert load.outage_s(GROUPS[0]) > 1, "nothing was interrupted: was the host really off?"
+
+
+@pytest.mark.long
+def test_a_staging_deployment_takes_faults(doc_runner: DocRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RMQKIT_TIMEOUT", "180")
+    doc_runner.edit("environment: production", "environment: staging")
+    (doc_runner.folder / "test_service.py").write_text(TEST, encoding="utf-8")
+    assert "1 passed" in doc_runner.check_output(*commands("Test a failover", of=DOCUMENT))
+
+
+@pytest.mark.long
+def test_the_doctor_accepts_the_running_cluster_and_its_stopped_hosts(doc_runner: DocRunner) -> None:
+    doc_runner.check_output("rmqkit doctor deploy/ --network")
+    doc_runner.check_output(STOP)
+    assert not doc_runner.containers()
+    for host in doc_runner.hosts:
+        doc_runner.check_output(f"rmqkit doctor {doc_runner.spec} --machine", on=host)
+    doc_runner.check_output(START)
+
+
+@pytest.mark.long
+def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
+    doc_runner: DocRunner, three_hosts: tuple[Host, ...]
+) -> None:
+    with doc_runner.attach() as cluster:
+        victim, other = host_of(cluster, three_hosts, GROUPS[0]), cluster.leader(GROUPS[1])
+    with (
+        victim.connect() as engine,
+        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
+    ):
+        result = run_schedule(
+            attached,
+            drill_schedule(attached, GROUPS[0]),
+            plan=RunPlan(group=GROUPS[0], rate=100),
+        )
+        print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
+        assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
+        assert attached.leader(GROUPS[1]) == attached.peer(other.id, group=GROUPS[1])
+
+
+@pytest.mark.long
+def test_a_killed_host_loses_nothing_in_any_group(doc_runner: DocRunner, three_hosts: tuple[Host, ...]) -> None:
+    with doc_runner.attach() as cluster:
+        victim = host_of(cluster, three_hosts, GROUPS[0])
+    schedule = Schedule((Step(Kill(f"host:{victim.address}"), gap_s=0, hold_s=0, failover=True),))
+    with (
+        victim.connect() as engine,
+        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
+    ):
+        result = run_schedule(attached, schedule, plan=RunPlan(rate=50))
+    assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
+    assert len(result.injections[0].target.split(",")) == 3, "two brokers and a NameServer"
+
+
+@pytest.mark.long
+def test_a_partitioned_host_loses_leadership_but_no_acknowledged_message(
+    doc_runner: DocRunner, three_hosts: tuple[Host, ...]
+) -> None:
+    """Clients can still reach the host, and its NameServer still lists its brokers."""
+    with doc_runner.attach() as cluster:
+        leader = cluster.leader(GROUPS[0])
+        victim = host_of(cluster, three_hosts, GROUPS[0])
+
+        def led_by_another() -> bool | Pending:
+            views = cluster.status().group(GROUPS[0]).peers
+            named = [view.reported_leader for view in views if view.peer != leader]
+            return True if len(set(named)) == 1 and named[0] not in (None, leader.id) else Pending(f"{named}")
+
+        with under_load(cluster, "host_cut_off") as load:
+            with victim.isolated_from([host for host in three_hosts if host is not victim]):
+                load.note("partition", "injected", victim.name)
+                wait_until(led_by_another, label="the others have a leader of their own", timeout_s=60, interval_s=0.2)
+                load.wait_acknowledged(200)
+            load.note("partition", "undone", victim.name)
+            cluster.wait_ready()
+            load.note("partition", "caught-up", victim.name)
+        assert load.outage_s(GROUPS[0]) > 1, "nothing was interrupted: was the host really cut off?"

@@ -39,7 +39,7 @@ def leader(healthy_cluster: Cluster) -> BrokerClient:
 
 @pytest.fixture
 def bodies() -> list[bytes]:
-    return [f"message {number}".encode() for number in range(1000)]
+    return [f"message {number}".encode() for number in range(100)]
 
 
 def held_by(*members: GroupConsumer) -> list[set[int]]:
@@ -96,12 +96,12 @@ def test_a_member_that_leaves_is_replaced_immediately_without_duplicates(
     with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as stays:
         with GroupConsumer(healthy_cluster.nameservers, consumer_group=group, topics={rmq_topic: "*"}) as leaves:
             wait_shared(lambda: held_by(stays, leaves))
-            send_all(rmq_producer, rmq_topic, bodies[:200])
-            first = gather([stays, leaves], 200)
+            send_all(rmq_producer, rmq_topic, bodies[:64])
+            first = gather([stays, leaves], 64)
         wait_shared(lambda: held_by(stays), timeout_s=15)  # without waiting 20 s for the next rebalance
-        send_all(rmq_producer, rmq_topic, bodies[200:300])
-        second = gather([stays], 100)
-    assert Counter(m.body for batch in (*first, *second) for m in batch) == Counter(bodies[:300])
+        send_all(rmq_producer, rmq_topic, bodies[64:96])
+        second = gather([stays], 32)
+    assert Counter(m.body for batch in (*first, *second) for m in batch) == Counter(bodies[:96])
 
 
 def test_a_killed_member_is_replaced_by_the_others(

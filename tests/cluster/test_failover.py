@@ -25,7 +25,7 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.failover, pytest.mark.kills_broker]
 
 
-def test_a_successor_is_elected_and_serves_topics_and_consumers(
+def test_a_successor_serves_topics_and_consumers_and_the_old_leader_catches_up(
     healthy_cluster: Cluster,
     copied_topic: str,
     rmq_admin: RmqAdmin,
@@ -48,12 +48,20 @@ def test_a_successor_is_elected_and_serves_topics_and_consumers(
         assert copied_topic in rmq_admin.topics()
         route = healthy_cluster.nameserver().topic_route(copied_topic)
         assert {queue.write_queues for queue in route.queues} == {queues}
-        rmq_consumer.assert_received([rmq_producer.send_acked(copied_topic, b"after", retries=2)], timeout_s=30)
+        written = [rmq_producer.send_acked(copied_topic, b"after", retries=2) for _ in range(20)]
+        rmq_consumer.assert_received(written, timeout_s=30)
     steps = [event.step for event in sorted(failover.events, key=lambda event: event.at_ns)]
     assert (steps[0], steps[-3:]) == ("injected", ["probe-acked", "undone", "caught-up"])
     assert {"leader-lost", "elected", "serving", "registered"} <= set(steps)
     # A follower votes after three missed heartbeats. The last one arrived at most one interval before the kill.
     assert shortest_outage_s(healthy_cluster) < failover.at("elected") < 60.0
+
+    view = next(view for view in healthy_cluster.status(timeout_s=10).groups[0].peers if view.peer == before)
+    assert view.role == "SLAVE"
+    assert view.broker_id
+    history = History()
+    assert read_back(healthy_cluster.pool, {before.id: before.address}, topic=copied_topic, history=history) == {}
+    assert {read.message_id for read in history.reads()} >= {receipt.message_id for receipt in written}
 
 
 def test_acknowledged_messages_survive_a_killed_leader(healthy_cluster: Cluster, copied_topic: str) -> None:
@@ -66,21 +74,6 @@ def test_acknowledged_messages_survive_a_killed_leader(healthy_cluster: Cluster,
     assert longest_gap_s(history) > shortest_outage_s(healthy_cluster), (
         "nothing was interrupted: was the leader really killed?"
     )
-
-
-def test_the_old_leader_comes_back_as_a_follower_and_catches_up(
-    healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
-) -> None:
-    with kill_leader(healthy_cluster) as failover:
-        written = [rmq_producer.send_acked(copied_topic, b"while away", retries=3) for _ in range(20)]
-    view = next(v for v in healthy_cluster.status(timeout_s=10).groups[0].peers if v.peer == failover.victim)
-    assert view.role == "SLAVE"
-    assert view.broker_id
-    history = History()
-    assert failover.victim.address is not None
-    replicas = {failover.victim.id: failover.victim.address}
-    assert read_back(healthy_cluster.pool, replicas, topic=copied_topic, history=history) == {}
-    assert {read.message_id for read in history.reads()} >= {receipt.message_id for receipt in written}
 
 
 def test_killing_a_follower_stops_no_client(healthy_cluster: Cluster, copied_topic: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+from contextlib import nullcontext
 from pathlib import Path
 
 import duckdb
@@ -12,6 +13,8 @@ import numpy as np
 import pytest
 import yaml
 from hypothesis import settings
+
+from rmqkit.cluster.backends import docker as docker_backend
 
 IMPORTED = (duckdb, nanoarrow, np, yaml)
 """pytester removes the modules that a run inside this process has imported, but these do not work if they are imported
@@ -58,3 +61,5 @@ def no_engine(monkeypatch: pytest.MonkeyPatch, docker_folder: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", "unix:///nonexistent/rmqkit-test.sock")
     monkeypatch.setenv("RMQKIT_CACHE", "/nonexistent/rmqkit-test-cache")
     monkeypatch.delenv("RMQKIT_BACKEND", raising=False)
+    # scripts/test builds the real images meanwhile, and holds their locks for minutes.
+    monkeypatch.setattr(docker_backend, "locked_on_this_machine", nullcontext)

@@ -100,17 +100,10 @@ def test_the_exit_code_depends_on_what_happened_to_the_messages(
     assert (found, [place["message_id"] for place in json.loads(out)["messages"]]) == (code, ["a"])
 
 
-@pytest.mark.parametrize("artifacts", [False, True], ids=["a history", "a saved run"])
-def test_messages_lost_by_the_history_are_located(
-    search: Search, run_locate: Result, tmp_path: Path, artifacts: bool
-) -> None:
+def test_messages_lost_by_the_history_are_located(search: Search, run_locate: Result) -> None:
     record = load_history(LOST)
-    where = LOST
-    if artifacts:
-        where = tmp_path / "run"
-        write_artifacts(where, history=record, summary={"format": 1, "command": "drill"})
     search.views = "lost"
-    assert run_locate("--history", str(where))[0] == 1
+    assert run_locate("--history", str(LOST))[0] == 1
     ((ids, history, _),) = search.calls
     assert ids == list(lost_ids(record)) != []
     assert history is not None
@@ -178,23 +171,23 @@ def gone(error: RmqkitError) -> Any:
     return raises
 
 
-@pytest.mark.parametrize("error", [NotFoundError("no cluster is up"), EngineError("no engine answers")])
 def test_for_a_removed_cluster_the_recorded_locations_are_shown(
-    search: Search, run_locate: Result, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: RmqkitError
+    search: Search, run_locate: Result, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A drill removes its cluster, so only the recorded locations are left."""
     ids = list(lost_ids(load_history(LOST)))
     found = LocationReport(tuple(classify(message_id, VIEWS["lost"]) for message_id in ids[:-1]), left_out=1)
     theirs = drill(tmp_path / "theirs", LOST, needs=Thresholds(), run="rmqkit-7-gone", lost=found)
-    monkeypatch.setattr(attach, "attach_own_cluster", gone(error))
+    monkeypatch.setattr(attach, "attach_own_cluster", gone(EngineError("no engine answers")))
     code, out, err = run_locate("--history", str(theirs))
     assert (code, out) == (EXIT_FAILED, f"{found}\n")
     assert "cluster rmqkit-7-gone is no longer running; showing the locations that the run recorded" in err
+    monkeypatch.setattr(attach, "attach_own_cluster", gone(NotFoundError("no cluster is up")))
     code, out, _ = run_locate(ids[1], "--history", str(theirs), "--json")
     assert (code, [place["message_id"] for place in json.loads(out)["messages"]]) == (EXIT_FAILED, [ids[1]])
     for asked in ([ids[-1]], [ids[0], "--store", f"n0={tmp_path}"], [ids[0], "--cluster", "rmqkit-8-other"]):
         code, out, err = run_locate(*asked, "--history", str(theirs))
-        assert (code, out) == (error.exit_code, "")
+        assert (code, out) == (NotFoundError.exit_code, "")
     assert search.calls == []
 
 

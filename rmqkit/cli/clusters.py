@@ -211,7 +211,8 @@ def create_topic(
         shapes: dict[str, list[str]] = {}
         for group in target.peer_set.groups:
             config = target.broker(target.leader(group)).topic_configs()[name]
-            read, write = config.read_queues, config.write_queues
+            read = config.read_queues
+            write = config.write_queues
             shape = plural(read, "queue") if read == write else f"{read} read and {write} write queues"
             shapes.setdefault(shape, []).append(group)
         for shape, groups in shapes.items():
@@ -269,7 +270,8 @@ def kill_leader(
         if cluster.namespace:
             context = cluster.attach(allow_faults=allow_faults, settings=settings)
         elif spec is not None:
-            plan, engines = read_deployment(spec), parse_engines(engine)
+            plan = read_deployment(spec)
+            engines = parse_engines(engine)
             context = attach_deployment(
                 plan, engines=engines, timeout_s=settings.timeout_s, security=access_of(settings)
             )
@@ -287,7 +289,8 @@ def kill_leader(
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
             say(f"{failover.victim} is dead, {failover.successor} leads; starting {failover.victim} again")
-        timing, mode = target.timing, target.peer_set.replication
+        timing = target.timing
+        mode = target.peer_set.replication
     (timeline,) = timelines(history)
     if as_json:
         answer = {

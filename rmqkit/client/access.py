@@ -40,8 +40,10 @@ def access_of(settings: Settings) -> ClientSecurity:
 def _build_access(values: Mapping[str, Any]) -> ClientSecurity:
     """Create a :class:`ClientSecurity` from settings by name. Any TLS setting enables TLS, unless ``tls`` is False."""
     tls = {name: value for name, value in values.items() if value is not None}
-    access_key, secret_key = tls.pop("access_key", ""), tls.pop("secret_key", "")
-    token, enabled = tls.pop("security_token", ""), tls.pop("tls", bool(tls))
+    access_key = tls.pop("access_key", "")
+    secret_key = tls.pop("secret_key", "")
+    token = tls.pop("security_token", "")
+    enabled = tls.pop("tls", bool(tls))
     credentials = Credentials(access_key, Secret(secret_key), Secret(token)) if access_key and secret_key else None
     return ClientSecurity(credentials=credentials, tls=Tls(**tls) if enabled else None)
 
@@ -80,7 +82,8 @@ def read_client_config(path: Path) -> ClientSecurity:
         raise UsageError(f"{path} cannot be read: {reason}", hint="see docs/security.md for its format") from None
     values: dict[str, Any] = {}
     for number, line in enumerate(text.splitlines(), start=1):
-        location, stripped = f"{path}:{number}", line.strip()
+        location = f"{path}:{number}"
+        stripped = line.strip()
         if not stripped or stripped.startswith(("#", "!", "---", *_SERVER_SETTINGS)):
             continue
         name, separator, value = _LINE.findall(stripped)[0]
@@ -107,7 +110,9 @@ def _parse_value(setting: str, text: str, location: str, folder: Path) -> Any:
         flag = _FLAGS.get(text.lower())
         if flag is None:
             raise UsageError(f"{location}: {text!r} is neither true nor false", hint="write true or false")
-        return flag if setting == "tls" else TlsVerification.CA if flag else TlsVerification.NONE
+        if setting == "tls":
+            return flag
+        return TlsVerification.CA if flag else TlsVerification.NONE
     if setting == "key_password":
         return Secret(text)
     if setting not in ("ca", "certificate", "key"):

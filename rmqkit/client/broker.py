@@ -329,7 +329,8 @@ class BrokerClient(ServerClient):
 
     def has_producer(self, producer_group: str) -> bool:
         """Return whether a producer of the group is connected, so that the broker can ask it about transactions."""
-        code, absent = RequestCode.GET_PRODUCER_CONNECTION_LIST, ResponseCode.SYSTEM_ERROR
+        code = RequestCode.GET_PRODUCER_CONNECTION_LIST
+        absent = ResponseCode.SYSTEM_ERROR
         answer = self._request(code, accept=(absent,), producerGroup=producer_group)
         if answer.code == absent and "not exist" not in answer.remark:  # AdminBrokerProcessor, all versions
             raise refusal_error(self.address, code, answer)
@@ -429,7 +430,8 @@ class Capabilities:
         facts = self._facts.get(address)
         if facts is None:
             try:
-                facts = self._facts[address] = self._fetch_facts(address)
+                facts = self._fetch_facts(address)
+                self._facts[address] = facts
             except (TransportError, RemoteError, WireError):
                 return None
         return facts
@@ -440,7 +442,8 @@ class Capabilities:
 
     def _fetch_facts(self, address: str) -> BrokerFacts:
         broker = BrokerClient(self._pool, address, timeout_s=self._timeout_s)
-        text, config = broker.runtime_info().version, broker.config()
+        text = broker.runtime_info().version
+        config = broker.config()
         version = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)  # such as V4_9_8
         if version is None:
             raise WireError(f"{address} reports an unrecognized version: {text!r}")

@@ -129,7 +129,8 @@ class QueueState:
 
     def __init__(self, queue: MessageQueue, offset: int) -> None:
         self.queue = queue
-        self.position = self.pull_offset = offset
+        self.position = offset
+        self.pull_offset = offset
         self.committed: int | None = offset  # None if the master may have another offset
         self.pulled: deque[PulledBatch] = deque()
         self.returned: list[PulledBatch] = []  # not acknowledged yet
@@ -178,8 +179,10 @@ class QueueState:
         self.pulled.clear()
         self.returned.clear()
         self.buffered_bytes = 0
-        self.pull = self.committed = None
-        self.position = self.pull_offset = offset
+        self.pull = None
+        self.committed = None
+        self.position = offset
+        self.pull_offset = offset
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,7 +340,8 @@ class GroupConsumer:
 
         self._membership_thread = self._new_thread("member", self._keep_membership)
         self._pull_thread = self._new_thread("pull", self._keep_pulling)
-        self._opened = self._closed = False
+        self._opened = False
+        self._closed = False
 
     # -- Joining and leaving
 
@@ -390,7 +394,8 @@ class GroupConsumer:
 
     def _leave(self) -> None:
         """Commit acknowledged offsets, leave the group and end all threads. Raises the errors of :meth:`close`."""
-        was_open, self._closed = self._opened and not self._closed, True
+        was_open = self._opened and not self._closed
+        self._closed = True
         if not was_open:
             return
         self._end()
@@ -474,7 +479,8 @@ class GroupConsumer:
         if messages := self._take_messages():
             return messages
         for state in tuple(self._states.values()):
-            if (problem := state.problem) and time.monotonic() - state.failing_since > self._give_up_s:
+            problem = state.problem
+            if problem and time.monotonic() - state.failing_since > self._give_up_s:
                 raise problem
         return ()
 
@@ -618,7 +624,8 @@ class GroupConsumer:
                 if state.problem is None:  # no pull failed, because none was in flight when the connection was lost
                     state.record_failure(_no_master(state.queue), retry_s=0.0)
                 return
-            pull = state.pull = _Pull(now)
+            pull = _Pull(now)
+            state.pull = pull
             offset = state.pull_offset
         subscription = self._subscriptions[state.queue.topic]
         queue_id = state.queue.queue_id
@@ -639,7 +646,8 @@ class GroupConsumer:
         The connection changes when another broker leads, or after a timeout. The old connection closes with its last
         pull. So keep the pull until the new connection has sent a heartbeat, or the broker would remove the member.
         """
-        pull, now = state.pull, time.monotonic()
+        pull = state.pull
+        now = time.monotonic()
         if pull is None or pull.ticket is None:
             return
         if pull.ticket.deadline < now:
@@ -675,11 +683,16 @@ class GroupConsumer:
 
     def _accept(self, state: QueueState, pull: _Pull, result: PullResult, address: str) -> None:
         """Continue a queue after an answer. The caller must hold the lock."""
-        start, end, messages, reason = state.pull_offset, result.next_offset, result.messages, result.remark
+        start = state.pull_offset
+        end = result.next_offset
+        messages = result.messages
+        reason = result.remark
         if result.status is PullStatus.OFFSET_MOVED and (end < start or reason == "OFFSET_RESET"):
             self._on_earlier_offset(state, result, address)
             return
-        state.pull = state.problem = state.earlier_offset_since = None
+        state.pull = None
+        state.problem = None
+        state.earlier_offset_since = None
         # FOUND without messages: a follower that does not serve reads. Messages without progress: the fault redeliver.
         if end < start or (not messages and (end == start or reason == "FOUND")):
             if time.monotonic() - pull.began < _EMPTY_PULL_DELAY_S:
@@ -780,7 +793,8 @@ class GroupConsumer:
             if command.ext.get("group") == self.consumer_group:
                 with self._lock:
                     for place, offset in parse_reset_offsets(command.body).items():
-                        if (state := self._states.get(MessageQueue(*place))) is not None:
+                        state = self._states.get(MessageQueue(*place))
+                        if state is not None:
                             state.move_to(offset)
                 self._run_soon(self._commit_all)
         elif command.code == RequestCode.GET_CONSUMER_RUNNING_INFO:
@@ -816,7 +830,8 @@ class GroupConsumer:
                 if topic != retry_topic(self.consumer_group):
                     problem = error
                 continue
-            if (queues := readable_queues(topic, route)) != self._queues.get(topic):
+            queues = readable_queues(topic, route)
+            if queues != self._queues.get(topic):
                 self._queues[topic] = queues
                 self._due[self._rebalance] = 0.0
             for broker in route.brokers:
@@ -880,7 +895,9 @@ class GroupConsumer:
             queue for queues in self._queues.values() for queue in allocate_averagely(self.client_id, queues, ids)
         }
         with self._lock:
-            released = [self._states.pop(queue) for queue in tuple(self._states) if queue not in assigned]
+            released = [state for queue, state in self._states.items() if queue not in assigned]
+            for queue in self._states.keys() - assigned:
+                del self._states[queue]
         self._commit(released)
         problem: RmqkitError | None = None
         for queue in sorted(assigned - self._states.keys(), key=lambda queue: queue.order):

@@ -96,9 +96,11 @@ class Routes:
 
         A route that lacks a group expires. Sends to the other groups succeed, so no failure would ever replace it.
         """
-        if (route := self._routes.get(topic)) is None:
+        route = self._routes.get(topic)
+        if route is None:
             return self.refresh(topic)
-        if (now_s := time.monotonic()) < self._expires_s.get(topic, math.inf):
+        now_s = time.monotonic()
+        if now_s < self._expires_s.get(topic, math.inf):
             return route
         try:
             route = self.refresh(topic)
@@ -144,7 +146,8 @@ class Routes:
             self.forget(topic)
             unknown = [error for error in failures if isinstance(error, NotFoundError)]
             raise (unknown or failures)[-1]
-        groups = self._most_groups[topic] = max(len(best_route.brokers), self._most_groups.get(topic, 0))
+        groups = max(len(best_route.brokers), self._most_groups.get(topic, 0))
+        self._most_groups[topic] = groups
         is_partial = 0 < _count_masters(best_route, ()) < groups
         self._expires_s[topic] = time.monotonic() + _PARTIAL_ROUTE_S if is_partial else math.inf
         self._routes[topic] = best_route

@@ -137,7 +137,9 @@ class ResponseRule:
 
 
 Code = ResponseCode
-ACKNOWLEDGED, REFUSED, UNKNOWN = Outcome.ACKNOWLEDGED, Outcome.REFUSED, Outcome.UNKNOWN
+ACKNOWLEDGED = Outcome.ACKNOWLEDGED
+REFUSED = Outcome.REFUSED
+UNKNOWN = Outcome.UNKNOWN
 
 _ACCESS: tuple[ResponseRule, ...] = (
     *(

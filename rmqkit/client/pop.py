@@ -38,7 +38,8 @@ class GroupProgress(Closing):
     def __init__(
         self, nameservers: Sequence[str], consumer_group: str, *, topic: str, security: ClientSecurity = NO_SECURITY
     ) -> None:
-        self.consumer_group, self.topic = consumer_group, topic
+        self.consumer_group = consumer_group
+        self.topic = topic
         self.assignment: Sequence[MessageQueue] = ()
         """All queues of the last route."""
         self._pool = ChannelPool(security=security)
@@ -95,7 +96,8 @@ class PopConsumer(GroupProgress):
             "initMode": 0,  # ConsumeInitMode.MIN
         }
         pops = {name: (to, Command.request(RequestCode.POP_MESSAGE, ext=ext)) for name, to in self._masters.items()}
-        self._failed, self._handling = set(), []
+        self._failed = set()
+        self._handling = []
         for name, result in request_all(self._pool, pops, timeout_s=timeout_s + _TIMEOUT_S).items():
             if not isinstance(result, RmqkitError):
                 answer = result.answer()
@@ -111,18 +113,21 @@ class PopConsumer(GroupProgress):
         self._handling = [item for item in self._handling if item[0] is not message]
 
     def _acknowledge(self) -> None:
-        acks, self._handling = dict(enumerate(ack for _, ack in self._handling)), ()
+        acks = dict(enumerate(ack for _, ack in self._handling))
+        self._handling = ()
         request_all(self._pool, acks, timeout_s=_TIMEOUT_S)  # if one fails, its message comes again
 
     def _ack(self, broker_name: str, answer: Command, message: StoredMessage) -> tuple[str, Command]:
         """Return the address and the request for an acknowledgement (MQClientAPIImpl.processPopResponse)."""
-        if not (handle := message.properties.get("POP_CK")):  # only retries come with their receipt handle
-            kind = message.topic.startswith(RETRY_PREFIX) + ("+" in message.topic)
+        handle = message.properties.get("POP_CK")
+        if not handle:  # only retries come with their receipt handle
+            kind = 0
+            if message.topic.startswith(RETRY_PREFIX):
+                kind = 2 if "+" in message.topic else 1  # the version of the retry topic's name
             starts = dict(entry.rsplit(" ", 1) for entry in answer.ext["startOffsetInfo"].split(";"))
-            start, pop = starts[f"{kind} {message.queue_id}"], "{popTime} {invisibleTime} {reviveQid}"
-            handle = (
-                f"{start} {pop.format_map(answer.ext)} {kind} {broker_name} {message.queue_id} {message.queue_offset}"
-            )
+            start = starts[f"{kind} {message.queue_id}"]
+            pop = "{popTime} {invisibleTime} {reviveQid}".format_map(answer.ext)
+            handle = f"{start} {pop} {kind} {broker_name} {message.queue_id} {message.queue_offset}"
         retry = int(handle.split()[4])
         ext = {
             "consumerGroup": self.consumer_group,

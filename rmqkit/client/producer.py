@@ -34,7 +34,7 @@ from rmqkit.protocol.bodies import TopicRoute
 from rmqkit.protocol.codes import ResponseCode, response_name
 from rmqkit.protocol.frames import Command, Request
 from rmqkit.protocol.messages import SendHeader, SendRequest, encode_batch, java_hash
-from rmqkit.transport.channel import PLAIN_HINT, Channel, Ticket, read_any
+from rmqkit.transport.channel import Channel, Ticket, read_any
 from rmqkit.transport.pool import ChannelPool
 
 
@@ -141,11 +141,14 @@ def classify_attempt(
     elif isinstance(answer, RmqkitError):
         # Misuse, such as a closed pool, is detected before anything is written.
         is_unsent = isinstance(answer, UsageError) or (isinstance(answer, TransportError) and not answer.request_sent)
-        outcome, reason = Outcome.REFUSED if is_unsent else Outcome.UNKNOWN, answer.what
+        outcome = Outcome.REFUSED if is_unsent else Outcome.UNKNOWN
+        reason = answer.what
     else:
-        code, remark = answer.code, answer.remark
+        code = answer.code
+        remark = answer.remark
         rule = classify(code, remark, request_kind)
-        outcome, reason = rule.outcome, with_remark(f"{response_name(code)}: {rule.reason}", remark)
+        outcome = rule.outcome
+        reason = with_remark(f"{response_name(code)}: {rule.reason}", remark)
     return Attempt(
         address=address,
         queue_id=queue_id,
@@ -174,7 +177,8 @@ def classify_outcomes(
         assert isinstance(answer, Command)
         try:
             ids = answer.ext["msgId"].split(",")
-            queue_id, first = int(answer.ext["queueId"]), int(answer.ext["queueOffset"])
+            queue_id = int(answer.ext["queueId"])
+            first = int(answer.ext["queueOffset"])
             return [
                 Acknowledged(
                     message_id=message_id,
@@ -350,7 +354,8 @@ class QueueSelector:
         try:
             route = self.routes.get(message.topic)
         except (NotFoundError, TransportError, RemoteError, WireError) as error:
-            tls_hint = " (does it accept only TLS?)" if error.hint == PLAIN_HINT else ""
+            is_about_tls = isinstance(error, TransportError) and error.tls_related
+            tls_hint = " (does it accept only TLS, or other TLS settings?)" if is_about_tls else ""
             return Refused(message_id=message.message_id, reason=f"no route: {error.what}{tls_hint}")
         targets = self._targets.get(message.topic)
         if targets is None or targets.route is not route:
@@ -363,8 +368,10 @@ class QueueSelector:
         )
         if target is None:
             return Refused(message_id=message.message_id, reason=reason)
-        if message.delay_level and self.checks_support and (facts := self.capabilities.of(target.address)) is not None:
-            facts.check_delay_level(message.delay_level)
+        if message.delay_level and self.checks_support:
+            facts = self.capabilities.of(target.address)
+            if facts is not None:
+                facts.check_delay_level(message.delay_level)
         return target
 
     def record_outcome(self, topic: str, outcome: SendOutcome) -> SendOutcome:

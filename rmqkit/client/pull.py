@@ -224,7 +224,8 @@ def read_queue(
     is no progress for ``timeout_s``.
     """
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
-    first, last = broker.min_offset(topic, queue_id), broker.max_offset(topic, queue_id)
+    first = broker.min_offset(topic, queue_id)
+    last = broker.max_offset(topic, queue_id)
     offsets = QueueRange(max(first, 0, start or 0), last if end is None else min(end, last))
     return _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap)
 
@@ -261,7 +262,8 @@ def _read(
     on_gap: Callable[[OffsetGap], None],
 ) -> Iterator[StoredMessage]:
     # The next offset to pull, and the offset of the next message. They differ only if the peer skips offsets.
-    offset = expected = max(offsets.min_offset, 0)
+    offset = max(offsets.min_offset, 0)
+    expected = offset
     end = offsets.max_offset
     broker = BrokerClient(pool, address, timeout_s=timeout_s)
     sizes = partial(broker.message_sizes, topic, queue_id, count=MAX_MESSAGES)

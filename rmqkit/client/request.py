@@ -148,7 +148,8 @@ def refusal_error(address: str, code: int, answer: Command, *, hint: str = "") -
     remark = answer.remark.strip()
     if _ACCESS_REFUSED.search(remark):
         cause = next((cause for cause in ACCESS_ERRORS if re.search(cause.remark, remark)), _OTHER_ACCESS_ERROR)
-        remark, hint = f"{cause.reason}: {remark}", cause.hint
+        remark = f"{cause.reason}: {remark}"
+        hint = cause.hint
     problem = f"refused {request_name(code)}: {response_name(answer.code)}"
     if answer.code == ResponseCode.TOPIC_NOT_EXIST:
         problem = "does not have the topic"

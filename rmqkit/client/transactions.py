@@ -196,7 +196,8 @@ class TransactionProducer:
             transactionId=half.message_id,
             bname=target.broker_name or None,
         )
-        latency_ms, attempts = half.latency_ms + attempt.latency_ms, (*half.attempts, attempt)
+        latency_ms = half.latency_ms + attempt.latency_ms
+        attempts = (*half.attempts, attempt)
         if attempt.outcome is not Outcome.ACKNOWLEDGED:
             reason = (
                 f"{decision.name.lower()} not confirmed, so the broker will check the transaction: {attempt.reason}"

@@ -64,7 +64,7 @@ class BuildInfo:
     def fingerprint(self) -> str:
         """The commits and checksums of RocketMQ and DLedger. An uncommitted change in a checkout changes them, too."""
         names = ("rocketmq_commit", "rocketmq_checksum", "dledger_commit", "dledger_checksum")
-        return " ".join(str(value) for name in names if (value := self.facts.get(name)))
+        return " ".join(str(self.facts[name]) for name in names if self.facts.get(name))
 
     @property
     def note(self) -> str:
@@ -143,7 +143,8 @@ class BuildRequest:
                 f"{self.checkout} is not a checkout of RocketMQ: it has no pom.xml",
                 hint="specify the folder that contains RocketMQ's top-level pom.xml",
             )
-        if (reason := unavailable_reason(self.version)) and not self.source and self.sources().kind == "release":
+        reason = unavailable_reason(self.version)
+        if reason and not self.source and self.sources().kind == "release":
             raise UsageError(reason, hint=f"to try anyway: rmqkit build {self.version} --source release")
 
     @property
@@ -160,7 +161,7 @@ class BuildRequest:
         """Return the build arguments for the Dockerfile."""
         names = ["version", "source", "release", "refresh", "build_image", "runtime_image"]
         names += ["rocketmq_url", "rocketmq_ref", "dledger_url", "dledger_ref"]
-        args = {name.upper(): value for name in names if (value := getattr(self, name))}
+        args = {name.upper(): getattr(self, name) for name in names if getattr(self, name)}
         if image := self.from_image:
             return {"RUNTIME_IMAGE": image, **args, "SOURCE": "image", "IMAGE": image, "ROCKETMQ_REF": image}
         return args | ({"SOURCE": "path"} if self.checkout else {}) | ({} if self.fallback else {"FALLBACK": "false"})
@@ -299,7 +300,8 @@ class BuildLog(Closing):
         self.last_lines: deque[str] = deque(maxlen=400)
         self._progress = SparseProgress()
         descriptor, name = tempfile.mkstemp(prefix=temp_prefix(), suffix=".log")
-        self._path, self._file = Path(name), os.fdopen(descriptor, "w", encoding="utf-8")
+        self._path = Path(name)
+        self._file = os.fdopen(descriptor, "w", encoding="utf-8")
 
     def add(self, line: str) -> None:
         line = without_secrets(line)  # Maven prints the URL of each download

@@ -316,8 +316,10 @@ class Cluster:
     def host_of(self, target: Peer | str) -> str:
         """Return the machine of a peer or NameServer: its node or its address; "" if that is unknown."""
         service = target.service if isinstance(target, Peer) else target
-        if self.backend and service in self._process_ids and (node := self.backend.host_of(self._process_ids[service])):
-            return node
+        if self.backend and service in self._process_ids:
+            node = self.backend.host_of(self._process_ids[service])
+            if node:
+                return node
         if isinstance(target, Peer):
             return (target.address or "").rpartition(":")[0]
         return self.nameserver_hosts.get(target, "")
@@ -548,7 +550,8 @@ class Cluster:
 
         See :meth:`wait_caught_up`. If such blocks are nested, only the innermost function is called.
         """
-        outer, self._on_restart = self._on_restart, on_restart
+        outer = self._on_restart
+        self._on_restart = on_restart
         try:
             yield
         finally:

@@ -232,7 +232,8 @@ class _Master:
         for (topic, queue), ticket in request_all(self.pool, requests, timeout_s=TIMEOUT_S).items():
             if isinstance(ticket, RmqkitError):
                 raise ticket
-            if (end := header_int(ticket.answer(), "offset", address=address)) > 0:
+            end = header_int(ticket.answer(), "offset", address=address)
+            if end > 0:
                 hidden[topic][queue] = QueueRange(max(self.client.min_offset(topic, queue), 0), end)
         return hidden
 
@@ -306,7 +307,8 @@ class Inspector:
         return status
 
     def _consumer_group(self, name: str, topics: Collection[str]) -> ConsumerGroupStatus:
-        online = {master: found for master in self._masters if (found := master.client.consumer_connections(name))}
+        connections = {master: master.client.consumer_connections(name) for master in self._masters}
+        online = {master: found for master, found in connections.items() if found}
         members = self._ask_members(name, online)
         infos = [member.info for member in members if member.info is not None]
         subscriptions = [item for found in online.values() for item in found.subscriptions]
@@ -415,7 +417,8 @@ class Inspector:
 
     def _member_problems(self, members: Sequence[Member], *, broadcasts: bool) -> Iterator[Problem]:
         if not members and self._masters:
-            severity, text = ERROR, "no member is online, so nothing is consumed"
+            severity = ERROR
+            text = "no member is online, so nothing is consumed"
             remedy = "start the consumers, and check their group name, NameServer address and account"
             if any(_PROXY_TOPIC in master.topics for master in self._masters):
                 severity = WARNING
@@ -454,13 +457,16 @@ class Inspector:
         """Report the oldest of the messages that the queues with the highest lag are waiting at."""
         brokers = {master.name: master.client for master in self._masters}
         waiting = [queue for queue in queues if queue.lag and not queue.hidden and queue.committed is not None]
-        ages, ids, unreadable = {}, {}, {}
+        ages = {}
+        ids = {}
+        unreadable = {}
         for queue in sorted(waiting, key=lambda queue: queue.lag or 0)[-_QUEUES_PROBED:]:
             place: dict[str, Any] = {"topic": queue.topic, "queue_id": queue.queue_id}
             place["offset"] = queue.end - (queue.lag or 0)
             try:
                 for message in pull_once(self._pool, brokers[queue.group].address, max_messages=1, **place).messages:
-                    ages[queue], ids[queue] = time.time() - message.store_ms / 1000, message.unique_key
+                    ages[queue] = time.time() - message.store_ms / 1000
+                    ids[queue] = message.unique_key
             except RmqkitError as error:
                 unreadable[queue] = error_summary(error)
         if unreadable:
@@ -481,7 +487,8 @@ class Inspector:
                 )
                 remedy = "fix the listener, or set maxReconsumeTimes, so that such a message becomes a dead letter"
                 yield Problem("queue-blocked", ERROR if age_s > STALLED_AFTER_S else WARNING, text, remedy)
-        if ages and (age_s := max(ages.values())) > STALLED_AFTER_S:
+        age_s = max(ages.values(), default=0.0)
+        if age_s > STALLED_AFTER_S:
             queue = max(ages, key=ages.__getitem__)
             yield Problem(
                 "old-messages",
@@ -518,7 +525,9 @@ def _progress(
     config = master.topics[topic]
     ranges = queue_ranges(master.client, topic, range(config.write_queues, config.read_queues))
     for queue, extent in sorted({**ranges, **hidden}.items()):
-        start, end, committed = max(extent.min_offset, 0), max(extent.max_offset, 0), offsets.get(queue)
+        start = max(extent.min_offset, 0)
+        end = max(extent.max_offset, 0)
+        committed = offsets.get(queue)
         is_hidden = queue >= config.read_queues
         lag = master.unread(topic, queue, extent, name) if is_hidden else max(0, end - max(start, committed or 0))
         place = topic, master.name, queue
@@ -531,11 +540,8 @@ def _hidden_queue_problems(
     master: _Master, topic: str, hidden: Mapping[int, QueueRange], consumer_group: str = ""
 ) -> Iterator[Problem]:
     config = master.topics[topic]
-    unread = {
-        queue: count
-        for queue, extent in hidden.items()
-        if (count := master.unread(topic, queue, extent, consumer_group))
-    }
+    counts = {queue: master.unread(topic, queue, extent, consumer_group) for queue, extent in hidden.items()}
+    unread = {queue: count for queue, count in counts.items() if count}
     shape = f"topic {topic} has {config.read_queues} read and {config.write_queues} write queues on {master.name}"
     waiting = f"{plural(sum(unread.values()), 'unread message')} in {name_queues(unread)}"
     remedy = (
@@ -554,8 +560,10 @@ def _hidden_queue_problems(
 
 def _retry_problems(master: _Master, name: str, *, if_none_unread: str = ERROR) -> Iterator[Problem]:
     """A broker spreads retries over retryQueueNums queues, but does not enlarge a retry topic that exists."""
-    topic, written = retry_topic(name), master.consumer_groups.get(name, SubscriptionGroupConfig()).retry_queues
-    if topic in master.topics and (read := master.topics[topic].read_queues) < written:
+    topic = retry_topic(name)
+    written = master.consumer_groups.get(name, SubscriptionGroupConfig()).retry_queues
+    if topic in master.topics and master.topics[topic].read_queues < written:
+        read = master.topics[topic].read_queues
         hidden = master.hidden_queues([topic], probed=written)[topic]
         unread = sum(master.unread(topic, queue, extent, name) for queue, extent in hidden.items())
         text = (
@@ -567,7 +575,8 @@ def _retry_problems(master: _Master, name: str, *, if_none_unread: str = ERROR) 
 
 
 def _type_problems(master: _Master, topic: str) -> Iterator[Problem]:
-    if (kind := master.topics[topic].message_type) in SPECIAL_TYPES:
+    kind = master.topics[topic].message_type
+    if kind in SPECIAL_TYPES:
         text = f"topic {topic} has the type {kind} on {master.name}: a proxy refuses other messages, unlike the broker"
         yield Problem(MESSAGE_TYPE, WARNING, text, f"through a proxy, send only {kind} messages, or use a NORMAL topic")
 
@@ -629,7 +638,8 @@ def _transaction_problems(master: _Master, topics: Collection[str]) -> Iterator[
 
 
 def _permission_problems(master: _Master, topic: str) -> Iterator[Problem]:
-    config, permission = master.topics[topic], master.config.get("brokerPermission", "")
+    config = master.topics[topic]
+    permission = master.config.get("brokerPermission", "")
     if not config.perm & READ_PERMISSION:
         update = f"mqadmin updateTopicPerm -b {master.client.address} -t {topic} -p 6"
         text = f"topic {topic} is not readable on {master.name} (perm={config.perm})"

@@ -72,7 +72,8 @@ class Owner:
 
 def started_from() -> str:
     """Return the current user and folder as ``user@host:/folder``."""
-    user, folder = str(os.getuid()), "?"
+    user = str(os.getuid())
+    folder = "?"
     with suppress(KeyError):  # a container may run as a user without an entry in /etc/passwd
         user = pwd.getpwuid(os.getuid()).pw_name
     with suppress(FileNotFoundError):  # the folder may have been removed

@@ -292,7 +292,8 @@ def _is_one_of(container: ProjectContainer, nameservers: Sequence[str]) -> bool:
 
 def _address(container: ProjectContainer) -> str:
     """Return the address that the broker registers, from its environment; empty if it is not set there."""
-    host, port = container.environment.get("RMQ_CONF_brokerIP1"), container.environment.get("RMQ_CONF_listenPort")
+    host = container.environment.get("RMQ_CONF_brokerIP1")
+    port = container.environment.get("RMQ_CONF_listenPort")
     return f"{host}:{port}" if host and port else ""
 
 

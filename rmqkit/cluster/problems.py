@@ -31,7 +31,8 @@ NEVER_CHECKED: Final = (
     "an actual send, which also fails after an I/O error in a store, if the account lacks permission, in a burst, or "
     "if its size or delay is over a limit (docs/operations.md). `rmqkit load produce --topic TOPIC --count 20` tries it"
 )
-SEND, RECEIVE = ("send",), ("receive",)
+SEND = ("send",)
+RECEIVE = ("receive",)
 
 Findings = Iterator[BrokerProblem | str]
 """Problems, and descriptions of what could not be checked."""
@@ -150,7 +151,7 @@ def _check_registered(pool: Requester, status: ClusterStatus, name: str, address
 def _check_names(status: ClusterStatus) -> Findings:
     """Find groups with one name. A NameServer keeps one of their masters, but both clusters (RouteInfoManager)."""
     for group in status.groups:
-        own = sorted({name for view in group.peers if (name := view.config.get("brokerClusterName"))})
+        own = sorted({view.config.get("brokerClusterName", "") for view in group.peers} - {""})
         if len(own) > 1:
             yield (
                 f"whether the brokers of {group.name} are in different clusters on purpose: {' and '.join(own)}. "
@@ -173,7 +174,7 @@ def _check_names(status: ClusterStatus) -> Findings:
 
 def _check_routes(pool: Requester, status: ClusterStatus, nameserver: str) -> Findings:
     """Find the masters that a NameServer does not offer to producers (RouteInfoManager.wipeWritePermOfBroker)."""
-    masters = [master for group in status.groups if (master := _master(group))]
+    masters = [master for master in map(_master, status.groups) if master]
     listed = [master for master in masters if status.group(master.peer.group).registered.get(nameserver)]
     yield from (_unregistered(master, nameserver) for master in masters if master not in listed)
     if not listed:
@@ -195,7 +196,8 @@ def _check_routes(pool: Requester, status: ClusterStatus, nameserver: str) -> Fi
 
 
 def _unregistered(master: PeerStatus, nameserver: str) -> BrokerProblem:
-    name, used = master.peer.id, master.config.get("namesrvAddr") or "not set"
+    name = master.peer.id
+    used = master.config.get("namesrvAddr") or "not set"
     remedy = (
         f"a broker registers every 30 s. If this lasts, check that the namesrvAddr of {name} ({used}) includes this "
         f"NameServer, and that {name} can reach it"
@@ -288,7 +290,8 @@ def _check_disks(group: GroupStatus, mode: Replication) -> Findings:
     full = {peer for peer, ratio in ratios.items() if ratio is not None and ratio > limits[peer]}
     no_quorum = mode.has_raft and len(group.peers) - len(full) < mode.acknowledged_copies(len(group.peers))
     for view in group.peers:
-        peer, ratio = view.peer.id, ratios[view.peer.id]
+        peer = view.peer.id
+        ratio = ratios[view.peer.id]
         limit = limits[peer]
         resume = min(_disk_limit(view, "diskSpaceCleanForciblyRatio", 85), limit)
         if ratio is None:
@@ -309,7 +312,8 @@ def _check_disks(group: GroupStatus, mode: Replication) -> Findings:
 
 def _check_settings(master: PeerStatus) -> Findings:
     """Check the keys of BrokerConfig that close a broker (PullMessageProcessor, SendMessageProcessor)."""
-    name, peer = master.peer.group, master.peer.id
+    name = master.peer.group
+    peer = master.peer.id
     update = f"`mqadmin updateBrokerConfig -b {master.peer.address} -k {{}} -v {{}}`, and correct its broker.conf"
     permission = _setting(master, "brokerPermission", 6)
     blocks = (() if permission & WRITE_PERMISSION else SEND) + (() if permission & READ_PERMISSION else RECEIVE)
@@ -318,15 +322,18 @@ def _check_settings(master: PeerStatus) -> Findings:
         remedy = f"unless the group is being retired, run {update.format('brokerPermission', 6)}"
         yield BrokerProblem(name, "broker-permission", peer, cause, remedy, blocks)
     key = "startAcceptSendRequestTimeStamp"
-    if (wait_s := _setting(master, key, 0) / 1000 - time.time()) > 0:
+    wait_s = _setting(master, key, 0) / 1000 - time.time()
+    if wait_s > 0:
         cause = f"{peer} refuses sends for another {wait_s:,.0f} s, because of its {key}"
         yield BrokerProblem(name, "not-accepting-yet", peer, cause, f"wait, or run {update.format(key, 0)}", SEND)
 
 
 def _check_load(group: GroupStatus, master: PeerStatus, info: RuntimeInfo) -> Findings:
     """Check the causes of "system busy" and "broker busy" (SendMessageProcessor.rejectRequest, BrokerFastFailure)."""
-    peer, cause = master.peer.id, ""
-    locked_ms, waited_ms = info.number("pageCacheLockTimeMills"), info.number("sendThreadPoolQueueHeadWaitTimeMills")
+    peer = master.peer.id
+    cause = ""
+    locked_ms = info.number("pageCacheLockTimeMills")
+    waited_ms = info.number("sendThreadPoolQueueHeadWaitTimeMills")
     if locked_ms > _setting(master, "osPageCacheBusyTimeOutMills", 1000):
         cause = f"the page cache of {peer} is busy: one write has been running for {locked_ms:,.0f} ms"
     elif info.table.get("remainTransientStoreBufferNumbs") == "0" and _is_on(master, "transientStorePoolEnable"):
@@ -381,7 +388,8 @@ def _check_slaves(
     others = [view for view in group.peers if view is not master]
     if not others and required == 1:
         return
-    peer, reported = master.peer.id, None
+    peer = master.peer.id
+    reported = None
     question = f"whether the slaves of {group.name}/{peer} are connected to {_replication_address(master)}"
     if not _is_before_5(master):
         try:

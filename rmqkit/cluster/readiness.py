@@ -211,7 +211,8 @@ def wait_caught_up(
     ``write``, a replica that stays behind gets filled even if nobody else writes (:func:`trigger_replication`).
     ``restart``: see :class:`SlaveRestarter`.
     """
-    lag_tracker, out_of_sync = LagTracker(), SlaveRestarter(restart)
+    lag_tracker = LagTracker()
+    out_of_sync = SlaveRestarter(restart)
     written = False
     hint = "see `rmqkit status` and `rmqkit logs PEER`"
     check_alive = throttled(alive, interval_s=LIVENESS_INTERVAL_S)
@@ -231,7 +232,8 @@ def wait_caught_up(
             time.sleep(peer_set.replication.visible_after_s)
             return status
         if lag_tracker.is_overdue(group):
-            written = written or (write and trigger_replication(pool, status))
+            if write and not written:
+                written = trigger_replication(pool, status)
             hint = refill_hint(status, behind, nameservers)
         return Pending("; ".join(describe_behind(behind)))
 

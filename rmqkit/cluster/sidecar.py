@@ -168,7 +168,8 @@ class Sidecar:
         try:
             code, lines = run_sidecar(self.cluster, self.task, self.task.revert_script(), timeout_s=timeout_s)
         except RmqkitError as error:
-            code, lines = EXIT_NOT_REVERTED, str(error).splitlines()
+            code = EXIT_NOT_REVERTED
+            lines = str(error).splitlines()
         if code == 0:
             return lines
         if not self._running():

@@ -296,7 +296,8 @@ def parse_consumer_connections(value: Any) -> ConsumerConnections:
 
 
 def _subscription(topic: str, item: Any) -> Subscription:
-    kind, version = item.get("expressionType") or TAG, int(item.get("subVersion", 0))
+    kind = item.get("expressionType") or TAG
+    version = int(item.get("subVersion", 0))
     return Subscription(topic, item.get("subString") or SUBSCRIBE_ALL, kind=kind, version=version)
 
 

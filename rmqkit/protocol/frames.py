@@ -180,17 +180,21 @@ class FrameDecoder:
         return self._drain(memoryview(buffer))
 
     def _drain(self, data: bytes | memoryview) -> Iterator[Command]:
-        at, end = 0, len(data)
+        at = 0
+        end = len(data)
         while end - at >= 8:
             total, word = _LENGTHS.unpack_from(data, at)
-            kind, header_end, frame_end = word >> 24, at + 8 + (word & 0xFFFFFF), at + 4 + total
+            kind = word >> 24
+            header_end = at + 8 + (word & 0xFFFFFF)
+            frame_end = at + 4 + total
             if frame_end > end or total < 4:
                 break
             decode_header = _DECODERS.get(kind)
             if decode_header is None or header_end > frame_end:
                 problem = f"of {total} bytes has a header of type {kind} and {word & 0xFFFFFF} bytes"
                 raise _frame_error(problem, bytes(data[at : at + 24]))
-            at, start = frame_end, at + 8
+            start = at + 8
+            at = frame_end
             yield decode_header(bytes(data[start:header_end]), bytes(data[header_end:frame_end]))
         if at < end:
             self._buffer += data[at:]
@@ -216,8 +220,11 @@ def _decode_json(header: bytes, body: bytes) -> Command:
         if end != len(text) and not text[end:].isspace():  # the C++ client adds a line break
             raise ValueError(f"something follows the object at {end}")
         get = fields.get
-        ext, remark = get("extFields"), get("remark")
-        code, opaque, flag = fields["code"], fields["opaque"], get("flag", 0)
+        ext = get("extFields")
+        remark = get("remark")
+        code = fields["code"]
+        opaque = fields["opaque"]
+        flag = get("flag", 0)
         if remark is None:
             remark = ""
         # Not isinstance(): this runs for every answer, and a bool must not pass as int.
@@ -358,7 +365,8 @@ class SignedRequest:
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
         frame = self._request.frame(opaque, oneway=oneway)
         end = 8 + int.from_bytes(frame[5:8], "big")
-        header, body = json.loads(frame[8:end].decode()), frame[end:]
+        header = json.loads(frame[8:end].decode())
+        body = frame[end:]
         account = self._credentials
         ext = {name: value for name, value in header.get("extFields", {}).items() if name != UNSIGNABLE}
         ext[ACCESS_KEY] = account.access_key

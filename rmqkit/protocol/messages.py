@@ -165,7 +165,8 @@ def decode_messages(data: bytes) -> tuple[StoredMessage, ...]:
     """
     messages: list[StoredMessage] = []
     at = 0
-    topic, topic_bytes = "", b""  # all messages of a pull have the same topic: decode it once
+    topic = ""  # all messages of a pull have the same topic: decode it once
+    topic_bytes = b""
     try:
         while at < len(data):
             size, magic = _LENGTH_AND_MAGIC.unpack_from(data, at)
@@ -263,7 +264,8 @@ def encode_record(
     host: bytes,
 ) -> bytes:
     """Return a message as the broker at ``host`` (IPv4 address and port, 8 bytes) would store it."""
-    name, text = topic.encode(), properties.encode()
+    name = topic.encode()
+    text = properties.encode()
     rest = b"".join((body, bytes([len(name)]), name, _SHORT.pack(len(text)), text))
     start = (_FIXED_V4.size + len(rest), MAGIC_V1, zlib.crc32(body) & 0x7FFFFFFF)
     place = (queue_id, 0, queue_offset, physical_offset, sys_flag & ~_HOST_FLAGS_V6)

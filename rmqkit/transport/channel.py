@@ -123,7 +123,8 @@ class Channel(Closing):
         read the answers. Raises the errors of :meth:`Ticket.answer` that occur until the requests are written; then
         none of them has a ticket.
         """
-        code, is_idle = commands[0].code, not self._tickets
+        code = commands[0].code
+        is_idle = not self._tickets
         numbers = [next(self._opaques) & _OPAQUE_LIMIT for _ in commands]
         frames = [command.frame(number) for command, number in zip(commands, numbers, strict=True)]
         tickets = [Ticket(self, number, code, timeout_s, done) for number in numbers]
@@ -348,7 +349,9 @@ class Channel(Closing):
         for command in self._decoder.feed(data):
             if not command.is_response:
                 self._requests.append(command)
-            elif (ticket := self._tickets.pop(command.opaque, None)) is not None:
+                continue
+            ticket = self._tickets.pop(command.opaque, None)
+            if ticket is not None:
                 ticket.response = command
                 ticket.finish()
         self._close_if_retired()
@@ -379,7 +382,8 @@ class Channel(Closing):
                 self._close_if_unused()
 
     def _answer(self, command: Command) -> Command:
-        code, remark = ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"rmqkit does not answer {request_name(command.code)}"
+        code = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+        remark = f"rmqkit does not answer {request_name(command.code)}"
         try:
             answer = None if self._on_request is None else self._on_request(self.address, command)
             if answer is not None:
@@ -387,7 +391,8 @@ class Channel(Closing):
         except Exception as error:  # noqa: BLE001 - must not reach the caller whose thread reads
             error.add_note(f"in the handler of {request_name(command.code)} from {self.address}")
             report_uncaught(error)
-            code, remark = ResponseCode.SYSTEM_ERROR, f"rmqkit failed to handle it: {type(error).__name__}: {error}"
+            code = ResponseCode.SYSTEM_ERROR
+            remark = f"rmqkit failed to handle it: {type(error).__name__}: {error}"
         return Command.answer(command, code=code, remark=remark)
 
 
@@ -451,7 +456,8 @@ def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
     poll = select.poll()
     open_channels: dict[int, Channel] = {}
     for channel in channels:
-        if (descriptor := channel.fileno()) >= 0:
+        descriptor = channel.fileno()
+        if descriptor >= 0:
             open_channels[descriptor] = channel
             poll.register(descriptor, select.POLLIN)
     for descriptor, _ in poll.poll(max(timeout_s, 0.0) * 1000):

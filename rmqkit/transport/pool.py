@@ -108,7 +108,8 @@ class ChannelPool(Closing):
     def _with_channel(self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:
         """Call ``action`` with the existing channel, and again with a new one if that turns out to be closed."""
         deadline = Deadline.after(timeout_s)
-        if (channel := self._usable_channel(address)) is not None:
+        channel = self._usable_channel(address)
+        if channel is not None:
             try:
                 return action(channel, deadline.left_s)
             except ConnectionLostError as error:
@@ -131,7 +132,8 @@ class ChannelPool(Closing):
                 request_sent=False,
             )
         try:
-            if (channel := self._usable_channel(address)) is not None:
+            channel = self._usable_channel(address)
+            if channel is not None:
                 return channel
             if self._closed:
                 raise UsageError("the channel pool is closed", hint="use it inside its `with` block")

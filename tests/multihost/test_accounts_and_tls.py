@@ -106,7 +106,7 @@ def test_bad_credentials_and_plaintext_are_rejected(secured: Secured, cluster: C
     for security, output in (
         (replace(service, credentials=None), "the broker requires a signature, and the request has none"),
         (replace(service, credentials=wrong), "the secret key is not the one that the broker has"),
-        (replace(service, tls=None), "does it accept only TLS?"),
+        (replace(service, tls=None), "does it accept only TLS, or other TLS settings?"),
     ):
         with RmqProducer(cluster.nameservers, security=security) as producer:
             outcome = producer.send("refused", b"Test")

@@ -133,15 +133,26 @@ def client_options() -> dict[str, Any]:
     elif not environment.get("DOCKER_HOST") and get_current_context_name() != "default":
         with suppress(EngineError):  # the context is damaged, or there is no docker command
             environment |= _variables_of_context()
-    address = environment["DOCKER_HOST"] = environment.get("DOCKER_HOST", "").removesuffix("/")
+    address = environment.get("DOCKER_HOST", "").removesuffix("/")
+    environment["DOCKER_HOST"] = address
     # paramiko's own client reads standard input, which fails while pytest captures it.
     return {"environment": environment, "timeout": 60, "use_ssh_client": address.startswith("ssh://")}
+
+
+def _connection_hint(reason: str) -> str:
+    """Return the remedy for an error message of docker-py."""
+    if "CERTIFICATE_VERIFY_FAILED" in reason:
+        return _HINT_TLS
+    if "paramiko" in reason:
+        return _HINT_SSH
+    return _HINT_NAMED if os.environ.get("DOCKER_HOST") else _HINT
 
 
 def _variables_of_context() -> dict[str, str]:
     """Return the address and the TLS settings of the selected Docker context, as environment variables."""
     (context,) = json.loads(LOCAL.run("context", "inspect", doing="find the engine of the Docker context"))
-    endpoint, uses_tls = context["Endpoints"]["docker"], bool((context.get("TLSMaterial") or {}).get("docker"))
+    endpoint = context["Endpoints"]["docker"]
+    uses_tls = bool((context.get("TLSMaterial") or {}).get("docker"))
     return {
         "DOCKER_HOST": endpoint["Host"],
         "DOCKER_CERT_PATH": f"{context['Storage']['TLSPath']}/docker" if uses_tls else "",
@@ -184,10 +195,9 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             # Extract the readable part of "('Connection aborted.', FileNotFoundError(2, 'No such file or directory'))".
             if system := re.search(r"Error\(\d+, '([^']+)'\)", reason):
                 reason = system[1]
-            hint = _HINT_SSH if "paramiko" in reason else _HINT_NAMED if os.environ.get("DOCKER_HOST") else _HINT
             raise EngineError(
                 f"no Docker engine answers at {address or 'the default socket'}: {reason}",
-                hint=_HINT_TLS if "CERTIFICATE_VERIFY_FAILED" in reason else hint,
+                hint=_connection_hint(reason),
             ) from error
         # For a socket, the host of base_url is "localhost". For ssh, it is "ssh".
         host = urlparse(address if address.startswith("ssh://") else client.api.base_url).hostname
@@ -247,9 +257,11 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
     def set_version(self, process_id: str, version: str) -> str:
         """Replace the container by one of the other image, with the same name, settings and volumes."""
         api: Any = self.client.api
-        self._require_image(image := image_name(version))
+        image = image_name(version)
+        self._require_image(image)
         with signals_deferred(), engine_errors(f"replace {process_id[:12]} with a container of {image}"):
-            old, lines = api.inspect_container(process_id), self.logs(process_id, tail=None)
+            old = api.inspect_container(process_id)
+            lines = self.logs(process_id, tail=None)
             of_image = api.inspect_image(old["Image"])["Config"]["Env"] or ()
             labels = old["Config"]["Labels"] | {LABEL_VERSION: version}
             config = {key: old["Config"].get(key) for key in ("Cmd", "User", "Healthcheck", "StopSignal")}
@@ -317,7 +329,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             packed.seek(0)
             with tarfile.open(fileobj=packed) as archive:
                 for member in archive:
-                    if member.isfile() and (source := archive.extractfile(member)):
+                    source = archive.extractfile(member) if member.isfile() else None
+                    if source is not None:
                         yield PurePosixPath(member.name).name, source
 
     # ---- removal ----------------------------------------------------------------------------------------
@@ -345,7 +358,9 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             nonlocal empty
             remaining, errors = self._remove_once(filters)
             empty = 0 if remaining else empty + 1
-            return empty == checks or Pending(f"{len(remaining)} objects remained", details=tuple(errors))
+            if empty == checks:
+                return True
+            return Pending(f"{len(remaining)} objects remained", details=tuple(errors))
 
         try:
             wait_until(
@@ -397,7 +412,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             with engine_errors("read its host name"):
                 elsewhere = self.client.api.info()["Name"] != socket.gethostname()
             # If the names differ, the engine runs on this container's host, and its socket is mounted here.
-            host = (elsewhere and _gateway()) or host
+            if elsewhere:
+                host = _gateway() or host
         try:
             address = socket.gethostbyname(host)
         except OSError as error:
@@ -421,8 +437,11 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         bases = list(range(FIRST_PORT, LAST_PORT - (max(spec.ports()) - lowest), 10))
         random.shuffle(bases)
         taken = self.published_ports()
-        free = (moved for base in [lowest, *bases] if taken.isdisjoint((moved := spec.shifted(base - lowest)).ports()))
-        return next(free, spec)
+        for base in [lowest, *bases]:
+            moved = spec.shifted(base - lowest)
+            if taken.isdisjoint(moved.ports()):
+                return moved
+        return spec
 
     def published_ports(self) -> set[int]:
         with engine_errors("list published ports"):
@@ -463,7 +482,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             check_ports(spec.ports(), (LOOPBACK, spec.advertise))
         files = secret_files(spec)
         labels = {**Owner.current().labels(cluster_name, kept=keep), LABEL_SPEC: spec.to_json()}
-        started = kept = False
+        started = False
+        kept = False
         fill = partial(self._put_files, cluster_name, files) if files else None
         # The proxy exits if no master is registered yet.
         only = [NET_SERVICE, *(server.name for server in spec.nameservers), *spec.brokers()] if spec.proxy_port else []
@@ -505,7 +525,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             )
 
         def probe() -> list[str] | Pending:
-            running, lines = self.state(container).running, self.logs(container, tail=None)
+            running = self.state(container).running
+            lines = self.logs(container, tail=None)
             if lines[-1:] == ["ready"]:
                 return lines
             if running:
@@ -827,10 +848,13 @@ def _archive(files: Iterable[SecretFile]) -> bytes:
     with tarfile.open(fileobj=out, mode="w") as tar:
         for folder in ("etc/rocketmq", "etc/rocketmq/tls"):
             entry = tarfile.TarInfo(folder)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+            entry.type = tarfile.DIRTYPE
+            entry.mode = 0o755
             tar.addfile(entry)
         for file in files:
             entry = tarfile.TarInfo(file.path.lstrip("/"))
-            entry.size, entry.mode, entry.uid = len(file.data), 0o400, file.uid
+            entry.size = len(file.data)
+            entry.mode = 0o400
+            entry.uid = file.uid
             tar.addfile(entry, io.BytesIO(file.data))
     return out.getvalue()

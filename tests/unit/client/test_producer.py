@@ -21,13 +21,12 @@ from rmqkit.history import Outcome
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import decode_properties
-from rmqkit.transport.channel import PLAIN_HINT
 
 NAMESERVER, OLD, NEW = "127.0.0.1:9876", "127.0.0.1:30911", "127.0.0.1:30921"
 ROUTE, SEND = RequestCode.GET_ROUTEINTO_BY_TOPIC, RequestCode.SEND_MESSAGE_V2
 LOST = RequestTimeoutError("silent", address=OLD, request_sent=True)
 GROUPS = {"a": OLD, "b": NEW}
-CLOSED = ConnectionLostError("closed", address=NAMESERVER, request_sent=True, hint=PLAIN_HINT)
+CLOSED = ConnectionLostError("closed", address=NAMESERVER, request_sent=True, tls_related=True)
 
 
 def route(addresses: str, *, queues: int = 4, perm: int = 6) -> Handler:
@@ -152,7 +151,7 @@ def test_a_retry_prefers_another_group(pool: ScriptedPool, producer: Producer) -
         (route(f'0:"{OLD}"', perm=4), "no writable queue"),
         (route(f'0:"{OLD}"', queues=0), "no writable queue"),
         (fail(RequestTimeoutError("silent", address=NAMESERVER, request_sent=True)), "no route: silent"),
-        (fail(CLOSED), "no route: closed (does it accept only TLS?)"),
+        (fail(CLOSED), "no route: closed (does it accept only TLS, or other TLS settings?)"),
     ],
 )
 def test_without_a_route_the_send_is_refused(

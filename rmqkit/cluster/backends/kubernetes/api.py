@@ -255,5 +255,6 @@ def ignoring(*statuses: int) -> Iterator[None]:
 def becomes_true(condition: Callable[[], object], *, timeout_s: float = TIMEOUT_S) -> bool:
     """Poll a condition at a rate that suits an API server, and return whether it became true in time."""
     with suppress(WaitTimeoutError):
-        return bool(wait_until(lambda: condition() or Pending("no"), label="", timeout_s=timeout_s, interval_s=0.2))
+        wait_until(lambda: True if condition() else Pending("no"), label="", timeout_s=timeout_s, interval_s=0.2)
+        return True
     return False

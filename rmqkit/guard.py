@@ -1,12 +1,14 @@
-"""A program that runs the user's command, and ends its whole process tree. It imports only the standard library.
+"""A program that runs a command, and ends its whole process tree when it exits or when rmqkit does.
 
-Each byte on standard input is a signal number. The first goes to the command, and the second ends the grace period.
-The end of the input means that rmqkit was killed, and counts as SIGTERM.
+``GuardedProcess`` in ``processes.py`` starts it with two pipes. It answers on one with the command's process id. Each
+byte on the other is a signal number: the first goes to the command's process group, and the second ends the grace
+period. The end of that pipe means that rmqkit was killed. To start quickly, it imports nothing of rmqkit.
 """
 
 from __future__ import annotations
 
 import ctypes
+import json
 import os
 import select
 import signal
@@ -14,60 +16,137 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
-from pathlib import Path
 
-GRACE_S = 10.0
-"""How long the command may take to clean up, for example to stop its containers."""
 _POLL_S = 0.02
+_CLEANUP_TIMEOUT_S = 60.0
+_PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
 
-def main(argv: list[str]) -> int:
+def _prctl(option: int, value: int) -> bool:
+    """Set an option of prctl(2), and return whether that worked. Only Linux has them."""
+    prctl = getattr(ctypes.CDLL(None), "prctl", None)
+    return prctl is not None and prctl(option, value, 0, 0, 0) == 0
+
+
+class ProcessTree:
+    """A command and everything that it starts. Raises OSError if it cannot be started.
+
+    Daemons leave the command's process group. On Linux, this process adopts them. Elsewhere it recognizes them by an
+    environment variable, as Jenkins does, and misses those that hide or clear their environment.
+    """
+
+    def __init__(self, argv: list[str]) -> None:
+        self._adopts = _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        self._marker = f"_RMQKIT_GUARD_{os.urandom(8).hex()}"
+        self.command = subprocess.Popen(
+            argv,
+            env={**os.environ, self._marker: "1"},
+            start_new_session=True,
+            preexec_fn=lambda: _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL),  # noqa: PLW1509 - there are no threads
+        )
+
+    def reap(self) -> bool:
+        """Reap the children that have exited, and return whether any are left."""
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return False
+            if pid == 0:
+                return True
+            if pid == self.command.pid:
+                self.command.returncode = os.waitstatus_to_exitcode(status)
+
+    def signal_group(self, number: int) -> bool:
+        """Send a signal to the command's process group, and return whether it has members."""
+        try:
+            os.killpg(self.command.pid, number)
+        except (ProcessLookupError, PermissionError):  # macOS raises the latter for zombies
+            return False
+        return True
+
+    def kill(self) -> None:
+        """Kill every process, and wait for its end."""
+        self.signal_group(signal.SIGKILL)
+        self.command.wait()
+        deadline = time.monotonic() + _CLEANUP_TIMEOUT_S
+        while self._kill_daemons() and time.monotonic() < deadline:
+            time.sleep(_POLL_S)
+
+    def _kill_daemons(self) -> bool:
+        """Kill the remaining processes, and return whether there were any."""
+        if self._adopts and not self.reap():
+            return False
+        import psutil  # noqa: PLC0415 - main() makes it available
+
+        if self._adopts:
+            daemons = psutil.Process().children()  # this process then adopts their children
+        else:
+            processes = psutil.process_iter(["environ"])
+            daemons = [process for process in processes if self._marker in (process.info["environ"] or {})]
+        found = False
+        for daemon in daemons:
+            with suppress(psutil.Error):  # it has exited, or belongs to another user
+                daemon.kill()
+                found = True
+        return found
+
+
+def _next_request(pipe: int) -> bytes | None:
+    """Wait a moment for a byte. Returns None if none has arrived, and no bytes at the end of the pipe."""
+    readable, _, _ = select.select([pipe], [], [], _POLL_S)
+    return os.read(pipe, 1) if readable else None
+
+
+def _watch(tree: ProcessTree, requests: int, *, owner: int, grace_s: float) -> None:
+    """Wait for a reason to end the tree. Then signal its process group, and give it ``grace_s`` to exit."""
+    request = None
+    # The pipe does not show the owner's end while a fork of the owner keeps it open.
+    while request is None and tree.command.returncode is None and os.getppid() == owner:
+        request = _next_request(requests)
+        tree.reap()
+    if not grace_s:
+        return
+    tree.signal_group(request[0] if request else signal.SIGTERM)
+    deadline = time.monotonic() + grace_s
+    while tree.signal_group(0) and time.monotonic() < deadline:
+        request = _next_request(requests)
+        if request:
+            return
+        if request == b"":  # a closed pipe does not block
+            time.sleep(_POLL_S)
+        tree.reap()
+
+
+def _answer(pipe: int, **answer: int | None) -> None:
+    with suppress(BrokenPipeError):  # the owner has exited, which _watch notices
+        os.write(pipe, json.dumps(answer).encode() + b"\n")
+
+
+def main(options_json: str, *argv: str) -> int:
     """Return the command's exit code as a shell does."""
+    options = json.loads(options_json)
+    sys.path.append(options["psutil"])
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: None)  # the command would inherit SIG_IGN
-    if sys.platform == "linux":  # adopt daemons, which leave the process group
-        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     try:
-        command = subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True)
+        tree = ProcessTree(list(argv))
     except OSError as error:
-        sys.stderr.write(f"{argv[0]} cannot be started: {error.strerror}\n")
+        _answer(options["answers"], errno=error.errno)
         return 126
-    request = None
-    while request is None and command.returncode is None:
-        request = _poll(command)
-    with suppress(ProcessLookupError, PermissionError):  # the group is empty
-        os.killpg(command.pid, request[0] if request else signal.SIGTERM)
-        deadline = time.monotonic() + GRACE_S
-        while time.monotonic() < deadline and not _poll(command):
-            os.killpg(command.pid, 0)
-        os.killpg(command.pid, signal.SIGKILL)
-    while _kill_children():
-        _poll(command)
-    code = command.wait()
+    try:
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # writing to a command that has closed its input must fail
+        _answer(options["answers"], pid=tree.command.pid)
+        requests = os.dup(options["requests"])  # select needs a low number
+        _watch(tree, requests, owner=options["owner"], grace_s=options["grace_s"])
+    finally:
+        tree.kill()
+    if options["cleanup"]:
+        subprocess.run(options["cleanup"], capture_output=True, timeout=_CLEANUP_TIMEOUT_S, check=False)
+    code = tree.command.returncode
     return 128 - code if code < 0 else code
 
 
-def _poll(command: subprocess.Popen[bytes]) -> bytes | None:
-    """Wait a moment, and reap the children that have exited. Returns the next byte of the input, if it is ready."""
-    time.sleep(_POLL_S)
-    with suppress(ChildProcessError):
-        while (exited := os.waitpid(-1, os.WNOHANG))[0]:
-            if exited[0] == command.pid:
-                command.returncode = os.waitstatus_to_exitcode(exited[1])
-    return os.read(0, 1) if select.select([0], [], [], 0)[0] else None
-
-
-def _kill_children() -> bool:
-    """Kill every child, and return whether there was one. This process then adopts their children."""
-    found = False
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError, IndexError):
-            if int((process / "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
-                os.kill(int(process.name), signal.SIGKILL)
-                found = True
-    return found
-
-
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main(*sys.argv[1:]))

@@ -87,7 +87,8 @@ def this_process() -> str:
 def start_time(pid: int) -> str:
     """Return the start time of ``pid``; empty if the process is not running.
 
-    On Linux, the unit is clock ticks since boot (field 22 of /proc/PID/stat).
+    On Linux, the unit is clock ticks since boot (field 22 of /proc/PID/stat). psutil's ``create_time`` is not used,
+    because it changes when the clock is set. A running owner would then seem dead, and its cluster would be removed.
     """
     if sys.platform != "linux":
         result = subprocess.run(

@@ -1,14 +1,13 @@
-"""Ctrl-C, SIGTERM and SIGHUP must not interrupt a clean-up, or leave a child process behind."""
+"""Ctrl-C, SIGTERM and SIGHUP must not interrupt a clean-up."""
 
 from __future__ import annotations
 
 import signal
-import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from types import FrameType
 from typing import Any
 
@@ -90,23 +89,3 @@ def signals_deferred() -> Iterator[None]:
     finally:
         if arrived:
             signal.raise_signal(arrived[0])
-
-
-def run_lines(command: Sequence[str], on_line: Callable[[str], None], **options: Any) -> int:
-    """Run a command, and call ``on_line`` with each line of its output and errors. Returns its exit code.
-
-    ``options`` are passed to :class:`subprocess.Popen`. An interruption terminates the process. Signals are
-    deferred while it is created.
-    """
-    with ExitStack() as undo:
-        with signals_deferred():
-            process = undo.enter_context(
-                subprocess.Popen(
-                    command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace", **options
-                )
-            )
-            undo.callback(process.terminate)  # does nothing if it has exited
-        assert process.stdout is not None
-        for line in process.stdout:
-            on_line(line.rstrip())
-        return process.wait()

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from rmqkit.errors import ImageError, RmqkitError, UsageError, without_secrets
+from rmqkit.processes import GuardedProcess
 from rmqkit.resources import Closing, images_dir, keep_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.spec.versions import unavailable_reason
@@ -302,6 +303,15 @@ class BuildLog(Closing):
         descriptor, name = tempfile.mkstemp(prefix=temp_prefix(), suffix=".log")
         self._path = Path(name)
         self._file = os.fdopen(descriptor, "w", encoding="utf-8")
+
+    def run(self, command: Sequence[str], **options: Any) -> int:
+        """Run a command, add its output, and return its exit code. ``options`` are those of ``GuardedProcess``."""
+        with GuardedProcess(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options) as process:
+            assert process.stdout is not None
+            for data in process.stdout:
+                for line in data.decode(errors="replace").splitlines():  # progress meters end theirs with CR
+                    self.add(line.rstrip())
+            return process.wait()
 
     def add(self, line: str) -> None:
         line = without_secrets(line)  # Maven prints the URL of each download

@@ -8,7 +8,8 @@ import logging
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
 from typing import Final
 
 from rmqkit.spec.layout import LOOPBACK
@@ -17,6 +18,8 @@ from rmqkit.waiting import Pending, wait_until
 logger = logging.getLogger(__name__)
 
 
+Lock = AbstractContextManager[object, None]
+"""A lock that is held, until the end of a ``with`` block."""
 LOCK_TIMEOUT_S: Final = 3600.0
 _LOCK_PORTS: Final = range(10_000, 20_000)  # below those of clusters
 
@@ -38,29 +41,36 @@ def try_lock(name: str) -> socket.socket:
     return lock
 
 
+def try_file_lock(path: Path) -> Lock:
+    """Lock a file, which also excludes other containers that share its folder. Raises BlockingIOError if it is held."""
+    import filelock  # noqa: PLC0415 - slow, and only builds need it
+
+    try:
+        return filelock.FileLock(path).acquire(blocking=False)
+    except filelock.Timeout as error:
+        raise BlockingIOError(errno.EWOULDBLOCK, "another process holds the lock", str(path)) from error
+
+
 @contextmanager
 def locked_on_this_machine(name: str) -> Iterator[None]:
     """Hold a lock that excludes all other processes of this machine, of any user. It needs no file."""
-    with ExitStack() as locks:
-        take_lock(lambda: locks.enter_context(try_lock(name)), label=name)
+    with wait_for_lock(lambda: try_lock(name), label=name):
         yield
 
 
-def take_lock(take: Callable[[], object], *, label: str) -> None:
-    """Call ``take`` until it gets the lock."""
-    waiting = False
+def wait_for_lock(take: Callable[[], Lock], *, label: str) -> Lock:
+    """Call ``take`` until it returns the lock. Raises WaitTimeoutError after ``LOCK_TIMEOUT_S``."""
 
-    def attempt() -> bool | Pending:
-        nonlocal waiting
+    def attempt() -> Lock | Pending:
         try:
-            take()
+            return take()
         except OSError as error:
             if error.errno not in (errno.EWOULDBLOCK, errno.EADDRINUSE):
                 raise
-            if not waiting:
-                logger.info("waiting for another process: %s", label)
-            waiting = True
             return Pending("another process holds it")
-        return True
 
-    wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_TIMEOUT_S, interval_s=0.2)
+    lock = attempt()
+    if not isinstance(lock, Pending):
+        return lock
+    logger.info("waiting for another process: %s", label)
+    return wait_until(attempt, label=f"the lock {label}", timeout_s=LOCK_TIMEOUT_S, interval_s=0.2)

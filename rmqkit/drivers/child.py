@@ -1,8 +1,7 @@
 """The process in which a Python client of RocketMQ runs: a program that reads and writes JSON lines.
 
 It uses only the standard library, so that it starts quickly and any interpreter that has the client can run it. One
-process is one producer or one consumer. It ends with its parent: the pipe closes, or the parent's pidfd becomes
-readable.
+process is one producer or one consumer.
 
 All these clients have the import name ``rocketmq``. The first input line is the configuration, in which ``client`` says
 which one to use. The first output line is ``hello`` (the package in use), ``missing`` (what is not installed) or
@@ -24,7 +23,6 @@ import logging
 import math
 import os
 import platform
-import select
 import shutil
 import sys
 import threading
@@ -32,7 +30,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 Handler = Callable[[Callable[[], dict[str, Any]]], bool]
 """Called with a function that reads a message's fields; returns whether the message was consumed."""
@@ -419,26 +417,8 @@ def _text(value: Any) -> str:
     return value.decode("utf-8", errors="replace") if isinstance(value, bytes) else str(value)
 
 
-def _end_with_parent() -> None:
-    """End this process when its parent ends.
-
-    A closed pipe shows that, too, but not while a fork of the parent keeps the other end open.
-    """
-    with contextlib.suppress(OSError, AttributeError):
-        parent = os.pidfd_open(os.getppid())
-        waiter = select.poll()
-        waiter.register(parent, select.POLLIN)
-
-        def wait() -> NoReturn:
-            waiter.poll()
-            os._exit(0)
-
-        threading.Thread(target=wait, name="parent", daemon=True).start()
-
-
 def main() -> None:
     pipe = Pipe()
-    _end_with_parent()
     job = json.loads(sys.stdin.buffer.readline())
     sys.path[:0] = job.get("path", [])
     try:

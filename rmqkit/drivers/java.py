@@ -266,7 +266,7 @@ class JavaProcess(LineProcess, Closing):
         """Called with each event of the consumer or producer of that name, like :meth:`on_event`."""
         command = place.command(self.container, heap=heap, java_options=java_options)
         try:
-            super().__init__(command, name=self.container, environment=LOCAL.environment())
+            super().__init__(command, name=self.container, environment=LOCAL.environment(), grace_s=EXIT_TIMEOUT_S)
         except FileNotFoundError as error:
             raise DriverMissingError(
                 "the Java driver runs in a container, and `docker` is not in the PATH",
@@ -319,7 +319,7 @@ class JavaProcess(LineProcess, Closing):
         self._closing = True
         self.close_input()
         try:
-            self._process.wait(timeout=EXIT_TIMEOUT_S)
+            self._process.wait(EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
         self.release()
@@ -347,7 +347,7 @@ class JavaProcess(LineProcess, Closing):
         """Return the error for a program that has ended. If it never wrote a line, the image is usually the reason."""
         if self._closing:
             return DriverError("the Java driver was closed")
-        code = self._process.returncode
+        code = self._process.poll()
         if self.hello.done():
             return DriverError(
                 f"the Java driver exited unexpectedly with exit code {code}",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import select
+import signal
 import subprocess
 import threading
 from collections import deque
@@ -14,6 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from rmqkit.errors import DriverError, error_summary
+from rmqkit.processes import GuardedProcess
 from rmqkit.waiting import Deadline
 
 WRITE_TIMEOUT_S = 5.0
@@ -31,17 +33,19 @@ class LineProcess:
 
     Each command has a number (``id``), which its answer repeats. Other lines of the process are events, which
     are passed to :meth:`on_event`. If the process ends, :meth:`end_error` is the result of all pending commands. Raises
-    OSError if the process cannot be started.
+    OSError if the process cannot be started. ``grace_s`` is as for ``GuardedProcess``.
     """
 
-    def __init__(self, command: Sequence[str], *, name: str, environment: Mapping[str, str] | None = None) -> None:
-        self._process = subprocess.Popen(
+    def __init__(
+        self, command: Sequence[str], *, name: str, environment: Mapping[str, str] | None = None, grace_s: float = 0.0
+    ) -> None:
+        self._process = GuardedProcess(
             command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environment,
-            start_new_session=True,  # Ctrl-C only reaches the parent, which then closes the child
+            grace_s=grace_s,
         )
         assert self._process.stdin is not None
         self._stdin = self._process.stdin
@@ -73,7 +77,7 @@ class LineProcess:
 
     def terminate(self) -> None:
         """Kill the process, without waiting for its end."""
-        self._process.kill()
+        self._process.end(signal.SIGKILL)
 
     @property
     def pid(self) -> int:
@@ -140,15 +144,13 @@ class LineProcess:
             if thread is not threading.current_thread():
                 thread.join(_EXIT_TIMEOUT_S)
         self.close_input()
-        for stream in (self._process.stdout, self._process.stderr):
-            if stream is not None:
-                stream.close()
+        self._process.close()
 
     def _wait_for_exit(self) -> bool:
         """Wait a few seconds for the process to exit, and return whether it has."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(_EXIT_TIMEOUT_S)
-        return self._process.returncode is not None
+        return self._process.poll() is not None
 
     def _ended_error(self) -> NotWrittenError:
         return NotWrittenError(f"the process accepts no commands: {error_summary(self.end_error())}")

@@ -151,8 +151,8 @@ class ClientProcess(LineProcess):
         code = self._process.poll()
         if code is None:
             ending = "closed its pipe"
-        elif code < 0:
-            ending = f"was ended by signal {-code} ({signal.Signals(-code).name})"
+        elif code - 128 in list(signal.Signals):
+            ending = f"was ended by signal {code - 128} ({signal.Signals(code - 128).name})"
         else:
             ending = f"ended with code {code}"
         output = f"; its last output: {' | '.join(self.last_lines[-_SHOWN_LINES:])}" if self.last_lines else ""

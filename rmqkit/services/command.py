@@ -9,7 +9,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import time
 import xml.etree.ElementTree as ET
 from collections import defaultdict, deque
@@ -19,12 +18,15 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Self
 
-from rmqkit import guard
+from rmqkit.errors import UsageError
+from rmqkit.processes import GuardedProcess
 from rmqkit.signals import INTERRUPTS, Terminated, signals_handled
 
 logger = logging.getLogger(__name__)
 
 
+GRACE_S: Final = 10.0
+"""How long the command may take to clean up, for example to stop its containers."""
 TAIL_LINES: Final = 20
 _MAX_TEXT: Final = 300
 _MAX_DEPTH: Final = 8
@@ -58,20 +60,18 @@ class Command:
         self._limit_s = limit_s
         self._started = time.monotonic()
         with log.open("ab") as output:
-            self._guard = subprocess.Popen(
-                [sys.executable, "-I", "-S", guard.__file__, *argv],
-                env=env,
-                stdin=subprocess.PIPE,
-                stdout=output,
-                stderr=output,
-                bufsize=0,
-                start_new_session=True,
-            )
+            try:
+                self._process = GuardedProcess(argv, grace_s=GRACE_S, env=env, stdout=output, stderr=output)
+            except OSError as error:
+                raise UsageError(
+                    f"{argv[0]} cannot be started: {error.strerror}",
+                    hint="check that it is executable, and that the first line of a script names an existing program",
+                ) from error
         self._log, self._unfinished = log.open("rb"), b""
 
     @property
     def exit_code(self) -> int | None:
-        return self._guard.poll()
+        return self._process.poll()
 
     def wait(self, until: Callable[[], bool] = lambda: False) -> bool:
         """Wait for the end of the command, its time limit, or ``until``. Returns True only for the last of these."""
@@ -93,12 +93,12 @@ class Command:
         def hurry(number: int, _frame: object) -> None:
             arrived.append(number)
             if number == signal.SIGINT:  # the others often come in pairs
-                self._send(number)
+                self._process.end(number)
 
         with signals_handled(*INTERRUPTS, handler=hurry), self._log:
-            self._send(signal.SIGINT if is_ctrl_c else signal.SIGTERM)
-            self._guard.wait()
-            self._guard.communicate()
+            self._process.end(signal.SIGINT if is_ctrl_c else signal.SIGTERM)
+            self._process.wait()
+            self._process.close()
             self.duration_s = time.monotonic() - self._started
             while self._read():
                 pass
@@ -106,11 +106,6 @@ class Command:
                 self._add_line(self._unfinished)
         if arrived and not isinstance(error, KeyboardInterrupt):
             signal.raise_signal(arrived[0])
-
-    def _send(self, number: int) -> None:
-        assert self._guard.stdin is not None
-        with suppress(OSError, ValueError):  # the guard has exited
-            self._guard.stdin.write(bytes([number]))
 
     def _read(self) -> bool:
         data = self._log.read(1 << 16)

@@ -27,9 +27,9 @@ from process_parts import fake_java
 from rmqkit.cluster.backends import distribution
 from rmqkit.cluster.backends.distribution import Cache, build_distribution, find_distribution
 from rmqkit.cluster.backends.java import Java
-from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.build import BuildRequest, build_failure
 from rmqkit.errors import DistributionError, JavaError, MachineError, UsageError
+from rmqkit.resources import start_time
 from rmqkit.waiting import Pending, wait_until
 
 # ---- builds with a fake Maven ----------------------------------------------------------------------------------------

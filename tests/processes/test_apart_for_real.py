@@ -19,11 +19,12 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import features, process
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.cluster.backends.supervisor import Disk, start_time
+from rmqkit.cluster.backends.supervisor import Disk
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
 from rmqkit.faults import CutNameServer, Isolate
 from rmqkit.faults.network import CHAIN_PREFIX
+from rmqkit.resources import start_time
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until

@@ -66,6 +66,8 @@ def test_a_block_without_a_hit_fails(rmq_inject, rmq_make_producer, rmq_topic) -
 
 def test_a_service_that_cannot_consume_is_explained(rmq_service) -> None:
     with pytest.raises(RmqkitError, match=r"exited with code 127 before it consumed\n.*no-such-program"):
+        rmq_service("sh -c no-such-program", consumer_group="g")
+    with pytest.raises(UsageError, match=r"cannot be started: .*no-such-program"):
         rmq_service("no-such-program", consumer_group="g")
     with pytest.raises(WaitTimeoutError, match="g has 0 members"):
         rmq_service("sleep 60", consumer_group="g", timeout_s=0.2)

@@ -98,9 +98,7 @@ class Client(LineProcess, Closing):
         self.calls.append(Call(**event, at_s=time.monotonic()))
 
     def end_error(self) -> Exception:
-        return DriverError(
-            f"the {self.language} client exited with {self._process.returncode}", details=self.last_lines
-        )
+        return DriverError(f"the {self.language} client exited with {self._process.poll()}", details=self.last_lines)
 
     def do(self, verb: str, **fields: object) -> str:
         """Return the result of a command. That of a failure begins with ``error:``."""

@@ -2,59 +2,39 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 import secrets
 import shutil
 import stat
-import struct
 import tempfile
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from rmqkit.errors import MachineError
 
-_LISTENING: Final = "0A"
 _SECRET_FILE: Final = re.compile(r"(\.(password|jks|p12|pfx|key)|keystore)$")
 
 
-def listeners(pid: int, *, ports: Container[int]) -> Iterator[tuple[str, int]]:
-    """Yield the address and port of each TCP socket on which a process listens.
+def listeners(pid: int, *, ports: Container[int]) -> list[tuple[str, int]]:
+    """Return the address and port of each TCP socket on which a process listens; none if it is not running.
 
-    In a container, root may not read the descriptors of other users. The sockets of the process's user on ``ports``
-    then count as its own.
+    In a container, root may not read the descriptors of other users. All sockets on ``ports`` then count as its own.
     """
-    process = Path(f"/proc/{pid}")
-    own: set[str] | None
     try:
-        own = {_link(descriptor) for descriptor in (process / "fd").iterdir()}
-    except PermissionError:
-        own = None
-    user = (process / "status").read_bytes().partition(b"\nUid:")[2].split()[0].decode()
-    for table in filter(Path.exists, (process / "net" / "tcp", process / "net" / "tcp6")):
-        for line in table.read_text(encoding="ascii").splitlines()[1:]:
-            _, local, _, state, _, _, _, uid, _, inode, *_ = line.split()
-            host, _, number = local.partition(":")
-            port = int(number, 16)
-            if state == _LISTENING and (uid == user and port in ports if own is None else f"socket:[{inode}]" in own):
-                yield _address(host), port
-
-
-def _link(descriptor: Path) -> str:
-    try:
-        return str(descriptor.readlink())
-    except FileNotFoundError:  # it was closed just now
-        return ""
-
-
-def _address(digits: str) -> str:
-    """Decode an address of /proc/net/tcp, which consists of 32-bit words in the machine's byte order."""
-    words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
-    address = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
-    return str(getattr(address, "ipv4_mapped", None) or address)
+        addresses = [
+            each.laddr for each in psutil.Process(pid).net_connections("tcp") if each.status == psutil.CONN_LISTEN
+        ]
+    except psutil.NoSuchProcess:
+        return []
+    except psutil.AccessDenied:
+        listening = [each.laddr for each in psutil.net_connections("tcp") if each.status == psutil.CONN_LISTEN]
+        addresses = [address for address in listening if address and address.port in ports]
+    return [(address.ip.removeprefix("::ffff:"), address.port) for address in addresses]  # Java maps IPv4 to IPv6
 
 
 def others_can_enter(folder: Path) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import errno
-import fcntl
 import hashlib
 import json
 import logging
@@ -35,7 +34,6 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree as ET
 
-from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.java import LISTEN_ON, Java, JvmLocale, pick_java, required_java, without_jdk
 from rmqkit.cluster.build import (
     DISK_FULL,
@@ -52,12 +50,11 @@ from rmqkit.cluster.build import (
     stage_checkout,
     tag_of,
 )
-from rmqkit.cluster.locks import take_lock
-from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.locks import try_file_lock, wait_for_lock
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
 from rmqkit.resources import images_dir, replacing, temp_prefix
 from rmqkit.settings import Settings
-from rmqkit.signals import run_lines, signals_deferred
+from rmqkit.signals import signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
 
 logger = logging.getLogger(__name__)
@@ -119,8 +116,7 @@ class Cache:
     def locked(self) -> Iterator[None]:
         """Exclude the builds of other processes of this user."""
         (self.root / FORMAT).mkdir(parents=True, exist_ok=True)
-        with (self.root / FORMAT / "build.lock").open("w", encoding="utf-8") as file:
-            take_lock(lambda: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), label=f"build in {self.root}")
+        with wait_for_lock(lambda: try_file_lock(self.root / FORMAT / "build.lock"), label=f"build in {self.root}"):
             yield
 
 
@@ -198,8 +194,7 @@ def publish(cache: Cache, version: str, folder: Path) -> Distribution:
     cache.distributions.mkdir(parents=True, exist_ok=True)
     folder.rename(cache.distributions / f"{tag_of(version)}@{now}")
     for older in folders_of(cache, version)[:-1]:
-        with suppress(OSError), (older / IN_USE_LOCK).open("w", encoding="utf-8") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with suppress(OSError), try_file_lock(older / IN_USE_LOCK):
             shutil.rmtree(older, ignore_errors=True)
     return find_distribution(cache, version)
 
@@ -411,11 +406,7 @@ def _run_stage(name: str, root: Path, log: BuildLog, *, environment: Mapping[str
     temporary = root / "run" / "rmqkit"
     shutil.rmtree(temporary)
     temporary.mkdir()
-    pid, _, started = Owner.current().pid.partition("@")
-    # The supervisor's guard command kills Maven if this process is killed.
-    guard = [*supervisor.PYTHON, supervisor.__file__, "guard", pid, started, "--"]
-    command = [*guard, "sh", f"{root}/rmqkit/build/{name}.sh"]
-    return run_lines(command, log.add, stdin=subprocess.DEVNULL, cwd=root, env=environment, start_new_session=True)
+    return log.run(["sh", f"{root}/rmqkit/build/{name}.sh"], cwd=root, env=environment)
 
 
 def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
@@ -503,7 +494,11 @@ def _origin(url: str) -> tuple[str, str | None, int] | None:
 
 
 class _Login(urllib.request.BaseHandler):
-    """Adds the login to requests for the repository's own host, but not to those that it redirects elsewhere."""
+    """Adds the login to requests for the repository's own host, but not to those that it redirects elsewhere.
+
+    Downloads use urllib, because requests ignores the system's certificates, cannot read ``file:`` mirrors, and
+    replaces the login with that of ``~/.netrc`` after a redirect.
+    """
 
     def __init__(self, repository: Repository) -> None:
         self._repository = repository

@@ -72,7 +72,7 @@ from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports
 from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
-from rmqkit.signals import run_lines, signals_deferred
+from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import local_compose_file
 from rmqkit.spec.layout import (
@@ -667,7 +667,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             command = LOCAL.command("build", "--progress=plain", f"--tag={request.image}", *options, str(context))
             log = undo.enter_context(BuildLog())
             try:
-                code = run_lines(command, log.add, env={**LOCAL.environment(), "DOCKER_BUILDKIT": "1"})
+                code = log.run(command, grace_s=5.0, env={**LOCAL.environment(), "DOCKER_BUILDKIT": "1"})
             except (FileNotFoundError, PermissionError) as error:
                 raise missing_command() from error
             if code != 0:

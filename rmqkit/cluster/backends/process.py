@@ -61,6 +61,7 @@ from rmqkit.cluster.build import BuildInfo, BuildRequest, image_name
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, check_ports
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
+from rmqkit.processes import psutil_folder
 from rmqkit.resources import remove_stale_files, replacing
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred
@@ -141,7 +142,7 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         with suppress(BrokenPipeError), process.stdin:
-            process.stdin.write(json.dumps(plan).encode())
+            process.stdin.write(json.dumps({**plan, "psutil": psutil_folder()}).encode())
         line = process.stdout.readline()
     answer = json.loads(line) if line else {}
     if "ready" not in answer:
@@ -364,9 +365,8 @@ def plan_processes(
     if size := rules.store_limit(spec.store):
         for name in spec.brokers():
             disks[name] = {"file": str(folder / f"{name}.disk"), "size": size, "folder": f"{folders[name]}/store"}
-    pid, _, started = Owner.current().pid.partition("@")
     return {
-        "owner": [pid, started],
+        "owner": os.getpid(),
         "services": services,
         "public": public and str(public),
         "locks": locks,
@@ -682,9 +682,8 @@ class ProcessBackend(Launcher, Sidecars):
         allowed = {LOOPBACK, "::1"}
         found = []
         for service in record.services:
-            with suppress(FileNotFoundError, ProcessLookupError):  # it is not running
-                own = listeners(self.pid(f"{cluster_name}/{service}"), ports=spec.ports())
-                found += [f"{service} listens on {host}, port {port}" for host, port in own if host not in allowed]
+            own = listeners(self.pid(f"{cluster_name}/{service}"), ports=spec.ports())
+            found += [f"{service} listens on {host}, port {port}" for host, port in own if host not in allowed]
         if found:
             raise MachineError(
                 "the cluster was stopped, because other machines could reach it",

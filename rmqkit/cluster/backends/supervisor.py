@@ -1,7 +1,7 @@
 """The parent of a cluster's plain processes. It starts, limits and signals them, and kills them when their owner exits.
 
-The supervisor is a separate program. It imports only the standard library, so it starts in 30 ms and does not copy the
-memory of a test suite.
+The supervisor is a separate program. It imports nothing of rmqkit, so it starts quickly and does not copy the
+memory of a test suite. Unlike ``guard.py``, it serves several processes of rmqkit, and can keep a cluster for them.
 
 No process outlives its owner. Four times a second the supervisor checks whether the owner still runs, by process id and
 start time. If the supervisor itself is killed, the kernel kills its children (PR_SET_PDEATHSIG, prctl(2)). The kernel
@@ -13,7 +13,6 @@ can have disks of their own. They are mounted in the supervisor's mount namespac
 the last process of the cluster has ended.
 
     supervisor.py serve FOLDER                    read a plan (JSON) from standard input, print "ready" or the error
-    supervisor.py guard PID START -- COMMAND...   run a command; kill it and its children when process PID has ended
     supervisor.py forward HOST DESCRIPTOR:PORT... forward ports of this machine into the namespace (the port proxy)
     supervisor.py try users|network               check whether other users, or a network namespace, are allowed here
 """
@@ -69,20 +68,27 @@ _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-def start_time(pid: int) -> str:
-    """Return the start time of a process in clock ticks since boot; empty if it has exited."""
-    state, _, started = _stat(pid)
-    return "" if state in ("", "Z", "X") else started
+def watch_process(pid: int) -> Callable[[], bool]:
+    """Return a function that says whether a process still runs, even if another one gets its id later."""
+    import psutil  # noqa: PLC0415 - serve() makes it available
 
-
-def _stat(pid: int) -> tuple[str, str, str]:
-    """Return the state, parent and start time of a process; empty strings if it does not exist."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return "", "", ""
-    fields = text.rpartition(")")[2].split()
-    return fields[0], fields[1], fields[19]
+        process = psutil.Process(pid)
+    except psutil.NoSuchProcess:
+        return lambda: False
+
+    def is_running() -> bool:
+        try:
+            return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return False
+
+    return is_running
+
+
+def _is_paused(child: int) -> bool:
+    status = os.waitid(os.P_PID, child, os.WEXITED | os.WSTOPPED | os.WNOWAIT | os.WNOHANG)
+    return status is not None and status.si_code == os.CLD_STOPPED
 
 
 def bound_to_parent(
@@ -313,7 +319,7 @@ class Child:
         pid = self.process.pid if self.process is not None else 0
         return {
             "running": running,
-            "paused": running and _stat(pid)[0] == "T",
+            "paused": running and _is_paused(pid),
             "exit_code": 128 - code if code < 0 else code,
             "pid": pid if running else 0,
             "started_at": self.started_at,
@@ -331,7 +337,8 @@ class Supervisor:
     def __init__(self, plan: Mapping[str, Any], folder: Path, held: Sequence[int], disks: Mapping[str, Disk]) -> None:
         self.folders = [*filter(None, [plan.get("public")]), folder]
         self.disks = disks
-        self.owner: tuple[int, str] | None = (int(plan["owner"][0]), str(plan["owner"][1]))
+        self.owner_is_running = watch_process(plan["owner"])
+        self.kept = False
         self.children = {name: Child(service) for name, service in plan["services"].items()}
         self.held = list(held)
         """The descriptors of locks and of the machine's ports."""
@@ -343,7 +350,7 @@ class Supervisor:
         """Answer requests one after the other; check the owner and the children in between."""
         try:
             while not self.finished:
-                if self.owner is not None and start_time(self.owner[0]) != self.owner[1]:
+                if not self.kept and not self.owner_is_running():
                     return
                 ready, _, _ = select.select([listener], [], [], POLL_INTERVAL_S)
                 for child in self.children.values():
@@ -374,7 +381,7 @@ class Supervisor:
             self.end()
             return True
         if verb == "keep":
-            self.owner = None
+            self.kept = True
             return True
         if verb == "add":  # a sidecar, which is not part of the cluster and may exit
             network = self.machine_network if request["plan"].get("in_machine_network") else None
@@ -433,7 +440,10 @@ class Supervisor:
 
 
 def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
-    """Lock files and yield their descriptors, which hold the locks. Raises BlockingIOError if one is in use."""
+    """Lock files and yield their descriptors, which hold the locks. Raises BlockingIOError if one is in use.
+
+    filelock has no shared locks on files. Its exclusive ones also use flock(2), so they respect these.
+    """
     for lock in locks:
         descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         kind = fcntl.LOCK_SH if lock["shared"] else fcntl.LOCK_EX
@@ -452,6 +462,7 @@ def serve(folder: Path) -> int:
     if os.fork():
         os._exit(0)
     plan = json.load(sys.stdin)
+    sys.path.append(plan["psutil"])
     try:
         locks = list(take_locks(plan["locks"]))
         # Write configurations only with the locks held: a store that the user named may be in use by another cluster.
@@ -506,36 +517,6 @@ def start_port_proxy(folder: Path, host: str, ports: Sequence[int]) -> Child:
 
 def _exit_on_sigterm(_number: int, _frame: object) -> None:
     raise SystemExit(128 + signal.SIGTERM)
-
-
-def run_bound(pid: int, started: str, command: Sequence[str]) -> int:
-    """Run a command; kill it and all its children when the process ``pid`` exits or this process receives SIGTERM.
-
-    SIGUSR1 asks for a clean shutdown: the command gets SIGTERM.
-    """
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, _exit_on_sigterm)
-    parent = os.getpid()
-
-    def prepare() -> None:
-        bound_to_parent(parent, {})()
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-
-    # A signal between the child's start and the moment when its id is known would leave the grandchildren running.
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    child = subprocess.Popen(command, start_new_session=True, preexec_fn=prepare)  # noqa: PLW1509 - it has no threads
-    try:
-        signal.signal(signal.SIGUSR1, lambda *_: child.terminate())
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-        while child.poll() is None and start_time(pid) == started:
-            time.sleep(0.05)
-        code = child.poll()
-        return 137 if code is None else code
-    finally:
-        # The whole process group, because Maven is a grandchild.
-        with contextlib.suppress(OSError):
-            os.killpg(child.pid, signal.SIGKILL)
-        child.wait()
 
 
 def check_permission(what: str) -> int:
@@ -625,8 +606,6 @@ def main(argv: Sequence[str]) -> int:
         return 0
     if argv[:1] == ["serve"]:
         return serve(Path(argv[1]))
-    if argv[:1] == ["guard"] and argv[3:4] == ["--"]:
-        return run_bound(int(argv[1]), argv[2], argv[4:])
     print(__doc__, file=sys.stderr)  # noqa: T201
     return 2
 

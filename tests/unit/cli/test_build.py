@@ -106,7 +106,7 @@ def test_an_unknown_release_is_refused_before_the_build(
 # A build that never finishes, and sends SIGTERM to its caller.
 TERMINATED = """#!/bin/sh
 echo $$ >"$BUILDING"
-kill -TERM $PPID
+kill -TERM "$CALLER"
 exec sleep 10
 """
 
@@ -121,6 +121,7 @@ def test_a_terminated_build_leaves_nothing_behind(
     (programs / "docker").write_text(TERMINATED)
     (programs / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+    monkeypatch.setenv("CALLER", str(os.getpid()))
     monkeypatch.setenv("BUILDING", str(building))
     monkeypatch.setattr("tempfile.tempdir", str(temp))
     monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend", AnyEngine)

@@ -217,7 +217,7 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     """Record the context of `docker build`, mapping each path to its content or link target."""
     seen: list[dict[str, str]] = []
 
-    def record_context(command: list[str], *_: object, **__: object) -> int:
+    def record_context(_log: object, command: list[str], *_: object, **__: object) -> int:
         folder = Path(command[-1])
         found = [path for path in folder.rglob("*") if path.is_symlink() or path.is_file()]
         seen.append(
@@ -228,7 +228,7 @@ def context_seen(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
         )
         return 0
 
-    monkeypatch.setattr(docker, "run_lines", record_context)
+    monkeypatch.setattr(docker.BuildLog, "run", record_context)
     monkeypatch.setattr(NoImages, "build_info", lambda *_, **__: None)
     return seen
 

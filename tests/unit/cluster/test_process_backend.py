@@ -20,7 +20,7 @@ from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import SIDECARS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
-from rmqkit.cluster.backends.supervisor import Supervisor, start_time
+from rmqkit.cluster.backends.supervisor import Supervisor
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, MachineError, NotSupportedError
 from rmqkit.faults.network import NetworkFault
@@ -29,6 +29,7 @@ from rmqkit.faults.registry import (
     all_faults,
     parse_kind,
 )
+from rmqkit.resources import start_time
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
@@ -302,7 +303,7 @@ def test_a_sidecar_that_is_being_started_is_not_orphaned(machine: ProcessBackend
 def test_an_ended_supervisor_leaves_the_next_cluster_of_the_same_name_alone(tmp_path: Path) -> None:
     folder = tmp_path / "r"
     folder.mkdir()
-    ending = Supervisor({"owner": [0, ""], "services": {}}, folder, [], {})
+    ending = Supervisor({"owner": os.getpid(), "services": {}}, folder, [], {})
     ending.end()  # on request
     folder.mkdir()  # the caller has its answer, and starts the next cluster
     ending.end()  # on exit

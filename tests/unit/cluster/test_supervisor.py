@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import socket
 import subprocess
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from rmqkit.cluster.backends import supervisor
@@ -21,9 +20,9 @@ from rmqkit.cluster.backends.process import (
     start_supervisor,
     supervisor_answers,
 )
-from rmqkit.cluster.backends.supervisor import start_time
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.errors import EngineError, WaitTimeoutError
+from rmqkit.resources import start_time
 from rmqkit.waiting import Pending, wait_until
 
 SLEEPS = ["sleep", "600"]
@@ -42,7 +41,7 @@ def plan(folder: Path, argv: list[str] = SLEEPS, *, owner: int | None = None, **
     pid = os.getpid() if owner is None else owner
     limits = {"NOFILE": 512, "CORE": 0}
     service = {"argv": argv, "env": {}, "cwd": str(folder), "console": str(folder / "console.log"), "limits": limits}
-    return {"owner": [pid, start_time(pid)], "services": {"a": service, "b": service}, "locks": [], **more}
+    return {"owner": pid, "services": {"a": service, "b": service}, "locks": [], **more}
 
 
 @pytest.fixture
@@ -67,7 +66,7 @@ def pid_of(folder: Path, service: str = "a") -> int:
 
 
 def supervisor_of(pid: int) -> int:
-    return int(supervisor._stat(pid)[1])
+    return psutil.Process(pid).ppid()
 
 
 def test_all_children_end_when_the_supervisor_is_killed(folder: Path) -> None:
@@ -132,40 +131,6 @@ def test_a_killed_port_proxy_is_restarted_and_its_ports_are_freed_at_the_end(
             server.accept()[0].close()
         end_cluster(folder)
         assert ports_in_use((block.base,)) == []
-
-
-def guarded(owner: int, *command: str) -> subprocess.Popen[str]:
-    argv = [*supervisor.PYTHON, supervisor.__file__, "guard", str(owner), start_time(owner), "--", *command]
-    return subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
-
-
-@pytest.mark.parametrize("end", ["owner", "guard", "guard killed"])
-def test_a_guarded_command_ends_with_its_owner_and_with_its_guard(end: str, owner: subprocess.Popen[bytes]) -> None:
-    """Grandchildren end too, such as Maven under the build's shell. They only survive if the guard gets SIGKILL."""
-    with guarded(owner.pid, "sh", "-c", "sleep 600 & echo $$ $!; wait") as process:
-        assert process.stdout is not None
-        shell, grandchild = map(int, process.stdout.readline().split())
-        how: dict[str, Callable[[], None]] = {
-            "owner": owner.kill,
-            "guard": process.terminate,
-            "guard killed": process.kill,
-        }
-        how[end]()
-        gone(shell)
-        if end == "guard killed":
-            os.kill(grandchild, signal.SIGKILL)
-        gone(grandchild)
-
-
-def test_the_supervisor_only_imports_the_standard_library() -> None:
-    """The supervisor runs as a standalone script, and rmqkit may not be on its import path."""
-    script = "import json,runpy,sys; runpy.run_path(sys.argv[1]); print(json.dumps(sorted(sys.modules)))"
-    done = subprocess.run(
-        [*supervisor.PYTHON, "-c", script, supervisor.__file__], capture_output=True, text=True, check=True
-    )
-    assert {name.partition(".")[0] for name in json.loads(done.stdout)} <= {*sys.stdlib_module_names, "__main__"} | {
-        name for name in json.loads(done.stdout) if name.startswith("_")
-    }
 
 
 def test_the_timer_slack_is_set_for_children(folder: Path) -> None:

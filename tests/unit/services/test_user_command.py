@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.guard import GRACE_S
 from rmqkit.resources import start_time
-from rmqkit.services.command import TAIL_LINES, Command, find_reports, read_reports, uncached_environment
+from rmqkit.services.command import GRACE_S, TAIL_LINES, Command, find_reports, read_reports, uncached_environment
 from rmqkit.signals import Terminated
 
 

@@ -1,0 +1,106 @@
+"""Child processes that leave nothing behind, even if rmqkit is killed."""
+
+from __future__ import annotations
+
+import errno
+import importlib.util
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from rmqkit.resources import Closing
+from rmqkit.signals import signals_deferred
+
+GUARD: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("guard.py")))
+"""The options make Python ignore the environment, which is meant for the guarded command."""
+
+
+def psutil_folder() -> str:
+    """Return the folder from which a Python without site packages can import psutil."""
+    spec = importlib.util.find_spec("psutil")
+    assert spec is not None
+    return str(Path(str(spec.origin)).parent.parent)
+
+
+class GuardedProcess(Closing):
+    """A running command. Everything that it starts ends when it exits, when it is closed, or when this process ends.
+
+    With ``grace_s``, its process group first gets SIGTERM, and this many seconds to exit. The command ``cleanup`` runs
+    last. ``options`` are the streams, ``env`` and ``cwd`` of :class:`subprocess.Popen`. The command has a session of
+    its own, so Ctrl-C does not reach it. Raises OSError if it cannot be started.
+    """
+
+    def __init__(
+        self,
+        argv: Sequence[str | os.PathLike[str]],
+        *,
+        grace_s: float = 0.0,
+        cleanup: Sequence[str] = (),
+        stdin: int = subprocess.DEVNULL,
+        **options: Any,
+    ) -> None:
+        with ExitStack() as undo:
+            with signals_deferred(), ExitStack() as pipes:
+                request_reader, request_writer = os.pipe()
+                pipes.callback(os.close, request_reader)
+                self._requests = undo.enter_context(os.fdopen(request_writer, "wb", buffering=0))
+                answer_reader, answer_writer = os.pipe()
+                pipes.callback(os.close, answer_writer)
+                answers = undo.enter_context(os.fdopen(answer_reader, "rb"))
+                guard_options = {
+                    "requests": request_reader,
+                    "answers": answer_writer,
+                    "owner": os.getpid(),
+                    "grace_s": grace_s,
+                    "cleanup": list(cleanup),
+                    "psutil": psutil_folder(),
+                }
+                self._guard: subprocess.Popen[bytes] = subprocess.Popen(
+                    [*GUARD, json.dumps(guard_options), *argv],
+                    stdin=stdin,
+                    pass_fds=(request_reader, answer_writer),
+                    start_new_session=True,
+                    **options,
+                )
+                undo.enter_context(self._guard)
+                undo.callback(self.end)
+            answer = json.loads(answers.readline() or "{}")
+            if "pid" not in answer:
+                number = answer.get("errno", errno.ECHILD)
+                raise OSError(number, os.strerror(number), os.fspath(argv[0]))
+            self._undo = undo.pop_all()
+        self.pid: int = answer["pid"]
+        """The process id of the command itself."""
+        self.stdin = self._guard.stdin
+        self.stdout = self._guard.stdout
+        self.stderr = self._guard.stderr
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None while a process runs. After a signal, it is 128 plus the signal's number."""
+        return self._guard.poll()
+
+    def wait(self, timeout_s: float | None = None) -> int:
+        """Wait until all processes have ended, and return the exit code. Raises subprocess.TimeoutExpired."""
+        return self._guard.wait(timeout_s)
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the command alone, if it still runs."""
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def end(self, number: int = signal.SIGTERM) -> None:
+        """Begin the grace period with this signal. Without a grace period, or during it, kill all processes."""
+        with suppress(OSError, ValueError):  # the guard has exited
+            self._requests.write(bytes([number]))
+
+    def close(self) -> None:
+        """End all processes, close their streams, and wait."""
+        with signals_deferred():
+            self._undo.close()

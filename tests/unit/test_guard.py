@@ -1,0 +1,96 @@
+"""Nothing outlives a guarded command or its owner, with and without Linux's prctl."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from rmqkit import processes
+from rmqkit.fixtures.service import ServiceCopy
+from rmqkit.processes import GuardedProcess
+from rmqkit.resources import start_time
+from rmqkit.waiting import Pending, wait_until
+
+TREE = "sleep 60 & echo $$ $! $(setsid -w sh -c 'sleep 60 >/dev/null & echo $!'); exec sleep 60"
+"""Prints the ids of the command, a background job and a daemon."""
+WITHOUT_PRCTL = """
+import ctypes, runpy, sys
+ctypes.CDLL = lambda name: object()
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+OWNER = """
+import os, sys
+from rmqkit import processes
+processes.GUARD = sys.argv[2:]
+process = processes.GuardedProcess(["sh", "-c", sys.argv[1]], cleanup=["touch", "cleaned"])
+if os.fork():  # the fork keeps the guard's pipe open
+    os.write(2, b"forked\\n")
+sys.stdin.read()
+"""
+
+
+@pytest.fixture(params=["with prctl", "without prctl"])
+def any_system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "without prctl":
+        *python, program = processes.GUARD
+        monkeypatch.setattr(processes, "GUARD", (*python, "-c", WITHOUT_PRCTL, program))
+
+
+def running(pids: str) -> list[int]:
+    return [pid for pid in map(int, pids.split()) if start_time(pid)]
+
+
+def wait_ended(pids: str) -> None:
+    wait_until(lambda: not running(pids) or Pending(str(running(pids))), label="all have ended", timeout_s=20)
+
+
+@pytest.mark.usefixtures("any_system")
+@pytest.mark.parametrize("action", ["terminate", "kill"])
+def test_the_daemons_of_a_service_end_with_it(action: str) -> None:
+    with ServiceCopy(["sh", "-c", TREE], env=os.environ, cwd=None, container="") as copy:
+        pids = wait_until(lambda: copy.output() or Pending("no output"), label="it has started", timeout_s=20)
+        assert len(running(pids)) == 3
+        getattr(copy, action)()
+        wait_ended(pids)
+
+
+@pytest.mark.usefixtures("any_system")
+def test_a_paused_command_and_its_daemons_end_with_a_killed_owner(tmp_path: Path) -> None:
+    argv = [sys.executable, "-c", OWNER, TREE, *processes.GUARD]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=pipe, text=True, cwd=tmp_path) as owner:
+        assert owner.stderr.readline() == "forked\n"
+        pids = owner.stdout.readline()
+        command, _job, _daemon = running(pids)
+        guard = psutil.Process(command).ppid()
+        os.kill(command, signal.SIGSTOP)
+        owner.kill()
+        wait_ended(f"{pids} {guard}")
+    assert (tmp_path / "cleaned").exists()
+
+
+@pytest.mark.usefixtures("any_system")
+def test_the_command_of_another_guard_keeps_running() -> None:
+    with GuardedProcess(["sleep", "60"]) as other:
+        GuardedProcess(["sleep", "60"]).close()
+        assert start_time(other.pid)
+
+
+def test_the_command_ends_with_a_killed_guard() -> None:
+    with GuardedProcess(["sleep", "60"]) as process:
+        psutil.Process(process.pid).parent().kill()
+        wait_ended(str(process.pid))
+
+
+def test_a_missing_program_is_named_and_leaves_no_descriptor_open() -> None:
+    before = psutil.Process().num_fds()
+    with pytest.raises(FileNotFoundError, match="no-such-program"):
+        GuardedProcess(["no-such-program"], stdout=subprocess.PIPE)
+    assert psutil.Process().num_fds() <= before

@@ -165,7 +165,11 @@ class BuildRequest:
         args = {name.upper(): getattr(self, name) for name in names if getattr(self, name)}
         if image := self.from_image:
             return {"RUNTIME_IMAGE": image, **args, "SOURCE": "image", "IMAGE": image, "ROCKETMQ_REF": image}
-        return args | ({"SOURCE": "path"} if self.checkout else {}) | ({} if self.fallback else {"FALLBACK": "false"})
+        if self.checkout:
+            args["SOURCE"] = "path"
+        if not self.fallback:
+            args["FALLBACK"] = "false"
+        return args
 
     def sources(self) -> Sources:
         """Ask the build's own script what it will use. The script decides, because Compose builds without Python."""

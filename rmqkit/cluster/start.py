@@ -58,7 +58,8 @@ def start_cluster(
     """
     if spec is not None and (version or spec_options or if_supported):
         raise UsageError("version and other options do not apply to a spec", hint="use spec.replace(…) instead")
-    opened, name = (backend, None) if isinstance(backend, Launcher) else (None, backend)
+    opened = backend if isinstance(backend, Launcher) else None
+    name = backend if isinstance(backend, str) else None
     settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)
     defaults = {"version": settings.version, "image": image_name(settings.version), "mode": settings.mode}
     options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, **spec_options}

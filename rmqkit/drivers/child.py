@@ -36,7 +36,8 @@ Handler = Callable[[Callable[[], dict[str, Any]]], bool]
 """Called with a function that reads a message's fields; returns whether the message was consumed."""
 
 CALLBACK_TIMEOUT_S = 2.0
-CONSUME_SUCCESS, RECONSUME_LATER = 0, 1
+CONSUME_SUCCESS = 0
+RECONSUME_LATER = 1
 CONSUME_FROM_FIRST_OFFSET = 4
 SET_CONSUME_FROM_WHERE = "_ZN8rocketmq21DefaultMQPushConsumer19setConsumeFromWhereENS_16ConsumeFromWhereE"
 KNOWN_PROPERTIES = ("UNIQ_KEY", "KEYS", "TAGS", "DELAY", "RETRY_TOPIC", "ORIGIN_MESSAGE_ID", "REAL_TOPIC", "rmqkit-id")
@@ -47,14 +48,17 @@ class MissingClientError(Exception):
 
     def __init__(self, kind: str, what: str, tried: Sequence[str] = ()) -> None:
         super().__init__(what)
-        self.kind, self.what, self.tried = kind, what, list(tried)
+        self.kind = kind
+        self.what = what
+        self.tried = list(tried)
 
 
 class Native:
     """librocketmq. Hides the differences between the two generations of its package: 0.4.x and 2.x."""
 
     def __init__(self, client: Any, ffi: Any, *, package: str, version: str) -> None:
-        self.client, self.dll = client, ffi.dll
+        self.client = client
+        self.dll = ffi.dll
         self.is_v2 = hasattr(client.Producer, "set_name_server_address")
         library = getattr(ffi.dll, "_name", "") or getattr(ffi, "_DYLIB_PATH", "") or ""
         self.hello = {"package": package, "version": version, "library": str(library)}
@@ -202,14 +206,16 @@ class Grpc:
         self._client.startup()
 
     def start_producer(self, job: dict[str, Any], pipe: Pipe) -> None:
-        self._pipe, self._decisions = pipe, dict[str, str]()
+        self._pipe = pipe
+        self._decisions = dict[str, str]()
         self._client = self.package.Producer(self._configuration(job), job["topics"] or None, checker=self)
         self._client.startup()
 
     def check(self, message: Any) -> Any:
         """Answer a broker's check of a transaction, and report it as the Java driver does."""
         key = message.properties.get("rmqkit-id")
-        answer, known = self._decisions.get(key, "rollback"), key in self._decisions
+        answer = self._decisions.get(key, "rollback")
+        known = key in self._decisions
         self._pipe.write({"check": {"messageId": key, "answer": answer, "known": known, "at_ns": time.monotonic_ns()}})
         return getattr(self.package.TransactionResolution, answer.upper())
 

@@ -89,18 +89,27 @@ RULES: tuple[ResponseRule, ...] = (
 
 def classify_attempt(fields: Mapping[str, Any], request_kind: RequestKind = RequestKind.SEND) -> Attempt:
     """Convert an attempt reported by the driver's hook. The meaning of a broker's code depends on ``request_kind``."""
-    outcome, code, remark, reason = UNKNOWN, None, "", "the client reported no result"
-    error, status = fields.get("error"), fields.get("status")
+    outcome = UNKNOWN
+    code = None
+    remark = ""
+    reason = "the client reported no result"
+    error = fields.get("error")
+    status = fields.get("status")
     if error is not None:
-        name, remark = str(error.get("class", "")), str(error.get("message") or "")
+        name = str(error.get("class", ""))
+        remark = str(error.get("message") or "")
         if name == "MQBrokerException":
             code = int(error["code"])
-            rule, name = classify(code, remark, request_kind), response_name(code)
+            rule = classify(code, remark, request_kind)
+            name = response_name(code)
         else:
             rule = next(rule for rule in RULES if rule.matches(name, remark))
-        outcome, reason = rule.outcome, with_remark(f"{name}: {rule.reason}", "" if code is None else remark)
+        outcome = rule.outcome
+        reason = with_remark(f"{name}: {rule.reason}", "" if code is None else remark)
     elif status == STORED:
-        outcome, code, reason = Outcome.ACKNOWLEDGED, 0, "a majority of the group has it"
+        outcome = Outcome.ACKNOWLEDGED
+        code = 0
+        reason = "a majority of the group has it"
     elif status is not None:
         code = STATUS_CODES.get(status)
         reason = f"unknown status {status}" if code is None else f"{status}: {classify(code, '').reason}"
@@ -157,7 +166,8 @@ def classify_outcomes(
         outcome = combine_failures("", attempts, latency_ms=latency_ms)
     else:
         error = answer.get("error") or {}
-        reason, remark = f"the client wrote nothing: {format_error(error)}", str(error.get("message") or "")
+        reason = f"the client wrote nothing: {format_error(error)}"
+        remark = str(error.get("message") or "")
         outcome = Refused(message_id="", latency_ms=latency_ms, remark=remark, reason=reason)
     return tuple(replace(outcome, message_id=message_id) for message_id in message_ids)
 
@@ -444,7 +454,8 @@ class _Client(Closing):
 
     def close(self) -> None:
         """End the client, and its process unless that is shared. Pending sends end as unknown."""
-        was_open, self._open = self._open, False
+        was_open = self._open
+        self._open = False
         if self._owns_process:
             self.process.close()
         elif was_open and self.process.alive:
@@ -586,7 +597,8 @@ class JavaConsumer(_Client):
         heartbeat_s: float = HEARTBEAT_INTERVAL_S,
         **options: Any,
     ) -> None:
-        self.topic, self.consumer_group = topic, consumer_group
+        self.topic = topic
+        self.consumer_group = consumer_group
         self._messages: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
         fields = {
             "group": consumer_group,

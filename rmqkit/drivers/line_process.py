@@ -169,7 +169,8 @@ class LineProcess:
         error = self.end_error()
         with self._lock:
             self._ended = True
-            pending, self._pending = list(self._pending.values()), {}
+            pending = list(self._pending.values())
+            self._pending = {}
         for future in (self.hello, *pending):
             if not future.done():
                 future.set_exception(error)

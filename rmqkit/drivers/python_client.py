@@ -67,7 +67,8 @@ class ClientProcess(LineProcess):
     """
 
     def __init__(self, job: Job, *, hints: Mapping[str, str], python: str, on_check: OnCheck | None = None) -> None:
-        self.name, self._on_check = job["client"], on_check
+        self.name = job["client"]
+        self._on_check = on_check
         self.messages: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
         # The clients always write their logs below ~/logs, so give them a temporary home directory.
         self._home = tempfile.mkdtemp(prefix=temp_prefix())
@@ -188,7 +189,8 @@ class _Client(Closing):
     ) -> None:
         check_client_group(job["group"])
         self._job = {**job, "client": self.name, "path": list(path or job.get("path", ()))}
-        self._python, self._on_check = python, on_check
+        self._python = python
+        self._on_check = on_check
         self._starting = threading.Lock()
         self._closed = False
         self._relay = ExitStack()
@@ -274,11 +276,14 @@ class PythonProducer(_Client):
             answer = future.result(deadline.left_s)
             outcome, reason = _classify(answer, self.rules)
         except ProcessEndedError as error:
-            outcome, reason = UNKNOWN, f"in flight when {error.what}"
+            outcome = UNKNOWN
+            reason = f"in flight when {error.what}"
         except (DriverError, DriverMissingError) as error:  # it was not written, or no new process starts
-            outcome, reason = REFUSED, f"never reached the {self.name} client: {error_summary(error)}"
+            outcome = REFUSED
+            reason = f"never reached the {self.name} client: {error_summary(error)}"
         except TimeoutError:
-            outcome, reason = UNKNOWN, self._describe_timeout(process, future)
+            outcome = UNKNOWN
+            reason = self._describe_timeout(process, future)
         # The outcome lists no attempts, because the client does not report them.
         latency_ms = (time.perf_counter() - started) * 1000
         if outcome is ACKNOWLEDGED:
@@ -591,7 +596,8 @@ def _grpc_job(target: Target, endpoint: str, attempt_timeout_s: int) -> dict[str
 
 
 def _grpc_path() -> list[str]:
-    return [folder] if (folder := os.environ.get("RMQKIT_GRPC_PATH")) else []
+    folder = os.environ.get("RMQKIT_GRPC_PATH")
+    return [folder] if folder else []
 
 
 def check_installed(driver: str) -> None:

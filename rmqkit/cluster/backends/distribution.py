@@ -233,7 +233,8 @@ def build_distribution(
         _remove(cache.staging)  # left by a killed build
         if only_if_missing and folders_of(cache, request.version):
             return find_distribution(cache, request.version)
-        if (existing := _built_before(cache, request, key)) is not None:
+        existing = _built_before(cache, request, key)
+        if existing is not None:
             logger.info("nothing has changed since %s was built", existing.folder.name)
             return existing
         check_git_ref(request)
@@ -246,7 +247,8 @@ def build_distribution(
                     if not sources.fallback:
                         raise
                     # The release has failed too, so this machine's JDK or Maven is probably the cause.
-                    published, note = sources.fallback, _jars_note(sources, error.what)
+                    published = sources.fallback
+                    note = _jars_note(sources, error.what)
             if published:
                 folder = _from_jars(published, request, note=note, cache=cache, java=java)
             (folder / BUILT_FROM_FILE).write_text(f"{key}\n", encoding="ascii")
@@ -275,7 +277,9 @@ def _release_from_jars(sources: Sources, javas: Sequence[Java]) -> tuple[str, st
     has_jdk = any(not required_java(release).unsupported_reason(java, build=True) for java in javas)
     if not jar_list(release).is_file() or (has_jdk and shutil.which("mvn") and release not in NO_SOURCE_RELEASE):
         return "", ""
-    return release, sources.fallback and _jars_note(sources, "building it needs Maven and a suitable JDK")
+    if not sources.fallback:
+        return release, ""
+    return release, _jars_note(sources, "building it needs Maven and a suitable JDK")
 
 
 def _jars_note(sources: Sources, reason: str) -> str:
@@ -365,7 +369,7 @@ def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str)
     links = {
         "rmqkit": images_dir() / "rocketmq",
         "rocketmq-lib": Path("out/rocketmq/lib"),
-        "run/secrets/ca_bundle": request.ca_bundle and request.ca_bundle.absolute(),
+        "run/secrets/ca_bundle": request.ca_bundle.absolute() if request.ca_bundle else None,
         "run/secrets/maven_settings": _maven_settings(request).absolute(),
         "var/cache/rmqkit-m2": cache.downloads,
     }
@@ -411,7 +415,8 @@ def _run_stage(name: str, root: Path, log: BuildLog, *, environment: Mapping[str
 
 def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> Path:
     """Collect the files of the distribution in one folder, write its build information, and return the folder."""
-    out, folder = staging / "out", staging / "distribution"
+    out = staging / "out"
+    folder = staging / "distribution"
     folder.mkdir()
     (out / "rocketmq").rename(folder / "rocketmq")
     with suppress(FileNotFoundError):  # it may not compile against this version
@@ -470,9 +475,8 @@ class Repository:
         for mirror in root.iterfind("{*}mirrors/{*}mirror"):
             names = [name.strip() for name in _text(mirror, "mirrorOf").split(",")]
             if {"*", "external:*", "central"} & set(names) and "!central" not in names:
-                parts = re.fullmatch(r"(https?://)(?:([^/]*)@)?([^/@]+[^@]*)|file:/.*", _text(mirror, "url"))
-                url = (parts[1] + parts[3] if parts[1] else parts[0]) if parts else ""
-                if not parts or _origin(url) is None or not re.fullmatch(r"[!-~]+", url):
+                url, login = _split_login(_text(mirror, "url"))
+                if _origin(url) is None or not re.fullmatch(r"[!-~]+", url):
                     raise DistributionError(  # without the URL, which may contain a password anywhere
                         f"{settings}: the mirror {_text(mirror, 'id')!r} has no valid URL",
                         hint="write it as https://host/path, with special characters percent-encoded, and set each "
@@ -481,8 +485,18 @@ class Repository:
                 for server in root.iterfind("{*}servers/{*}server"):
                     if _text(server, "id") == _text(mirror, "id"):
                         return cls(url, f"{_text(server, 'username')}:{_text(server, 'password')}")
-                return cls(url, unquote(parts[2] or ""))
+                return cls(url, login)
         return cls()
+
+
+def _split_login(url: str) -> tuple[str, str]:
+    """Return a mirror's URL without its login, and the login. Both are empty if the URL is invalid."""
+    if url.startswith("file:/"):
+        return url, ""
+    parts = re.fullmatch(r"(?P<scheme>https?://)(?:(?P<login>[^/]*)@)?(?P<rest>[^/@]+[^@]*)", url)
+    if parts is None:
+        return "", ""
+    return parts["scheme"] + parts["rest"], unquote(parts["login"] or "")
 
 
 def _origin(url: str) -> tuple[str, str | None, int] | None:
@@ -557,12 +571,14 @@ def download(
         for thread in threads:
             thread.start()
         for number in range(len(files) - len(missing) + 1, len(files) + 1):
-            if isinstance(result := _next_result(results), Exception):
+            result = _next_result(results)
+            if isinstance(result, Exception):
                 raise result
-            file = into / result[0]
+            path, content = result
+            file = into / path
             file.parent.mkdir(parents=True, exist_ok=True)
             with replacing(file) as unfinished:
-                unfinished.write_bytes(result[1])
+                unfinished.write_bytes(content)
             progress.log(f"file {number} of {len(files)}: {file.name}")
     finally:
         stopped.set()
@@ -603,7 +619,8 @@ def _download(opener: urllib.request.OpenerDirector, url: str, digest: str, stop
             if refused or attempt == _DOWNLOAD_ATTEMPTS or stopped.is_set():
                 hint = failure_hint(str(error)) or NO_REPOSITORY
                 raise DistributionError(f"{url} cannot be downloaded: {error}", hint=hint) from error
-    if (received := hashlib.sha256(content).hexdigest()) != digest:
+    received = hashlib.sha256(content).hexdigest()
+    if received != digest:
         raise DistributionError(
             f"{url} does not have the expected checksum",
             details=[f"expected: sha256:{digest}", f"received: sha256:{received}"],
@@ -718,7 +735,8 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
         compiler = [str(java.executable), "-jar", str(fetch_compiler(cache))]
     cache.listen_on.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=cache.listen_on.parent) as folder:
-        source, classes = Path(folder, f"{LISTEN_ON}.java"), Path(folder, "classes")
+        source = Path(folder, f"{LISTEN_ON}.java")
+        classes = Path(folder, "classes")
         source.write_bytes(_listen_on_source())
         classes.mkdir()
         result = subprocess.run(

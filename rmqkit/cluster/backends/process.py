@@ -232,9 +232,11 @@ def _refusal(what: str) -> str:
         result = subprocess.run(
             [*PERMISSION_CHECK, what], capture_output=True, text=True, errors="replace", timeout=60, check=False
         )
-        code, lines = result.returncode, result.stderr.strip().splitlines() or [f"exit code {result.returncode}"]
+        code = result.returncode
+        lines = result.stderr.strip().splitlines() or [f"exit code {result.returncode}"]
     except (OSError, subprocess.TimeoutExpired) as error:
-        code, lines = 1, [str(error)]
+        code = 1
+        lines = [str(error)]
     if code not in (0, supervisor.NOT_ALLOWED):
         raise MachineError(
             f"could not check whether brokers can have their own {what}",
@@ -248,14 +250,16 @@ def users_unsupported_reason() -> str:
     """Return why a cluster's processes cannot run as users of their own; "" if they can."""
     if not is_root():
         return "its owner is not root"
-    return (reason := _refusal("users")) and f"its owner is root, but may not change users ({reason})"
+    reason = _refusal("users")
+    return f"its owner is root, but may not change users ({reason})" if reason else ""
 
 
 def network_unsupported_reason(advertise: str = LOOPBACK) -> str:
     """Return why processes that have their own users cannot also have their own network and disks; "" if they can."""
     if advertise != LOOPBACK:
         return f"it advertises {advertise}, which does not exist in an isolated network"
-    return (reason := _refusal("network")) and f"its owner is root, but may not create networks ({reason})"
+    reason = _refusal("network")
+    return f"its owner is root, but may not create networks ({reason})" if reason else ""
 
 
 def disks_unsupported_reason() -> str:
@@ -302,8 +306,10 @@ def check_spec(spec: ClusterSpec) -> None:
 def service_folders(spec: ClusterSpec, folder: Path) -> dict[str, str]:
     """Return the folder of each process. ``folder`` is the cluster's folder, or its public one."""
     names = [*(server.name for server in spec.nameservers), *spec.brokers()]
-    names += [PROXY_SERVICE] if spec.proxy_port is not None else []
-    return {name: f"{spec.store if spec.store.startswith('/') else folder / 'data'}/{name}" for name in names}
+    if spec.proxy_port is not None:
+        names.append(PROXY_SERVICE)
+    parent = spec.store if spec.store.startswith("/") else folder / "data"
+    return {name: f"{parent}/{name}" for name in names}
 
 
 def plan_processes(
@@ -356,8 +362,7 @@ def plan_processes(
             "created": created,
             "console": str(data / CONSOLE),
             "files": {str(_conf_file(role, data)): json.dumps(values) if role == "proxy" else properties_text(values)},
-            # If root may not change users, the process at least gives up its capabilities.
-            "uid": uid if public else 0 if is_root() else None,
+            "uid": _user_of_process(uid, can_switch=public is not None),
             "reads_all": public is not None and _needs_read_capability(data.parent, isolated=isolated),
             "timer_slack_ns": spec.timer_slack_ms * 1_000_000,
         }
@@ -368,11 +373,18 @@ def plan_processes(
     return {
         "owner": os.getpid(),
         "services": services,
-        "public": public and str(public),
+        "public": str(public) if public else None,
         "locks": locks,
         "disks": disks,
         "network": {"host": LOOPBACK, "ports": spec.ports()} if isolated else None,
     }
+
+
+def _user_of_process(uid: int, *, can_switch: bool) -> int | None:
+    """Return the user to switch to, if any. If root may not change users, it at least gives up its capabilities."""
+    if can_switch:
+        return uid
+    return 0 if is_root() else None
 
 
 def _in_use_lock(distribution: Distribution) -> dict[str, Any]:
@@ -416,9 +428,9 @@ def _create_folders(data: Path, uid: int | None) -> list[str]:
     for path in folders:
         if path in missing:
             path.mkdir(parents=True)
-        elif uid is not None and (owner := path.lstat().st_uid) != uid:
+        elif uid is not None and path.lstat().st_uid != uid:
             raise UsageError(
-                f"{path} exists and belongs to user {owner}, but its process runs as user {uid}",
+                f"{path} exists and belongs to user {path.lstat().st_uid}, but its process runs as user {uid}",
                 hint=f"choose a new folder for `store`; if this one is a store, change its owner with `chown -R {uid}`",
             )
     return list(map(str, missing))
@@ -539,9 +551,12 @@ class ProcessBackend(Launcher, Sidecars):
         self._request(process_id, "start")
 
     def set_version(self, process_id: str, version: str) -> str:
-        (folder, service), data = self._locate(process_id), self.data_of(process_id)
-        record, distribution = find_cluster(self.cache, folder.name), find_distribution(self.cache, version)
-        spec, java = ClusterSpec.from_json(record.spec_json), self.java_for(distribution)
+        folder, service = self._locate(process_id)
+        data = self.data_of(process_id)
+        record = find_cluster(self.cache, folder.name)
+        distribution = find_distribution(self.cache, version)
+        spec = ClusterSpec.from_json(record.spec_json)
+        java = self.java_for(distribution)
         with disk_errors(folder):
             programs = _find_programs(spec, distribution, java, compile_listen_on(self.cache, java))
             if record.public:
@@ -573,7 +588,8 @@ class ProcessBackend(Launcher, Sidecars):
         record = ClusterRecord.read(folder)
         if record is not None and service in record.services:
             return Path(record.services[service])
-        if (sidecar := folder / SIDECARS_FOLDER / service).is_dir():
+        sidecar = folder / SIDECARS_FOLDER / service
+        if sidecar.is_dir():
             return sidecar
         raise EngineError(f"there is no process {process_id}", hint="`rmqkit status --list` lists clusters")
 
@@ -592,18 +608,22 @@ class ProcessBackend(Launcher, Sidecars):
         return self._add_sidecar(self._locate(beside)[0], task.purpose, plan)
 
     def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
-        record, folder = find_cluster(self.cache, cluster_name), self.cache.clusters / cluster_name
+        record = find_cluster(self.cache, cluster_name)
+        folder = self.cache.clusters / cluster_name
         spec = ClusterSpec.from_json(record.spec_json)
         distribution = find_distribution(self.cache, spec.version)
-        java, home = self.java_for(distribution), Path(record.distribution) / distribution.home.name
+        java = self.java_for(distribution)
+        home = Path(record.distribution) / distribution.home.name
         listen_on = compile_listen_on(self.cache, java)
         if record.public:
             java, home, listen_on, _ = _share_programs(Path(record.public), java, home, listen_on, None, again=True)
         data = Path(record.public or folder) / f"proxy-{secrets.token_hex(4)}"
-        created, conf = _create_folders(data, None), data / "conf" / "rmq-proxy.json"
+        created = _create_folders(data, None)
+        conf = data / "conf" / "rmq-proxy.json"
         data.chmod(0o700)
         conf.write_text(json.dumps(dict(config)), encoding="ascii")
-        heap, more = heap_mb(spec.nameserver_heap), spec.java_opts.split()
+        heap = heap_mb(spec.nameserver_heap)
+        more = spec.java_opts.split()
         argv = jvm_command(
             "proxy", java=java, heap=heap, data=data, home=home, conf=conf, more=more, listen_on=(listen_on, address)
         )
@@ -612,7 +632,7 @@ class ProcessBackend(Launcher, Sidecars):
             "env": _environment(home, java, data) | JvmLocale.for_paths(java.home, home, listen_on, data).environment,
             "cwd": str(data),
             "created": created,
-            "uid": PROXY_UID if record.public else 0 if is_root() else None,
+            "uid": _user_of_process(PROXY_UID, can_switch=bool(record.public)),
             "limits": _limits(argv),
             "in_machine_network": True,
         }
@@ -719,7 +739,8 @@ class ProcessBackend(Launcher, Sidecars):
         check_ports(spec.ports(), (spec.advertise, ANY_ADDRESS))
         no_users = users_unsupported_reason()
         shared_reason = no_users or network_unsupported_reason(spec.advertise)
-        if rules.store_limit(spec.store) and (no_disks := shared_reason or disks_unsupported_reason()):
+        no_disks = shared_reason or disks_unsupported_reason()
+        if rules.store_limit(spec.store) and no_disks:
             raise NotSupportedError(
                 f"store={spec.store!r}: plain processes cannot have disks of their own here: {no_disks}",
                 hint="use Docker (--backend docker), or store='volume'",
@@ -829,7 +850,8 @@ def running_clusters(settings: Settings) -> Iterator[RunningCluster]:
 
     for folder, record in cluster_records(Cache.at(settings.cache)):
         if supervisor_answers(folder):
-            origin, build = record.owner.started_from, partial(read_build, record)
+            origin = record.owner.started_from
+            build = partial(read_build, record)
             yield RunningCluster(record.name, record.version, record.spec_json, origin, record.kept, build)
 
 

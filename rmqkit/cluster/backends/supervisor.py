@@ -61,10 +61,13 @@ _CAP_DAC_READ_SEARCH = 2
 _CAPABILITIES_V3 = 0x20080522
 _CLONE_NEWNET = 0x40000000
 _CLONE_NEWNS = 0x00020000
-_MS_REC, _MS_PRIVATE = 1 << 14, 1 << 18
-_EXT4_IOC_SHUTDOWN, _DROP_JOURNAL = 0x8004587D, 2
+_MS_REC = 1 << 14
+_MS_PRIVATE = 1 << 18
+_EXT4_IOC_SHUTDOWN = 0x8004587D
+_DROP_JOURNAL = 2
 _LOOP_MAJOR = 7
-_SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
+_SIOCSIFFLAGS = 0x8914
+_IFF_UP = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -199,7 +202,8 @@ class Disk:
     """
 
     def __init__(self, plan: Mapping[str, str]) -> None:
-        self.file, self.folder = plan["file"], plan["folder"]
+        self.file = plan["file"]
+        self.folder = plan["folder"]
         self.stopped = False
         _run("truncate", "--size", plan["size"], self.file)
         _run("mkfs.ext4", "-q", "-F", "-m", "0", self.file)
@@ -282,13 +286,16 @@ class Child:
                     network=self.plan.get("network"),
                 ),
             )
-        self.started_at, self.finished_at = _now(), ""
+        self.started_at = _now()
+        self.finished_at = ""
 
     @property
     def running(self) -> bool:
         """Whether the process is running. Also reaps it if it has exited."""
-        if self.process is None or self.process.poll() is None:
-            return self.process is not None
+        if self.process is None:
+            return False
+        if self.process.poll() is None:
+            return True
         self.finished_at = self.finished_at or _now()
         return False
 
@@ -335,7 +342,7 @@ class Supervisor:
     """Runs one plan until it receives the request to end, or its owner exits."""
 
     def __init__(self, plan: Mapping[str, Any], folder: Path, held: Sequence[int], disks: Mapping[str, Disk]) -> None:
-        self.folders = [*filter(None, [plan.get("public")]), folder]
+        self.folders = [plan["public"], folder] if plan.get("public") else [folder]
         self.disks = disks
         self.owner_is_running = watch_process(plan["owner"])
         self.kept = False
@@ -477,7 +484,8 @@ def serve(folder: Path) -> int:
         supervisor = Supervisor(plan, folder, locks, disks)
         if network := plan.get("network"):
             supervisor.machine_network = os.open("/proc/self/ns/net", os.O_RDONLY)
-            proxy = supervisor.children[PORT_PROXY] = start_port_proxy(folder, network["host"], network["ports"])
+            proxy = start_port_proxy(folder, network["host"], network["ports"])
+            supervisor.children[PORT_PROXY] = proxy
             supervisor.held += proxy.plan["descriptors"]
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         # A relative name, because a socket's path is limited to 107 bytes.

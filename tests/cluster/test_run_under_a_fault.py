@@ -19,7 +19,7 @@ from rmqkit.client.producer import Producer
 from rmqkit.transport.pool import ChannelPool
 
 with ChannelPool() as pool:
-    outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]]).send("orders", b"tea", timeout_s=30)
+    outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]], timeout_s=30).send("orders", b"tea")
 if not isinstance(outcome, Acknowledged):
     report = pathlib.Path("TEST-desk.xml")
     if report.exists():

@@ -221,7 +221,7 @@ RUNS = itertools.count(1)
 
 @pytest.fixture(autouse=True)
 def order(rmq_sandbox, rmq_topic):
-    with RmqProducer([rmq_sandbox.namesrv_addr]) as producer:
+    with RmqProducer([rmq_sandbox.namesrv_addr], patience_s=30) as producer:
         producer.send(rmq_topic, b"tea")
 
 def test_flaky():

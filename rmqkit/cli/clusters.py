@@ -44,7 +44,7 @@ from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
 from rmqkit.ops.attach import attach_deployment
-from rmqkit.ops.deployment import read_deployment
+from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
 from rmqkit.runs.options import ALLOW_FAULTS, NamespaceFaultOptions, NamespaceOptions, broker_keys

@@ -185,9 +185,9 @@ def _proxy_error(endpoint: str, deadline: Deadline) -> str:
 def _deployment_status(
     spec: Path, engines: list[str] | None, options: ClusterOptions, *, wait_s: float, wide: bool, as_json: bool
 ) -> int:
-    from rmqkit.ops import deployment, engine, processes  # noqa: PLC0415 - other clusters need none of it
+    from rmqkit.ops import cluster_yaml, engine, processes  # noqa: PLC0415 - other clusters need none of it
 
-    plan = deployment.read_deployment(spec)
+    plan = cluster_yaml.read_deployment(spec)
     settings = options.settings()
     security = access_of(settings)
     # --wait ignores the containers: during a rolling change, those of the remaining hosts differ from the file.

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import difflib
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import MISSING, dataclass, field, fields, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
-from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final
 
-import yaml
-
-from rmqkit.errors import SpecError, UsageError, plural
-from rmqkit.replication import DLEDGER, MODES
+from rmqkit.errors import SpecError, plural
+from rmqkit.replication import MODES
 from rmqkit.spec import layout, rules
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.rules import Config, validate_config
@@ -30,10 +26,7 @@ from rmqkit.spec.spec import (
     check_unique,
 )
 from rmqkit.spec.versions import check_version
-from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 from rmqkit.timing import STOCK, heartbeat_ms, timing_of
-
-T = TypeVar("T")
 
 AUTO: Final = "auto"
 _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -54,7 +47,7 @@ DERIVED_KEYS: Final[Mapping[str, str]] = {
 
 
 class Environment(StrEnum):
-    """The purpose of a deployment. Faults and the removal of volumes are allowed only in ``staging``."""
+    """The purpose of a deployment. Faults are allowed only in ``staging``."""
 
     STAGING = "staging"
     PRODUCTION = "production"
@@ -219,6 +212,18 @@ class GroupSettings:
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ports:
+    """Broker k, counted from 0 through all groups, listens on ``listen + 10 k`` and ``raft + k``, whatever its host."""
+
+    listen: int = 30911
+    raft: int = 40911
+
+    def __post_init__(self) -> None:
+        rules.check_port("listen", self.listen, lowest=3)
+        rules.check_port("raft", self.raft)
+
+
 class PodNetwork(StrEnum):
     """The addresses under which Kubernetes pods are reached."""
 
@@ -242,9 +247,6 @@ class KubernetesSettings:
     proxies: int = 0
 
     def __post_init__(self) -> None:
-        if self.network not in tuple(PodNetwork):
-            raise SpecError(f"network={self.network!r} is unknown", field="network", hint="write pod or host")
-        object.__setattr__(self, "network", PodNetwork(self.network))
         if parse_size_mb("store_size", self.store_size) < MIN_STORE_MB:
             raise SpecError(
                 f"store_size={self.store_size!r} is too small for the files that an empty broker creates",
@@ -264,9 +266,7 @@ class Deployment:
     """A whole deployment.
 
     ``mode`` is how the brokers of a group replicate messages: ``dledger`` or ``controller``.
-    Broker k, counted from 0 through all groups in order, listens on ``listen_port + 10 k`` and ``raft_port + k``,
-    whatever its host. ``acl`` and ``tls`` contain paths of files that exist on each host; a deployment contains no
-    secrets.
+    ``cluster`` is the brokerClusterName. ``acl`` and ``tls`` contain paths of files on each host, but no secrets.
     """
 
     name: str
@@ -274,17 +274,16 @@ class Deployment:
     environment: Environment
     hosts: tuple[HostSpec, ...]
     groups: tuple[GroupSettings, ...]
-    mode: str = DLEDGER.name
-    nameservers: NameServerSettings = field(default_factory=NameServerSettings)
-    brokers: BrokerSettings = field(default_factory=BrokerSettings)
-    broker_cluster_name: str = "RaftCluster"
-    image: str | None = None
-    listen_port: int = 30911
-    raft_port: int = 40911
-    share_hosts: bool = False
-    acl: AclSpec | None = None
-    tls: TlsSpec | None = None
-    kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
+    mode: str
+    nameservers: NameServerSettings
+    brokers: BrokerSettings
+    cluster: str
+    image: str | None
+    ports: Ports
+    share_hosts: bool
+    acl: AclSpec | None
+    tls: TlsSpec | None
+    kubernetes: KubernetesSettings
 
     def __post_init__(self) -> None:
         rules.check_project_name("name", self.name)
@@ -295,14 +294,11 @@ class Deployment:
                 f"mode={self.mode!r} does not work on hosts", field="mode", hint=f"write {' or '.join(with_failover)}"
             )
         rules.check_mode(self.mode, version=self.version)
-        rules.check_rocketmq_name("cluster", self.broker_cluster_name)
-        object.__setattr__(self, "environment", Environment(self.environment))
+        rules.check_rocketmq_name("cluster", self.cluster)
         check_unique("hosts: name", (host.name for host in self.hosts), field="hosts")
         check_unique("hosts: address", (host.address for host in self.hosts), field="hosts")
         services = (group.name.lower() for group in self.groups)
         check_unique("groups: name (services are named in lower case)", services, field="groups")
-        rules.check_port("ports.listen", self.listen_port, lowest=3)
-        rules.check_port("ports.raft", self.raft_port)
 
     def host(self, name: str) -> HostSpec:
         """Return the host with that name, which must exist."""
@@ -385,7 +381,6 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
     nameserver_hosts = _nameserver_hosts(deployment)
     controllers = layout.controllers(len(nameserver_hosts)) if MODES[deployment.mode].has_controllers else 0
     broker_counts = {host.name: 0 for host in deployment.hosts if HostRole.BROKER in host.runs}
-    broker_hosts = [_assign_hosts(deployment, group, broker_counts) for group in deployment.groups]
     servers = tuple(
         NameServerSpec(
             name=f"namesrv{i}",
@@ -397,12 +392,13 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         for i, host in enumerate(nameserver_hosts)
     )
     groups, first = [], 0
-    for group, hosts in zip(deployment.groups, broker_hosts, strict=True):
+    for group in deployment.groups:
+        hosts = _assign_hosts(deployment, group, broker_counts)
         peers = tuple(
             PeerSpec(
                 id=f"n{number - first}",
-                listen_port=deployment.listen_port + LISTEN_PORT_GAP * number,
-                raft_port=deployment.raft_port + number if MODES[deployment.mode].has_raft else None,
+                listen_port=deployment.ports.listen + LISTEN_PORT_GAP * number,
+                raft_port=deployment.ports.raft + number if MODES[deployment.mode].has_raft else None,
                 host=host.address,
                 uid=layout.BROKER_UID + number,
                 config=group.config,
@@ -417,7 +413,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         topology=Topology.HOST,
         nameservers=servers,
         groups=tuple(groups),
-        broker_cluster_name=deployment.broker_cluster_name,
+        broker_cluster_name=deployment.cluster,
         version=deployment.version,
         image=deployment.image,
         config={**layout.PRODUCTION_CONFIG, **deployment.brokers.config},
@@ -472,270 +468,10 @@ def _assign_hosts(deployment: Deployment, group: GroupSettings, broker_counts: d
 
 
 def _find_host(deployment: Deployment, name: str, role: HostRole, where: str) -> HostSpec:
-    if name not in (names := [host.name for host in deployment.hosts]):
+    names = [host.name for host in deployment.hosts]
+    if name not in names:
         raise SpecError(f"{where}: there is no host {name!r}", field=where, hint=f"the hosts are {', '.join(names)}")
     host = deployment.host(name)
     if role not in host.runs:
         raise SpecError(f"{where}: host {name} does not run a {role}", field=where, hint=f"put {role} into its `runs`")
     return host
-
-
-@dataclass(frozen=True, slots=True)
-class SpecProblem:
-    """One mistake: its line (from 1), its path such as ``hosts[1].address``, what is wrong and how to fix it."""
-
-    line: int
-    path: str
-    what: str
-    fix: str
-
-
-@dataclass(slots=True)
-class ParsedDeployment:
-    """A plan, or the problems that prevent one. ``lines`` maps each path of the file to its line."""
-
-    plan: DeploymentPlan | None = None
-    problems: list[SpecProblem] = field(default_factory=list)
-    lines: dict[str, int] = field(default_factory=dict)
-
-
-MAX_FILE_BYTES = 1024 * 1024
-
-
-def read_text(path: Path) -> str:
-    """Read a text file. Raises :class:`UsageError` if it is too large or cannot be read."""
-    return read_with_encoding(path)[0]
-
-
-def read_with_encoding(path: Path) -> tuple[str, str]:
-    try:
-        if path.stat().st_size > MAX_FILE_BYTES:
-            raise UsageError(f"{path} is larger than {MAX_FILE_BYTES} bytes", hint="name a configuration file")
-        content = path.read_bytes()
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror or error}", hint="name a file that exists and can be read") from None
-    encoding = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
-    try:
-        return content.decode(encoding), encoding
-    except UnicodeDecodeError:
-        # Java reads properties as Latin-1, in which every byte is valid.
-        return content.decode("latin-1"), "latin-1"
-
-
-def read_deployment(path: Path, *, to_stop: bool = False) -> DeploymentPlan:
-    """Read a ``cluster.yaml`` and place its processes. Raises :class:`UsageError` if it is unreadable or invalid.
-
-    ``to_stop`` leaves out access control, TLS and the brokers' keys: a version that rejects them must still be stopped.
-    """
-    return load_deployment(read_text(path), source=str(path), to_stop=to_stop)
-
-
-def load_deployment(text: str, *, source: str, to_stop: bool = False) -> DeploymentPlan:
-    """Parse a ``cluster.yaml`` and place its processes. ``source`` is the name of the file, for errors.
-
-    Raises :class:`SpecError` that lists every mistake with its line, its path and how to fix it.
-    """
-    parsed = parse_deployment(text, to_stop=to_stop)
-    if parsed.plan is not None:
-        return parsed.plan
-    details = [f"{source}:{p.line}: {p.path + ': ' if p.path else ''}{p.what}: {p.fix}" for p in parsed.problems]
-    raise SpecError(
-        f"{source} has {plural(len(details), 'mistake')}",
-        details=details,
-        hint="fix what each line says; docs/production.md describes every key",
-    )
-
-
-def parse_deployment(text: str, *, to_stop: bool = False) -> ParsedDeployment:
-    """Parse a ``cluster.yaml`` and place its processes. Mistakes are returned as problems, never raised."""
-    result = ParsedDeployment()
-    try:
-        node = yaml.compose(bounded_yaml(text), Loader=YAML_LOADER)
-    except yaml.YAMLError as error:
-        line, what = describe_yaml_error(error)
-        return ParsedDeployment(problems=[SpecProblem(line, "", what, "fix the line's indentation or quoting")])
-    if not isinstance(node, yaml.MappingNode):
-        fix = "begin with `name:`, `version:` and `hosts:`"
-        return ParsedDeployment(problems=[SpecProblem(1, "", "not a mapping of keys", fix)])
-    top = _Table(node, "", _TOP_KEYS, result)
-    if deployment := _deployment(top):
-        result.plan = top.validate(lambda: place_processes(_without_settings(deployment) if to_stop else deployment))
-    return result
-
-
-def _without_settings(deployment: Deployment) -> Deployment:
-    groups = tuple(replace(group, config={}) for group in deployment.groups)
-    return replace(deployment, acl=None, tls=None, groups=groups, brokers=replace(deployment.brokers, config={}))
-
-
-def describe_yaml_error(error: yaml.YAMLError) -> tuple[int, str]:
-    """Return the line of the error, from 1, and what is wrong there."""
-    mark = getattr(error, "problem_mark", None)
-    return mark.line + 1 if mark else 1, f"not YAML: {getattr(error, 'problem', None) or error}"
-
-
-_TOP_KEYS: Final = (
-    "name", "cluster", "version", "mode", "environment", "image", "hosts", "nameservers", "groups", "brokers", "ports",
-    "share_hosts", "acl", "tls", "kubernetes",
-)  # fmt: skip
-_TLS_KEYS: Final = ("certificate", "key", "ca", "mode", "nameserver_mode", "client_auth")
-
-
-def _deployment(top: _Table) -> Deployment | None:
-    values = top.values(Deployment, ("name", "version", "environment", "mode", "image", "share_hosts"))
-    values |= {
-        "hosts": tuple(table.build(HostSpec) for table in top.tables("hosts", _field_names(HostSpec))),
-        "groups": _groups(top),
-        "nameservers": top.section("nameservers", NameServerSettings),
-        "brokers": top.section("brokers", BrokerSettings),
-        "broker_cluster_name": top.value("cluster"),
-        "acl": top.section("acl", AclSpec, ("file",)),
-        "tls": top.section("tls", TlsSpec, _TLS_KEYS, required=("certificate", "key")),
-        "kubernetes": top.section("kubernetes", KubernetesSettings),
-    }
-    if ports := top.table("ports", ("listen", "raft")):
-        values |= {"listen_port": ports.value("listen", "int"), "raft_port": ports.value("raft", "int")}
-    environment = values.get("environment")
-    if environment is not None and environment not in tuple(Environment):
-        top.report("environment", f"is {environment!r}", "write staging or production")
-    arguments = {key: value for key, value in values.items() if value is not None}
-    return None if top.result.problems else top.validate(lambda: Deployment(**arguments))
-
-
-def _groups(top: _Table) -> tuple[GroupSettings | None, ...]:
-    if not isinstance(top.entries.get("groups"), yaml.ScalarNode):
-        return tuple(table.build(GroupSettings) for table in top.tables("groups", _field_names(GroupSettings)))
-    number = top.value("groups", "int")
-    if number is not None and not 1 <= number <= 99:
-        top.report("groups", f"is {number}", "give 1 to 99 groups, or list them by name")
-        return ()
-    return tuple(GroupSettings(name=f"RaftNode{place:02d}") for place in range(number or 0))
-
-
-def _field_names(kind: type) -> tuple[str, ...]:
-    return tuple(attribute.name for attribute in fields(kind))
-
-
-class _Table:
-    """One YAML mapping. Records its problems and lines in ``result``. Without ``valid_keys``, any key is allowed."""
-
-    def __init__(self, node: yaml.MappingNode, path: str, valid_keys: Sequence[str], result: ParsedDeployment) -> None:
-        self.path = path
-        self.valid_keys = valid_keys
-        self.result = result
-        self.line = node.start_mark.line + 1
-        self.entries: dict[str, yaml.Node] = {}
-        for key_node, value in node.value:
-            key = str(key_node.value)
-            line = key_node.start_mark.line + 1
-            if valid_keys and key not in valid_keys:
-                matches = difflib.get_close_matches(key, valid_keys, n=1)
-                suggestion = f"did you mean {matches[0]!r}? " if matches else ""
-                self.report(key, "unknown key", f"{suggestion}keys here are {', '.join(valid_keys)}", line=line)
-            elif key in self.entries:
-                self.report(key, "occurs twice; YAML would silently use the last one", "keep one of them", line=line)
-            else:
-                self.entries[key] = value
-                result.lines[self.path_of(key)] = line
-
-    def path_of(self, key: str) -> str:
-        """Return the path of a key of this table, such as ``hosts[1].address``."""
-        return f"{self.path}.{key}" if self.path else key
-
-    def report(self, key: str, what: str, fix: str, *, line: int = 0) -> None:
-        """Record a problem of a key, by default at the line of that key."""
-        path = self.path_of(key)
-        self.result.problems.append(SpecProblem(line or self.result.lines.get(path, self.line), path, what, fix))
-
-    def value(self, key: str, kind: str = "str") -> Any:
-        """Return a value of the type whose annotation is ``kind``; None if it is missing or wrong."""
-        node = self.entries.get(key)
-        if node is None:
-            return None
-        if kind == "Mapping[str, str]":
-            table = self.table(key, ())
-            return {name: text for name in table.entries if (text := table.value(name)) is not None} if table else None
-        if kind == "tuple[str, ...]":
-            if isinstance(node, yaml.SequenceNode) and all(isinstance(item, yaml.ScalarNode) for item in node.value):
-                return tuple(str(item.value) for item in node.value)
-            self.report(key, "is not a list of words", f"write it as {key}: [a, b, c]")
-        elif isinstance(node, yaml.ScalarNode) and node.tag != "tag:yaml.org,2002:null":
-            return self._convert(key, str(node.value), kind)
-        else:
-            self.report(key, "is not a single value", "write one word or number after the colon")
-        return None
-
-    def _convert(self, key: str, text: str, kind: str) -> str | int | None:
-        if kind == "int":
-            if text.isascii() and text.isdigit():
-                return int(text)
-            self.report(key, f"is {text!r}, not a whole number", "write digits only")
-        elif kind == "bool":
-            if text in ("true", "false"):
-                return text == "true"
-            self.report(key, f"is {text!r}", "write true or false")
-        else:
-            return text
-        return None
-
-    def tables(self, key: str, valid_keys: Sequence[str]) -> Iterator[_Table]:
-        """Return the tables in a list."""
-        node = self.entries.get(key)
-        if node is None:
-            self.report(key, "is missing", f"add `{key}:` with a list")
-        elif not isinstance(node, yaml.SequenceNode) or not node.value:
-            self.report(key, "is not a list of entries", "write each entry after a dash")
-        else:
-            for place, item in enumerate(node.value):
-                if isinstance(item, yaml.MappingNode):
-                    yield _Table(item, self.path_of(f"{key}[{place}]"), valid_keys, self.result)
-                else:
-                    fix = f"its keys are {', '.join(valid_keys)}"
-                    self.report(f"{key}[{place}]", "is not a mapping of keys", fix, line=item.start_mark.line + 1)
-
-    def table(self, key: str, valid_keys: Sequence[str]) -> _Table | None:
-        """Return the table below a key; None if it is missing or not a mapping."""
-        node = self.entries.get(key)
-        if isinstance(node, yaml.MappingNode):
-            return _Table(node, self.path_of(key), valid_keys, self.result)
-        if node is not None:
-            fix = f"its keys are {', '.join(valid_keys)}" if valid_keys else "write key: value"
-            self.report(key, "is not a mapping", fix)
-        return None
-
-    def section(
-        self, key: str, kind: type[T], valid_keys: Sequence[str] = (), *, required: Sequence[str] = ()
-    ) -> T | None:
-        """Build ``kind`` from the table below a key. Its keys are ``valid_keys``, or else all fields of ``kind``."""
-        table = self.table(key, valid_keys or _field_names(kind))
-        return table.build(kind, required=required) if table else None
-
-    def build(self, kind: type[T], *, required: Sequence[str] = ()) -> T | None:
-        """Build ``kind`` from this table; None if it has problems."""
-        before = len(self.result.problems)
-        values = self.values(kind, self.valid_keys, required=required)
-        return self.validate(lambda: kind(**values)) if len(self.result.problems) == before else None
-
-    def values(self, kind: type, keys: Sequence[str], *, required: Sequence[str] = ()) -> dict[str, Any]:
-        """Return the values of ``keys``, which are fields of ``kind``.
-
-        ``required`` are keys that must be there although their fields have a default.
-        """
-        values = {}
-        for attribute in (attribute for attribute in fields(kind) if attribute.name in keys):
-            if attribute.name in self.entries:
-                values[attribute.name] = self.value(attribute.name, str(attribute.type))
-            elif attribute.name in required or (attribute.default is MISSING and attribute.default_factory is MISSING):
-                self.report(attribute.name, "is missing", f"add `{attribute.name}:`")
-        return values
-
-    def validate(self, make: Callable[[], T]) -> T | None:
-        """Return the result of ``make``. A SpecError is recorded at the key of its field."""
-        try:
-            return make()
-        except SpecError as error:
-            lines = self.result.lines
-            path = next((path for path in (self.path_of(error.field), error.field) if path in lines), self.path)
-            what = error.what.removeprefix(f"{path}: ")
-            self.result.problems.append(SpecProblem(lines.get(path, self.line), path, what, error.hint))
-            return None

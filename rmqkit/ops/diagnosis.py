@@ -18,7 +18,6 @@ from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.errors import MachineError, RmqkitError, UsageError
-from rmqkit.ops.deployment import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.ops.doctor import Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.keys import KEYS
 from rmqkit.ops.doctor.model import (
@@ -34,6 +33,7 @@ from rmqkit.ops.doctor.model import (
 )
 from rmqkit.ops.doctor.omissions import omissions
 from rmqkit.ops.doctor.parsers import BROKER_CONF_LINE, CONTROLLER_CONF_LINE
+from rmqkit.ops.text_files import MAX_FILE_BYTES, read_text, read_with_encoding
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_address
 from rmqkit.transport.pool import ChannelPool
 

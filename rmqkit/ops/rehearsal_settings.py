@@ -6,8 +6,9 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from rmqkit.ops.deployment import load_deployment, read_text
+from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.doctor.parsers import read_properties
+from rmqkit.ops.text_files import read_text
 from rmqkit.replication import detect_replication
 
 logger = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.doctor.parsers import read_compose, read_env
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.spec.broker_conf import broker_config, nameserver_config

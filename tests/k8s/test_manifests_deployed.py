@@ -22,7 +22,7 @@ import yaml
 
 from rmqkit import attach_namespace
 from rmqkit.errors import NotSupportedError
-from rmqkit.ops.deployment import load_deployment, read_deployment
+from rmqkit.ops.cluster_yaml import load_deployment, read_deployment
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.runs.execution import drill_schedule, run_schedule
 from rmqkit.spec.layout import TEST_JAVA_OPTS

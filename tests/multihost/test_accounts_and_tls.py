@@ -19,7 +19,7 @@ from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.ops.attach import attach_deployment
-from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.spec.security import AclFile

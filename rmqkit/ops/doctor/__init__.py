@@ -14,7 +14,8 @@ from pathlib import PurePath
 from typing import Final
 
 from rmqkit.errors import plural
-from rmqkit.ops.deployment import Environment, parse_deployment
+from rmqkit.ops.cluster_yaml import parse_deployment
+from rmqkit.ops.deployment import Environment
 from rmqkit.ops.doctor import keys, machine, peers, security
 from rmqkit.ops.doctor.model import (
     Check,
@@ -304,7 +305,7 @@ def _read_spec(document: Document) -> ConfigSnapshot:
     parsed = parse_deployment(document.text)
     snapshot = ConfigSnapshot()
     for problem in parsed.problems:
-        detail = f"{problem.path + ': ' if problem.path else ''}{problem.what} ({problem.fix})"
+        detail = f"{problem} ({problem.fix})"
         snapshot.notes.append(ParseNote("spec-invalid", f"{document.path}:{problem.line}", detail))
     plan = parsed.plan
     if plan is None:

@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 import yaml
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import describe_yaml_error
+from rmqkit.ops.cluster_yaml import describe_yaml_error
 from rmqkit.ops.doctor.model import (
     DEFAULT_LISTEN_PORT,
     PROXY_PORTS,

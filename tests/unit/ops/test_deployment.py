@@ -10,7 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import DeploymentPlan, load_deployment, parse_deployment
+from rmqkit.ops.cluster_yaml import load_deployment, parse_deployment
+from rmqkit.ops.deployment import DeploymentPlan
 from rmqkit.ops.host_files import deployment_files
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
@@ -106,7 +107,8 @@ def test_accounts_and_certificates_are_paths_of_each_host() -> None:
         ("  file: /etc/rocketmq/plain_acl.yml", "  file: plain_acl.yml", 13, "acl.file='plain_acl.yml' is not the"),
         ("version: 4.9.8", "version: 5.3.3", 12, "RocketMQ 5.3.3 ignores aclEnable"),
         ("  file: /etc", "  path: /etc", 13, "acl.path: unknown key"),
-        ("  key: /etc/rocketmq/server.key\n", "", 15, "tls.key: is missing"),
+        ("  key: /etc/rocketmq/server.key\n", "", 14, "tls.key: is missing"),
+        ("  file: /etc/rocketmq/plain_acl.yml\n", "", 12, "acl: is empty"),
         ("enforcing", "perhaps", 18, "tls.nameserver_mode='perhaps'"),
         ("client_auth: true", "client_auth: perhaps", 19, "tls.client_auth: is 'perhaps'"),
         ("  client_auth: true", "  mode: enforcing", 19, "no leader is ever elected"),

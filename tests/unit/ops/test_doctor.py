@@ -14,7 +14,7 @@ import yaml
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import UsageError
-from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
 from rmqkit.ops.doctor import CHECKS
 from rmqkit.ops.doctor.model import MachineFacts

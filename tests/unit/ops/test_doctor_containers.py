@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.ops.deployment import MAX_FILE_BYTES
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
+from rmqkit.ops.text_files import MAX_FILE_BYTES
 
 COMPOSE = """\
 services:

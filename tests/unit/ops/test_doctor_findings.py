@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE
-from rmqkit.ops.deployment import parse_deployment
+from rmqkit.ops.cluster_yaml import parse_deployment
 from rmqkit.ops.doctor import CHECKS, Document, FileKind, build_snapshot, diagnose
 from rmqkit.ops.doctor.keys import KEYS
 from rmqkit.ops.doctor.model import Level

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cluster_yaml import three_hosts
+from small_deployment import three_hosts
 
 from rmqkit.errors import SpecError, UsageError
-from rmqkit.ops.deployment import load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.host_files import CHECKSUM_FILE, deployment_files, write_folder
 from rmqkit.ops.kubernetes import kubernetes_files
 

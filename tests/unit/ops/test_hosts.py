@@ -11,13 +11,14 @@ from subprocess import CompletedProcess
 from typing import Any
 
 import pytest
-from cluster_yaml import three_hosts
+from small_deployment import three_hosts
 
 from rmqkit.cli.status_table import show_processes
 from rmqkit.cluster.backends.docker_command import docker_environment
 from rmqkit.errors import EngineError, SpecError, UsageError
 from rmqkit.ops.attach import RemoteBackend, attach_deployment
-from rmqkit.ops.deployment import DeploymentPlan, HostSpec, load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
+from rmqkit.ops.deployment import DeploymentPlan, HostSpec
 from rmqkit.ops.engine import Engine, engines_of
 from rmqkit.ops.processes import fetch_processes
 

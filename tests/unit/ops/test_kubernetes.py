@@ -12,7 +12,8 @@ import pytest
 import yaml
 
 from rmqkit.errors import SpecError
-from rmqkit.ops.deployment import DeploymentPlan, load_deployment
+from rmqkit.ops.cluster_yaml import load_deployment
+from rmqkit.ops.deployment import DeploymentPlan
 from rmqkit.ops.diagnosis import examine_paths
 from rmqkit.ops.host_files import write_folder
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
@@ -283,7 +284,7 @@ def test_unsupported_settings_are_refused_with_the_reason(text: str, expected: s
 @pytest.mark.parametrize(
     ("section", "expected"),
     [
-        ("{network: both}", "network='both'"),
+        ("{network: both}", "network: is 'both'"),
         ("{store_size: 1g}", "too small for the files that an empty broker creates"),
         ("{storage_class: A B}", "storage_class='A B'"),
         ("{storageclass: fast}", "unknown key"),

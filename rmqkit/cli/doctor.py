@@ -65,8 +65,11 @@ def doctor(
 
 def _describe_check(check: Check, places: Sequence[ConfigFinding]) -> list[str]:
     """Describe a failed check and its locations. Except for errors, only the first few locations are listed."""
-    listed = places if check.severity is Level.ERROR or len(places) <= MAX_LOCATIONS + 1 else places[:MAX_LOCATIONS]
-    more = [f"    and {len(places) - len(listed)} more locations"] if len(listed) < len(places) else []
+    listed = places
+    more = []
+    if check.severity is not Level.ERROR and len(places) > MAX_LOCATIONS + 1:
+        listed = places[:MAX_LOCATIONS]
+        more = [f"    and {len(places) - MAX_LOCATIONS} more locations"]
     return [
         f"{check.severity}: {check.name}: {check.what}",
         *(f"    {finding.where}: {finding.detail}" for finding in listed),

@@ -103,15 +103,18 @@ def _cluster_status(
     options: ClusterOptions, consumer_groups: list[str] | None, *, watch: bool, wait_s: float, wide: bool, as_json: bool
 ) -> int:
     settings = options.settings()
-    security, grpc_endpoint = access_of(settings), ""
+    security = access_of(settings)
+    grpc_endpoint = ""
     with ExitStack() as stack:
-        running, nameservers = None, split_addresses(settings.namesrv or "")
+        running = None
+        nameservers = split_addresses(settings.namesrv or "")
         if options.namespace:
             from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend  # noqa: PLC0415 - rarely needed
 
             backend = KubernetesBackend(options.namespace, context=options.kube_context, selector=options.selector)
             stack.enter_context(backend).undo_abandoned()
-            nameservers, security = backend.nameservers(), backend.access(settings)
+            nameservers = backend.nameservers()
+            security = backend.access(settings)
         if options.namespace or settings.namesrv is not None:
             pool = stack.enter_context(ChannelPool(security=security))
             peer_set = _find_peers(pool, nameservers) if watch else PeerSet(())
@@ -121,7 +124,8 @@ def _cluster_status(
             pool = stack.enter_context(
                 ChannelPool(security=security_for(spec) if security == NO_SECURITY else security)
             )
-            peer_set, grpc_endpoint = from_spec(spec), spec.grpc_endpoint
+            peer_set = from_spec(spec)
+            grpc_endpoint = spec.grpc_endpoint
             nameservers = [nameserver.address for nameserver in spec.nameservers]
 
         def fetch() -> ClusterStatus:

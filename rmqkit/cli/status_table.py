@@ -25,7 +25,9 @@ OPTIONAL_COLUMNS = ("Version", "Addr", "Behind")
 def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
     """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
     rows = table_rows(status, width=1000 if wide else terminal_width() or 1000, wide=wide)
-    show([*([*table(rows), ""] if status.groups else []), *view_lines(status)])
+    if status.groups:
+        show([*table(rows), ""])
+    show(view_lines(status))
 
 
 def show_processes(processes: Sequence[Process]) -> None:
@@ -68,7 +70,8 @@ def _cells(view: PeerStatus, end: int) -> dict[str, str]:
 
     ``end`` is the end of the group's log. Columns that the peer did not report are missing.
     """
-    peer, info = view.peer, view.runtime
+    peer = view.peer
+    info = view.runtime
     cells = {
         "Broker": peer.group,
         "Peer": peer.id,

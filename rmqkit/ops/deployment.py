@@ -391,7 +391,8 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         )
         for i, host in enumerate(nameserver_hosts)
     )
-    groups, first = [], 0
+    groups = []
+    first = 0
     for group in deployment.groups:
         hosts = _assign_hosts(deployment, group, broker_counts)
         peers = tuple(

@@ -51,9 +51,7 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
                 f"{path} does not exist", hint="name a cluster.yaml, a rendered folder, a broker.conf or a .env"
             )
         if path.is_dir():
-            files = [file for file in _files_below(path, MAX_FOLDER_DEPTH) if not file.is_symlink()]
-            files = [file for file in files if not _is_unused_compose(file)]
-            kinds |= {file: kind for file in files if (kind := _kind(file, explicit=False))}
+            kinds |= _kinds_in(path)
         elif kind := _kind(path, explicit=True):
             kinds[path] = kind
         else:
@@ -70,6 +68,17 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
     # To check a `.env` file on its own, read the Compose file in the same folder.
     composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
     return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and file not in kinds]
+
+
+def _kinds_in(folder: Path) -> dict[Path, FileKind]:
+    kinds = {}
+    for file in _files_below(folder, MAX_FOLDER_DEPTH):
+        if file.is_symlink() or _is_unused_compose(file):
+            continue
+        kind = _kind(file, explicit=False)
+        if kind is not None:
+            kinds[file] = kind
+    return kinds
 
 
 def _document(file: Path, kind: FileKind) -> Document:
@@ -148,7 +157,9 @@ _OWN_COMPOSES: Final = ("docker-compose.dledger.yml", "docker-compose.controller
 
 def _compose_beside(folder: Path, env: str) -> Path | None:
     """Return the Compose file of a folder. If both of rmqkit's own are there, the text of its `.env` decides."""
-    stock = _OWN_COMPOSES[:: -1 if re.search(r"^RMQ_CONTROLLER_", env, re.MULTILINE) else 1]
+    stock = list(_OWN_COMPOSES)
+    if re.search(r"^RMQ_CONTROLLER_", env, re.MULTILINE):
+        stock.reverse()
     names = (*stock, "docker-compose.yml", "docker-compose.yaml", "compose.yaml", "compose.yml")
     return next((folder / name for name in names if (folder / name).is_file()), None)
 
@@ -302,12 +313,13 @@ def local_facts(
         return ""
 
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    stores = {broker.store.value for broker in brokers if broker.store}
+    paths = sorted({broker.store.value for broker in brokers if broker.store})
+    stores = {path: _local_store(path, read("self/mountinfo")) for path in paths}
     return MachineFacts(
         name=platform.node() or "this machine",
         nofile_hard=2**31 - 1 if hard == resource.RLIM_INFINITY else hard,
         engine_nofile=_engine_file_limit(read, engine_pid),
-        stores={store: facts for store in sorted(stores) if (facts := _local_store(store, read("self/mountinfo")))},
+        stores={path: facts for path, facts in stores.items() if facts is not None},
         clock_synchronised=_clock_synchronised(),
         **_proc_facts(read),
     )
@@ -315,7 +327,8 @@ def local_facts(
 
 def _proc_facts(read: Callable[[str], str]) -> dict[str, Any]:
     """Return the facts in the kernel's files. ``read`` returns the text of a file below /proc, or ""."""
-    addresses, last = set(), ""
+    addresses = set()
+    last = ""
     for line in read("net/fib_trie").splitlines():
         if match := re.search(r"\|-- ([0-9.]+)", line):
             last = match[1]
@@ -350,7 +363,7 @@ def _engine_file_limit(read: Callable[[str], str], engine_pid: Path) -> int | No
     if limit is None:
         return None
     capabilities = re.search(r"^CapEff:\s*([0-9a-f]+)", read(f"{pid}/status"), re.MULTILINE)
-    privileged = capabilities is not None and int(capabilities[1], 16) >> _CAP_SYS_RESOURCE & 1
+    privileged = capabilities is not None and bool(int(capabilities[1], 16) & (1 << _CAP_SYS_RESOURCE))
     return max(int(limit[1]), int(read("sys/fs/nr_open") or 0) if privileged else 0)
 
 
@@ -367,12 +380,14 @@ def _local_store(store: str, mountinfo: str) -> StoreFacts | None:
         stats = os.statvfs(real)
     except OSError:
         return None
-    best, fstype = "", "unknown"
+    best = ""
+    fstype = "unknown"
     for line in mountinfo.splitlines():
         left, _, right = line.partition(" - ")
         mount = left.split()[4].encode().decode("unicode_escape")
         if real.is_relative_to(mount) and len(mount) >= len(best):  # a later mount hides earlier ones there
-            best, fstype = mount, right.split()[0]
+            best = mount
+            fstype = right.split()[0]
     return StoreFacts(fstype, stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
 
 
@@ -396,11 +411,11 @@ def network_facts(
     others |= {address for broker in brokers for address in broker.nameservers}
     with ChannelPool(connect_timeout_s=timeout_s, security=security) as pool:
         failed = pool.connect_all(sorted(_valid_addresses(others) | listen), timeout_s=timeout_s)
-        offsets = {
-            address: offset
-            for address in sorted(listen - set(failed))
-            if (offset := clock_offset(pool, address, timeout_s=timeout_s)) is not None
-        }
+        offsets = {}
+        for address in sorted(listen - set(failed)):
+            offset = clock_offset(pool, address, timeout_s=timeout_s)
+            if offset is not None:
+                offsets[address] = offset
     return NetworkFacts({address: error.reason for address, error in failed.items()}, offsets)
 
 

@@ -86,7 +86,8 @@ def _nameserver(plan: DeploymentPlan, server: NameServerSpec) -> Workload:
 def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
     service = plan.spec.service_of(group, peer)
     host = plan.deployment.host(plan.host_of[service])
-    heap, direct = plan.broker_heap_mb(host), plan.broker_direct_mb(host)
+    heap = plan.broker_heap_mb(host)
+    direct = plan.broker_direct_mb(host)
     needed = heap + direct + BROKER_OVERHEAD_MB
     return Workload(
         name=f"{_dns_name(group.name)}{peer.id}",
@@ -315,7 +316,8 @@ def _budget(plan: DeploymentPlan, name: str, workload: Workload, *, available: i
 
 def _proxy_manifest(plan: DeploymentPlan) -> str:
     """Return the objects of the proxies. They store nothing, so they share a Deployment and use pod addresses."""
-    proxy, settings = _proxy(plan), replace(plan.deployment.kubernetes, network=PodNetwork.POD)
+    proxy = _proxy(plan)
+    settings = replace(plan.deployment.kubernetes, network=PodNetwork.POD)
     plan = replace(plan, deployment=replace(plan.deployment, kubernetes=settings, share_hosts=True))
     labels = _pod_labels(plan, proxy)
     service: Node = {"selector": labels, "ports": [{"name": "grpc", "port": PROXY_PORT}]}

@@ -34,7 +34,8 @@ _TEMPORARY_FOLDERS = ("/tmp", "/var/tmp")  # noqa: S108 - looked for, not used
 
 def claimed_ports(process: ProcessConfig) -> dict[int, list[str]]:
     """Return the ports that a process uses, each with its purposes."""
-    listen, peer = process.listen_port, process.own_peer
+    listen = process.listen_port
+    peer = process.own_peer
     claims = [(peer.port, "the Raft port")] if peer is not None else []
     if process.role is Role.BROKER:
         claims += [(listen - VIP_OFFSET, f"listenPort-{VIP_OFFSET}"), _ha_port(process)]
@@ -207,7 +208,12 @@ def _folder_not_writable(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         if (owner := snapshot.owners[path]) is None:
             yield folder.path.where, f"{path} does not exist"
             continue
-        permissions = owner.mode >> (6 if owner.uid == folder.uid else 3 if owner.gid == folder.uid else 0)
+        if owner.uid == folder.uid:
+            permissions = owner.mode >> 6
+        elif owner.gid == folder.uid:
+            permissions = owner.mode >> 3
+        else:
+            permissions = owner.mode
         if permissions & 0o3 != 0o3:
             detail = f"{path} belongs to user {owner.uid}, with mode {owner.mode:o}; the container is user {folder.uid}"
             yield folder.path.where, detail
@@ -328,7 +334,8 @@ def _compose_refuses(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _heap_over_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for process in (*snapshot.brokers_and_nameservers, *snapshot.containers):
-        limit, heap = _bytes_of(process.runtime, "@memory"), _bytes_of(process.runtime, "@heap")
+        limit = _bytes_of(process.runtime, "@memory")
+        heap = _bytes_of(process.runtime, "@heap")
         if limit and heap >= limit:
             yield process.runtime["@heap"].where, f"{process.name}: {_mb(heap)} of heap in {_mb(limit)}"
 
@@ -372,7 +379,8 @@ def _heap_over_memory(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _no_page_cache(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for process in snapshot.brokers:
-        limit, requested = _bytes_of(process.runtime, "@memory"), requested_bytes(process.runtime)
+        limit = _bytes_of(process.runtime, "@memory")
+        requested = requested_bytes(process.runtime)
         if limit * (1 - PAGE_CACHE_SHARE) < requested and 0 < _bytes_of(process.runtime, "@heap") < limit:
             yield process.runtime["@heap"].where, f"{process.name}: {_mb(requested)} of {_mb(limit)}"
     for host, heap, requested in _memory_by_host(snapshot):
@@ -679,7 +687,8 @@ def _local_stores(snapshot: ConfigSnapshot) -> Iterator[tuple[Setting, StoreFact
 )
 def _file_limit(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker, machine in _local_brokers(snapshot):
-        setting, limit = broker.runtime.get("@nofile"), machine.engine_nofile
+        setting = broker.runtime.get("@nofile")
+        limit = machine.engine_nofile
         requested = parse_int(setting.value) if setting else None
         if setting and requested and limit is not None and limit < requested:
             yield setting.where, f"{requested} requested, but the engine's limit is {limit}"

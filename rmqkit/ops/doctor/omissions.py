@@ -35,7 +35,8 @@ def _about(subject: str, processes: Iterable[ProcessConfig], detail: str) -> Ite
 
 
 def _in_files(snapshot: ConfigSnapshot) -> Iterator[Omission]:
-    brokers, everything = snapshot.brokers, [*snapshot.processes, *snapshot.containers]
+    brokers = snapshot.brokers
+    everything = [*snapshot.processes, *snapshot.containers]
     yield from _about(
         "the version",
         (process for process in everything if process.release is None),

@@ -67,7 +67,9 @@ def read_properties(text: str, filename: str, *, first_line: int = 1) -> tuple[d
     settings: dict[str, Setting] = {}
     notes: list[ParseNote] = []
     for number, match in property_entries(text, first_line=first_line):
-        line, key, value = match[0], _unescape(match[1]), _unescape(match[2])
+        line = match[0]
+        key = _unescape(match[1])
+        value = _unescape(match[2])
         where = f"{filename}:{number}"
         if without_invisible(line).lstrip()[:1] in ("", "#", "!"):
             continue  # a byte order mark before a comment makes a key that does no harm
@@ -169,7 +171,9 @@ def substitute(text: str, variables: Mapping[str, str], *, depth: int = 0) -> tu
     """
     if depth > MAX_NESTING:
         raise SpecError(f"variables nested more than {MAX_NESTING} levels deep", hint="write the value itself")
-    result, used, index = "", list[str](), 0
+    result = ""
+    used: list[str] = []
+    index = 0
     while len(result) <= MAX_VALUE_LENGTH and (match := _REFERENCE.search(text, index)):
         result += text[index : match.start()]
         index = match.end()
@@ -200,7 +204,8 @@ def _expand(inner: str, variables: Mapping[str, str], depth: int) -> tuple[str, 
     match = _VARIABLE_NAME.match(inner)
     if match is None:
         return "", []
-    name, rest = match[0], inner[match.end() :]
+    name = match[0]
+    rest = inner[match.end() :]
     operator = next((prefix for prefix in _OPERATORS if rest.startswith(prefix)), "")
     word, names = substitute(rest[len(operator) :], variables, depth=depth + 1)
     value = variables.get(name)
@@ -302,7 +307,8 @@ def read_compose(
     if not isinstance(services, dict):
         reader.notes.append(ParseNote("unreadable", f"{filename}:1", "a Compose file without services"))
         return reader
-    reader.volumes, reader.configs = _as_dict(tree.get("volumes")), _as_dict(tree.get("configs"))
+    reader.volumes = _as_dict(tree.get("volumes"))
+    reader.configs = _as_dict(tree.get("configs"))
     if "include" in tree:
         reader.omissions.append(Omission("other files", f"those that {filename} includes"))
     referenced = set(re.findall(r"\$\{?(RMQ_\w+)", text))
@@ -433,7 +439,8 @@ def _pod_mounts(
         volume = _as_dict(volumes.get(mount.get("name"), {}).get("configMap"))
         paths = {item.get("key"): item.get("path") for item in map(_as_dict, _as_list(volume.get("items")))}
         for key, file in configs.get(str(volume.get("name")), {}).items():
-            path, target = str(paths.get(key, key)), str(mount.get("mountPath", ""))
+            path = str(paths.get(key, key))
+            target = str(mount.get("mountPath", ""))
             if (not paths or key in paths) and mount.get("subPath", path) == path:
                 yield _Mount(target if "subPath" in mount else f"{target}/{path}", Setting("", ""), file)
 
@@ -695,7 +702,8 @@ class ServiceReader(ConfigSnapshot):
         for config in _as_list(service.get("configs")):
             config_name = str(config.get("source") if isinstance(config, dict) else config)
             origin = _as_dict(self.configs.get(config_name))
-            target, text = str(_as_dict(config).get("target", f"/{config_name}")), origin.get("content")
+            target = str(_as_dict(config).get("target", f"/{config_name}"))
+            text = origin.get("content")
             file = self.resolve(name, "@config", origin.get("file"))
             inline = _File(self.filename, text, text.line) if isinstance(text, YamlText) else None
             mounts.append(_Mount(target, file, inline))
@@ -710,18 +718,19 @@ class ServiceReader(ConfigSnapshot):
         if script and not command.role:
             lines = (line for line in script.text.splitlines() if not line.lstrip().startswith("#"))
             command = _Command.parse(_split(" ; ".join(lines)))
-        role, conf = command.role, self.mounted_file(command.options.get("conf", ""), mounts)
+        role = command.role
+        conf = self.mounted_file(command.options.get("conf", ""), mounts)
         if not role and _hides_its_program(image, words):
             # The file that it mounts may show what it runs.
             files = (self.mounted_file(mount.target, [mount]) for mount in mounts)
             conf = next((file for file in files if file and BROKER_CONF_LINE.search(file.text)), None)
-            is_nameserver = _NAMESERVER_NAME.search(" ".join(words) or f"{name} {image}")
-            role = "broker" if conf else "namesrv" if is_nameserver else "unknown"
+            role = "broker" if conf else _role_by_name(" ".join(words) or f"{name} {image}")
         base = ProcessConfig(name, self.filename, Source.CONTAINER, {}, host=self.host, line=self.line)
         base = replace(base, own_network=self.network_of(name, service), files=tuple(mount.target for mount in mounts))
         base = replace(base, version=self.version or _version_of(image))
         if role in ("", "other"):
-            self.omissions += [] if service.get("profiles") else [Omission("other containers", name)]
+            if not service.get("profiles"):
+                self.omissions.append(Omission("other containers", name))
             return
         self.add_container(replace(base, role=Role.BROKER if role == "broker" else Role.NAMESERVER), service)
         self.add_folders(name, service, image, mounts)
@@ -757,7 +766,8 @@ class ServiceReader(ConfigSnapshot):
 
     def add_operator_resource(self, manifest: Mapping[str, Any], configs: Mapping[str, Mapping[str, _File]]) -> None:
         """Add a resource of the RocketMQ operator: its version, its memory and its storage."""
-        kind, spec = str(manifest.get("kind")), _as_dict(manifest.get("spec"))
+        kind = str(manifest.get("kind"))
+        spec = _as_dict(manifest.get("spec"))
         self.line = getattr(manifest.get("kind"), "line", 1)
         name = f"{kind} {_name(manifest)}"
         if kind not in _OPERATOR_IMAGES:
@@ -804,11 +814,11 @@ class ServiceReader(ConfigSnapshot):
         read = read_proxy(replace(base, filename=conf.filename, line=conf.line), conf.text, first_line=conf.line)
         self.notes += read.notes
         for proxy in read.proxies:
-            runtime = {
-                f"@published-{key}": port
-                for key, default in PROXY_PORTS.items()
-                if (port := self.published_port(base.name, service, proxy.number(key, default), default))
-            }
+            runtime = {}
+            for key, default in PROXY_PORTS.items():
+                port = self.published_port(base.name, service, proxy.number(key, default), default)
+                if port is not None:
+                    runtime[f"@published-{key}"] = port
             self.proxies.append(replace(proxy, runtime=runtime))
 
     def acl_file(self, broker: ProcessConfig, mounts: Sequence[_Mount]) -> Setting | None:
@@ -909,11 +919,14 @@ class ServiceReader(ConfigSnapshot):
         if "@mounts" in service or service.get("network_mode", "bridge") != "bridge":
             return None
         ports = _as_list(service.get("ports"))
-        settings = [setting for port in ports if (setting := self.host_port(name, port, listen))]
-        settings = settings or [
-            Setting("", setting.where) for port in ports if (setting := self.host_port(name, port, default))
-        ]
-        return next((port for port in settings if port.value == str(listen)), settings[0] if settings else None)
+        published = list(filter(None, (self.host_port(name, port, listen) for port in ports)))
+        if published:
+            return next((port for port in published if port.value == str(listen)), published[0])
+        for port in ports:
+            setting = self.host_port(name, port, default)
+            if setting is not None:
+                return Setting("", setting.where)
+        return None
 
     def host_port(self, name: str, port: Any, listen: int) -> Setting | None:
         """Return the port of the host under which an entry of ``ports`` publishes ``listen``."""
@@ -947,7 +960,8 @@ def _mounts_of(path: str, mounts: Sequence[_Mount]) -> Iterator[tuple[_Mount, st
     absolute = path.startswith("/")
     parts = [part for part in path.split("/") if part not in ("", ".", "..") and not part.startswith("$")]
     for end in range(len(parts) if len(path) <= MAX_PATH_LENGTH else 0, 0, -1):
-        head, rest = "/" + "/".join(parts[:end]), "/".join(parts[end:])
+        head = "/" + "/".join(parts[:end])
+        rest = "/".join(parts[end:])
         for mount in mounts:
             target = mount.target.rstrip("/")
             if target == head or (not absolute and target.endswith(head)):
@@ -965,6 +979,10 @@ def _version_of(image: str) -> str | None:
     tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2]
     match = re.search(rf"\d{{1,4}}\.\d{{1,4}}\.\d{{1,4}}|{DLEDGER_BRANCH}", tag)
     return match[0] if match else None
+
+
+def _role_by_name(text: str) -> str:
+    return "namesrv" if _NAMESERVER_NAME.search(text) else "unknown"
 
 
 def _hides_its_program(image: str, words: Sequence[str]) -> bool:

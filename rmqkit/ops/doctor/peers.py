@@ -142,7 +142,8 @@ def _peers_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     named = [item for item in snapshot.brokers_and_controllers if item.peers and item.get(item.role.raft_key("Group"))]
     for first, *others in group_by(named, lambda item: (item.source, item.get(item.role.raft_key("Peers")))):
-        key, id_key = first.role.raft_key("Group"), first.role.raft_key("SelfId")
+        key = first.role.raft_key("Group")
+        id_key = first.role.raft_key("SelfId")
         name = first.get(key)
         ids = {item.get(id_key) for item in (first, *others) if item.get(key) == name}
         for process in others:
@@ -159,7 +160,8 @@ def _group_names_differ(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _replica_count(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for first, *_ in snapshot.raft_groups():
-        count, key = len(first.peers or ()), first.role.raft_key("Peers")
+        count = len(first.peers or ())
+        key = first.role.raft_key("Peers")
         if count == 1 or (count and count % 2 == 0):
             yield first.where(key), f"{count} in {key}"
 
@@ -183,7 +185,8 @@ def _replicas_share_a_host(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 
 def _advertised_ips(brokers: Sequence[ProcessConfig]) -> set[str]:
     """Return the addresses under which other machines reach these brokers."""
-    return {address for broker in brokers if (address := broker.get("brokerIP1")) and not is_loopback(address)}
+    addresses = {broker.get("brokerIP1") for broker in brokers}
+    return {address for address in addresses if address and not is_loopback(address)}
 
 
 @checks.error(
@@ -226,7 +229,8 @@ def _peers_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _peer_in_another_container(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker in snapshot.brokers:
-        own_peer, network = broker.own_peer, broker.own_network
+        own_peer = broker.own_peer
+        network = broker.own_network
         if own_peer is None or network is None or own_peer.host in network.hostnames:
             continue
         for other in snapshot.brokers:
@@ -305,7 +309,8 @@ def _wrong_addresses(addresses: Iterable[str], ports: Mapping[str, Collection[in
 )
 def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for controller in snapshot.controllers:
-        own_peer, network = controller.own_peer, controller.own_network
+        own_peer = controller.own_peer
+        network = controller.own_network
         if own_peer is None or not is_loopback(own_peer.host):
             continue
         for broker in snapshot.brokers:
@@ -333,7 +338,8 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
     for broker in snapshot.brokers:
         if not broker.flag("enableControllerMode") or not broker.get("controllerAddr"):
             continue
-        where, listed = broker.where("controllerAddr"), set(split_list(broker.get("controllerAddr")))
+        where = broker.where("controllerAddr")
+        listed = set(split_list(broker.get("controllerAddr")))
         yield from ((where, f"{address} is not host:port") for address in sorted(listed) if not _is_address(address))
         if not broker.own_network:
             yield from ((where, detail) for detail in _without_controller(snapshot, broker).values())
@@ -534,7 +540,8 @@ def _broker_ip2_missing(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 def _broker_ip_of_another_peer(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker in snapshot.brokers:
-        address, own_peer = broker.get("brokerIP1"), broker.own_peer
+        address = broker.get("brokerIP1")
+        own_peer = broker.own_peer
         if own_peer is None or address == own_peer.host:
             continue
         if other := next((peer.id for peer in broker.peers or () if peer.host == address), None):
@@ -596,7 +603,8 @@ def _namesrv_not_run(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 def _without_nameserver(snapshot: ConfigSnapshot, broker: ProcessConfig) -> dict[str, str]:
     """Map each address in namesrvAddr that has no NameServer to a description of the problem."""
     ports = _nameserver_ports(snapshot, broker.source) | _nameserver_container_ports(snapshot, broker)
-    problems, network = _wrong_addresses(broker.nameservers, ports), broker.own_network
+    problems = _wrong_addresses(broker.nameservers, ports)
+    network = broker.own_network
     isolated = network is not None and broker.source is Source.CONTAINER
     isolated = isolated and broker.machine_id not in {server.machine_id for server in snapshot.nameservers}
     hosts = {address: address.rpartition(":")[0] for address in broker.nameservers}
@@ -678,7 +686,8 @@ def _namesrv_single(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 )
 @wrong_value("dLegerGroup")
 def _group_is_not_broker_name(broker: ProcessConfig) -> bool:
-    group, name = broker.get("dLegerGroup"), broker.get("brokerName")
+    group = broker.get("dLegerGroup")
+    name = broker.get("brokerName")
     return bool(group) and bool(name) and group != name
 
 
@@ -702,7 +711,8 @@ def _same_broker_id(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
         namesakes = seen.setdefault((broker.source, together, name, number), [])
         namesakes.append(broker)
         # Different clusters clash only at a NameServer that they share.
-        cluster, nameservers = broker.get("brokerClusterName") or "DefaultCluster", set(broker.nameservers)
+        cluster = broker.get("brokerClusterName") or "DefaultCluster"
+        nameservers = set(broker.nameservers)
         other = next(
             item
             for item in namesakes

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -74,22 +74,14 @@ def security_for(spec: ClusterSpec) -> ClientSecurity:
     )
 
 
-def verify_access_control(
-    spec: ClusterSpec,
-    security: ClientSecurity,
-    *,
-    timeout_s: float,
-    services: Collection[str] | None = None,
-) -> None:
+def verify_access_control(spec: ClusterSpec, security: ClientSecurity, *, timeout_s: float) -> None:
     """Check that each broker that should require an account refuses a request without one. Raises ClusterError.
 
-    ``services`` limits the check to these brokers. A warning is logged if their access control works, but admits this
-    machine by its address. Raises WaitTimeoutError if a broker does not answer.
+    A warning is logged if their access control works, but admits this machine by its address.
+    Raises WaitTimeoutError if a broker does not answer.
     """
     addresses = [
-        peer.address
-        for service, (group, peer) in spec.brokers().items()
-        if (services is None or service in services) and requires_accounts(broker_config(spec, group, peer))
+        peer.address for group, peer in spec.all_peers() if requires_accounts(broker_config(spec, group, peer))
     ]
     if not addresses:
         return

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.doctor.parsers import read_compose, read_env
 from rmqkit.ops.host_files import deployment_files, write_folder
+from rmqkit.ops.processes import fetch_processes
 from rmqkit.spec.broker_conf import broker_config, nameserver_config
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
@@ -118,3 +121,25 @@ def test_java_options_arrive_as_they_were_written(tmp_path: Path) -> None:
     printed = composed(tmp_path / "a")["services"]["raftnode00-n0"]["environment"]["RMQ_JAVA_OPTS"]
     assert printed.replace("$$", "$") == options
     assert read_env((tmp_path / "a/.env").read_text(), ".env").variables["RMQ_BROKER_JAVA_OPTS"].value == options
+
+
+@pytest.mark.docker
+def test_status_finds_exactly_the_settings_that_differ_from_real_containers(tmp_path: Path, rmq_version: str) -> None:
+    (tmp_path / "tls.pem").touch()
+    more = "brokers: {memory_limit: 8g, nofile: 2048, java_opts: -Da=$b}\n"
+    more += f"tls: {{certificate: {tmp_path}/tls.pem, key: {tmp_path}/tls.pem}}"
+    text = one_host(f"rmqkit-test-{secrets.token_hex(4)}", rmq_version, more)
+    write_folder(tmp_path / "deploy", deployment_files(load_deployment(text, source="f")))
+    compose = ("compose", "--project-directory", str(tmp_path / "deploy/a"))
+
+    def differences(spec: str) -> set[str]:
+        return {
+            name for process in fetch_processes(load_deployment(spec, source="f"), {}) for name in process.differences
+        }
+
+    try:
+        LOCAL.run(*compose, "create", doing="create the containers")
+        assert differences(text) == set()
+        assert differences(text.replace("8g, nofile: 2048", "9g, nofile: 4096")) == {"memory_limit", "nofile"}
+    finally:
+        LOCAL.run(*compose, "down", "--volumes", doing="remove the containers")

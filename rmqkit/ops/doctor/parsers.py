@@ -709,15 +709,20 @@ class ServiceReader(ConfigSnapshot):
             mounts.append(_Mount(target, file, inline))
         return mounts
 
-    def add_from_command(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
-        """Add the broker or NameServer of a container that runs RocketMQ's own scripts, as in the official images."""
-        image = self.resolve(name, "@image", service.get("image")).value
-        mounts = self.mounts(name, service)
+    def command_of(self, name: str, words: Sequence[str], mounts: Sequence[_Mount]) -> _Command:
+        """Parse a container's command, or the mounted script that it runs."""
         command = _Command.parse([self.resolve(name, "@command", word).value for word in words])
         script = next((self.mounted_file(word, mounts) for word in words if word.endswith(".sh")), None)
         if script and not command.role:
             lines = (line for line in script.text.splitlines() if not line.lstrip().startswith("#"))
             command = _Command.parse(_split(" ; ".join(lines)))
+        return command
+
+    def add_from_command(self, name: str, service: Mapping[str, Any], words: Sequence[str]) -> None:
+        """Add the broker or NameServer of a container that runs RocketMQ's own scripts, as in the official images."""
+        image = self.resolve(name, "@image", service.get("image")).value
+        mounts = self.mounts(name, service)
+        command = self.command_of(name, words, mounts)
         role = command.role
         conf = self.mounted_file(command.options.get("conf", ""), mounts)
         if not role and _hides_its_program(image, words):

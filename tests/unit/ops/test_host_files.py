@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -135,3 +136,15 @@ def test_a_login_in_a_config_value_is_only_in_private_files(tmp_path: Path) -> N
     for name, text in content(tmp_path).items():
         private = "made-up" in text or name.endswith(".env")
         assert (tmp_path / name).stat().st_mode & 0o777 == (0o600 if private else 0o644), name
+
+
+def test_the_stores_script_does_not_take_over_the_files_of_another_user(tmp_path: Path) -> None:
+    store = tmp_path / "namesrv0"
+    store.mkdir()
+    (store / "theirs").touch()
+    plan = load_deployment(three_hosts().replace("memory: 8g", f"memory: 8g, store: {tmp_path}"), source="f")
+    script = deployment_files(plan)["a/create-stores.sh"]
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False, timeout=30)
+    assert result.returncode == 1
+    assert "but its process runs as user 21001" in result.stderr
+    assert store.stat().st_uid == tmp_path.stat().st_uid

@@ -17,7 +17,7 @@ _EXPORTS = {
     "client.group": ["Sql92"],
     "client.message": ["OutgoingMessage"],
     "client.outcomes": ["Acknowledged", "OutcomeUnknown", "Refused"],
-    "client.producer": ["PipelinedProducer", "Producer"],
+    "client.producer": ["Producer"],
     "client.pull": ["FIRST", "LAST", "StartPosition", "read_queue", "read_topic_from"],
     "client.transactions": ["Decision", "TransactionProducer"],
     "cluster.backends.docker": ["DockerBackend"],

@@ -8,7 +8,7 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
-from rmqkit.client.producer import PipelinedProducer, Producer
+from rmqkit.client.producer import Producer
 from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -43,7 +43,6 @@ __all__ = [
     "OffsetRecord",
     "OutcomeUnknown",
     "OutgoingMessage",
-    "PipelinedProducer",
     "Producer",
     "RandomFaults",
     "Refused",

@@ -11,7 +11,6 @@ import shlex
 import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -180,18 +179,6 @@ def build_saved_run(
         written_at=datetime.fromtimestamp(int(time.time()), tz=UTC).isoformat(),
         environment=environment(),
     )
-
-
-@contextmanager
-def reading_summary(part: str) -> Iterator[None]:
-    """Raise UsageError if the block finds invalid data in ``part`` of the summary."""
-    try:
-        yield
-    except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
-        reason = f"it has no {error}" if isinstance(error, KeyError) else str(error)
-        raise UsageError(
-            f"{SUMMARY}: {part} does not match format 1: {reason}", hint="use a file that rmqkit wrote"
-        ) from error
 
 
 _TITLES = {"drill": "Drill", "produce": "Load: produce", "consume": "Load: consume", "run": "Load: produce and consume"}

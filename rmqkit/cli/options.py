@@ -111,7 +111,7 @@ class ClusterOptions(NamespaceOptions):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutputOptions:
-    """Where the results of a run or a load go. They are checked first, because it may take an hour."""
+    """Where the results of a run go. They are checked first, because it may take an hour."""
 
     context: typer.Context
     history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None

@@ -1,4 +1,4 @@
-"""Send messages: to a given queue of a broker, or to the masters of a topic's route, singly or in a pipeline."""
+"""Send messages: to a given queue of a broker, or to the masters of a topic's route."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ import itertools
 import re
 import secrets
 import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Self
 
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.group import check_client_group
@@ -34,7 +32,6 @@ from rmqkit.protocol.bodies import TopicRoute
 from rmqkit.protocol.codes import ResponseCode, response_name
 from rmqkit.protocol.frames import Command, Request
 from rmqkit.protocol.messages import SendHeader, SendRequest, encode_batch, java_hash
-from rmqkit.transport.channel import Channel, Ticket, read_any
 from rmqkit.transport.pool import ChannelPool
 
 
@@ -541,167 +538,3 @@ def merge_outcomes(outcomes: Sequence[SendOutcome], *, latency_ms: float) -> Sen
         (outcome for outcome in reversed(outcomes) if isinstance(outcome, OutcomeUnknown)), outcomes[-1]
     )
     return replace(decisive, attempts=attempts, latency_ms=latency_ms)
-
-
-# -- Many messages in flight from one thread
-
-
-OnDone = Callable[[OutgoingMessage, SendOutcome], None]
-
-REQUESTS_PER_WRITE = 16
-"""Number of requests to one broker that are written with one system call, which dominates the cost of a small
-request."""
-
-_POLL_TIMEOUT_S = 0.005
-_BYTES_PER_WRITE = 65_536
-
-
-@dataclass(slots=True)
-class _Send:
-    """A message whose request is waiting to be written, or waiting for its answer."""
-
-    message: OutgoingMessage
-    on_done: OnDone | None
-    target: QueueTarget
-    request: SendRequest
-    started: float
-
-
-class PipelinedProducer:
-    """Sends without waiting for each answer, with at most ``window`` messages in flight. Not thread-safe.
-
-    There is no background thread. :meth:`submit` queues a message. ``on_done(message, outcome)`` is called once per
-    message, during a call of :meth:`submit`, :meth:`poll` or :meth:`flush`, or at the end of the ``with`` block, which
-    flushes. The callback must not use the producer. Outcomes are reported in the order of the answers. A message that
-    is refused without a request, for example because there is no leader, does not wait for earlier ones. An exception
-    from ``on_done`` is raised by the call in which it ran, and the next call reports the remaining outcomes.
-
-    Messages may be stored in any order, even those with the same sharding key: a broker handles requests in flight with
-    several threads (sendMessageThreadPoolNums). Use a :class:`~rmqkit.client.producer.Producer` if the order matters.
-
-    Up to ``gather`` requests to one broker are collected and written together, at the latest when the window is full or
-    :meth:`poll` or :meth:`flush` is called. If you submit slowly, call :meth:`poll` in between; it can also wait.
-
-    Latency is measured from :meth:`submit`. If there is no answer within ``timeout_s`` after writing, the outcome is
-    unknown. If the connection is lost, the outcome is unknown for requests that were written to it, and refused for the
-    others. Nothing is sent twice. After a failure, the next :meth:`submit` asks for the route again.
-    """
-
-    def __init__(
-        self,
-        pool: ChannelPool,
-        nameservers: Sequence[str],
-        *,
-        window: int = 256,
-        gather: int = REQUESTS_PER_WRITE,
-        producer_group: str = "rmqkit_producer",
-        timeout_s: float = 3.0,
-        compress_over: int | None = COMPRESS_OVER_BYTES,
-    ) -> None:
-        for name, value in (("window", window), ("gather", gather)):
-            if value < 1:
-                raise UsageError(f"{name} is {value}", hint="give 1 or more")
-        self._pool = pool
-        self._window = window
-        self._gather = min(gather, window)
-        self._timeout_s = timeout_s
-        self._compress_over = compress_over
-        self._selector = QueueSelector(pool, nameservers, producer_group=producer_group, timeout_s=timeout_s)
-        self._unwritten: dict[str, list[_Send]] = {}  # to be written, by address
-        self._in_flight: dict[Ticket, _Send] = {}  # the oldest first
-        self._channels: set[Channel] = set()
-        self._ended: deque[Ticket] = deque()
-        self._outcomes: deque[tuple[OutgoingMessage, OnDone | None, SendOutcome]] = deque()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.flush()
-
-    @property
-    def in_flight(self) -> int:
-        """Number of messages whose outcome was not reported yet."""
-        return sum(map(len, self._unwritten.values())) + len(self._in_flight) + len(self._outcomes)
-
-    def submit(self, message: OutgoingMessage, *, on_done: OnDone | None = None, queue_id: int | None = None) -> None:
-        """Queue a message for sending. Waits while the window is full.
-
-        Cluster problems are reported as outcomes. Raises :class:`UsageError` on misuse.
-        """
-        while self.in_flight >= self._window:
-            self._write_all()
-            self._report(_POLL_TIMEOUT_S)
-        target = self._selector.choose(message, queue_id)
-        if isinstance(target, Refused):
-            self._outcomes.append((message, on_done, self._selector.record_outcome(message.topic, target)))
-            self._report(0.0)
-            return
-        send = _Send(message, on_done, target, build_request(target, message, self._compress_over), time.perf_counter())
-        sends = self._unwritten.setdefault(target.address, [])
-        sends.append(send)
-        if len(sends) >= self._gather or len(message.body) * len(sends) >= _BYTES_PER_WRITE:
-            self._write_all()
-            self._report(0.0)
-
-    def poll(self, timeout_s: float = 0.0) -> int:
-        """Write the collected requests and report outcomes that arrive within ``timeout_s`` seconds.
-
-        Returns the number of messages still in flight, as soon as there was an outcome or nothing is in flight.
-        """
-        end = time.monotonic() + timeout_s
-        before = self.in_flight
-        self._write_all()
-        while True:
-            self._report(max(min(end - time.monotonic(), _POLL_TIMEOUT_S * 10), 0.0))
-            left = self.in_flight
-            if left < before or not left or time.monotonic() >= end:
-                return left
-
-    def flush(self) -> None:
-        """Write the collected requests and wait for all outcomes, up to ``timeout_s`` seconds for each message."""
-        while self.in_flight:
-            self._write_all()
-            self._report(_POLL_TIMEOUT_S)
-
-    def _write_all(self) -> None:
-        while self._unwritten:
-            address, sends = self._unwritten.popitem()
-            try:
-                tickets = self._pool.begin(
-                    address, [send.request for send in sends], timeout_s=self._timeout_s, done=self._ended.append
-                )
-            except RmqkitError as error:
-                for send in sends:
-                    self._end(send, error)
-            else:
-                self._in_flight.update(zip(tickets, sends, strict=True))
-                self._channels.add(tickets[0].channel)
-
-    def _report(self, wait_s: float) -> None:
-        """Report outcomes. If no answer has arrived yet, wait up to ``wait_s`` seconds for one."""
-        if self._in_flight and not self._ended:
-            self._channels = {channel for channel in self._channels if channel.is_waiting}
-            read_any(self._channels, timeout_s=wait_s)
-        while self._ended:
-            self._take(self._ended.popleft())
-        while self._in_flight and (oldest := next(iter(self._in_flight))).deadline <= time.monotonic():
-            self._take(oldest)  # finds an answer that arrived while the caller was busy
-        while self._outcomes:
-            message, on_done, outcome = self._outcomes.popleft()
-            if on_done is not None:
-                on_done(message, outcome)
-
-    def _take(self, ticket: Ticket) -> None:
-        send = self._in_flight.pop(ticket, None)
-        if send is None:  # its answer arrived after its deadline
-            return
-        try:
-            self._end(send, ticket.answer())
-        except RmqkitError as error:
-            self._end(send, error)
-
-    def _end(self, send: _Send, answer: Command | RmqkitError) -> None:
-        latency_ms = (time.perf_counter() - send.started) * 1000
-        (outcome,) = classify_outcomes(send.target, [send.message.message_id], answer, latency_ms)
-        self._outcomes.append((send.message, send.on_done, self._selector.record_outcome(send.message.topic, outcome)))

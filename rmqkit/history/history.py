@@ -6,7 +6,7 @@ Times are nanoseconds of the machine's monotonic clock (``time.monotonic_ns()``)
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
@@ -393,10 +393,6 @@ class History:
     def add_send(self, record: SendRecord) -> None:
         """Record a finished send."""
         self._sends.append(record)
-
-    def add_sends(self, rows: Iterable[tuple[Any, ...]]) -> None:
-        """Record many finished sends, which is faster than one by one. A row has all fields of :class:`SendRecord`."""
-        self._sends.extend(rows)
 
     def add_receive(self, record: ReceiveRecord) -> None:
         """Record a message that a consumer received."""

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple, Protocol, Self, TypeVar
 from rmqkit.client.consumer import GroupConsumer, QueueLag
 from rmqkit.client.message import MessageQueue, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
-from rmqkit.client.producer import OnDone, PipelinedProducer, Producer
-from rmqkit.drivers import BUILT_IN, DriverProducer
+from rmqkit.client.producer import Producer
+from rmqkit.drivers import BUILT_IN
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History
 from rmqkit.load.plan import END_TOLERANCE_S, Backoff, Pacer, ReceivePlan, SendPlan
@@ -292,34 +292,8 @@ def _by_number(queue: str) -> tuple[str, int]:
 # -- Sending
 
 
-class Sender:
-    """Sends the messages of one thread, and waits for their outcomes."""
-
-    def __init__(self, send: Callable[[Sequence[OutgoingMessage]], Iterable[SendOutcome]]) -> None:
-        self._send = send
-
-    def send(self, messages: Sequence[OutgoingMessage], on_done: OnDone) -> None:
-        """Send the messages. ``on_done`` is called for each of them, during this or a later call of the sender."""
-        for message, outcome in zip(messages, self._send(messages), strict=True):
-            on_done(message, outcome)
-
-    def poll(self, timeout_s: float) -> int:  # noqa: ARG002 - for senders that do not wait for each answer
-        """Handle answers for up to ``timeout_s`` and return how many sends are pending; return at once if none are."""
-        return 0
-
-
-class WindowSender(Sender):
-    """Keeps several sends pending at once. Sending another message blocks while the window is full."""
-
-    def __init__(self, pipeline: PipelinedProducer) -> None:
-        self._pipeline = pipeline
-
-    def send(self, messages: Sequence[OutgoingMessage], on_done: OnDone) -> None:
-        for message in messages:
-            self._pipeline.submit(message, on_done=on_done)
-
-    def poll(self, timeout_s: float) -> int:
-        return self._pipeline.poll(timeout_s)
+Sender = Callable[[Sequence[OutgoingMessage]], Iterable[SendOutcome]]
+"""Sends the messages of one request, and returns the outcome of each."""
 
 
 @contextmanager
@@ -334,21 +308,14 @@ def open_built_in_sender(
     """Open a sender of the built-in client. Each thread has its own route and connections, as separate services do.
 
     With ``shared``, the threads share these connections, as in a service with one producer. A broker then
-    handles more sends per second, because one packet carries several. Pipelined senders (``plan.window``) always have
-    their own connections, since one sender fills a connection.
+    handles more sends per second, because one packet carries several.
     """
-    with nullcontext(shared) if shared and not plan.window else ChannelPool(security=security) as pool:
+    with nullcontext(shared) if shared else ChannelPool(security=security) as pool:
         # Compression would change the message size that the user asked for.
-        if plan.window:
-            with PipelinedProducer(
-                pool, nameservers, window=plan.window, timeout_s=plan.timeout_s, compress_over=None
-            ) as pipeline:
-                yield WindowSender(pipeline)
-        else:
-            producer = Producer(
-                pool, nameservers, timeout_s=plan.timeout_s, compress_over=None, check_support=check_support
-            )
-            yield Sender(producer.send_batch if plan.batch > 1 else partial(map, producer.send_message))
+        producer = Producer(
+            pool, nameservers, timeout_s=plan.timeout_s, compress_over=None, check_support=check_support
+        )
+        yield producer.send_batch if plan.batch > 1 else partial(map, producer.send_message)
 
 
 @contextmanager
@@ -365,7 +332,7 @@ def open_new_client_sender(
             producer = Producer(pool, nameservers, timeout_s=plan.timeout_s, compress_over=None)
             return producer.send_message(message)
 
-        yield Sender(partial(map, first_send))
+        yield partial(map, first_send)
 
 
 MIN_RETRY_INTERVAL_S = 0.005
@@ -374,8 +341,6 @@ MIN_RETRY_INTERVAL_S = 0.005
 A port that nothing listens on refuses a connection within microseconds. Ten threads that retry at once would take
 processor time from the brokers whose election they measure, and 5 ms is shorter than any outage.
 """
-
-_SENDER_POLL_TIMEOUT_S = 0.05
 
 
 class Worker:
@@ -402,15 +367,15 @@ class Worker:
         self._number = number
         self._body = body
         self._record = record
-        self._backoff = Backoff(f"{plan.seed}/{number}")
-        interval_s = plan.senders * plan.batch / plan.rate if plan.rate else 0.0
-        first_s = start_ns / 1e9 + interval_s * number / plan.senders
+        self._backoff = Backoff(str(number))
+        interval_s = plan.threads * plan.batch / plan.rate if plan.rate else 0.0
+        first_s = start_ns / 1e9 + interval_s * number / plan.threads
         self._pace = Pacer(first_s, interval_s=interval_s, catch_up=catch_up)
         self._limit = plan.share(number)
         self._sequence = 0
         self._end_s = math.inf if plan.duration_s is None else start_ns / 1e9 + plan.duration_s
         self._backoff_from_s = self._backoff_until_s = 0.0
-        self._failed_s: float | None = None
+        self._retry_at_s = 0.0
         self.backed_off_s = 0.0
         """How long the worker waited because of flow control."""
 
@@ -420,24 +385,19 @@ class Worker:
         return overdue if self._limit is None else min(overdue, self._limit - self._sequence)
 
     def run(self, sender_context: AbstractContextManager[Sender], stop: threading.Event) -> None:
-        """Send the messages. Returns when every send has an outcome: leaving ``sender_context`` waits for that."""
+        """Send the messages. Returns when every send has an outcome."""
         with sender_context as sender:
-            while self._sequence != self._limit and self._wait_turn(sender, stop):
+            while self._sequence != self._limit and self._wait_turn(stop):
                 self._send_next(sender)
 
-    def _wait_turn(self, sender: Sender, stop: threading.Event) -> bool:
+    def _wait_turn(self, stop: threading.Event) -> bool:
         """Wait until the next message is due; return False if there is no next message."""
-        while True:
-            now_s = time.monotonic()
-            at_s = max(now_s + self._pace.left_s(now_s), self._backoff_until_s)
-            if self._failed_s is not None:
-                at_s, self._failed_s = max(at_s, self._failed_s + MIN_RETRY_INTERVAL_S), None
-            has_next = _wait(sender, stop, min(at_s, self._end_s)) and at_s < self._end_s - END_TOLERANCE_S
-            if not has_next or at_s >= self._backoff_until_s:  # else flow control began meanwhile
-                break
+        now_s = time.monotonic()
+        at_s = max(now_s + self._pace.left_s(now_s), self._backoff_until_s, self._retry_at_s)
+        is_stopped = stop.wait(max(0.0, min(at_s, self._end_s) - now_s))
         self.backed_off_s += max(0.0, min(time.monotonic(), self._backoff_until_s) - self._backoff_from_s)
         self._backoff_from_s = self._backoff_until_s
-        return has_next
+        return not is_stopped and at_s < self._end_s - END_TOLERANCE_S
 
     def _send_next(self, sender: Sender) -> None:
         first, plan = self._sequence, self._plan
@@ -448,7 +408,8 @@ class Worker:
         ]
         start_ns = time.monotonic_ns()
         due_ns = min(int(self._pace.record_send(start_ns / 1e9) * 1e9), start_ns)
-        sender.send(messages, partial(self._on_done, due_ns, start_ns))
+        for message, outcome in zip(messages, sender(messages), strict=True):
+            self._on_done(due_ns, start_ns, message, outcome)
 
     def _on_done(self, due_ns: int, start_ns: int, message: OutgoingMessage, outcome: SendOutcome) -> None:
         status = classify_send(outcome)
@@ -456,21 +417,11 @@ class Worker:
         if status is SendStatus.ACKNOWLEDGED:
             self._backoff.reset()
         elif status is not SendStatus.FLOW_CONTROL:
-            self._failed_s = None if self._plan.rate else start_ns / 1e9
-        elif start_ns / 1e9 >= self._backoff_until_s:  # later answers of the same burst do not extend the wait
+            if not self._plan.rate:
+                self._retry_at_s = start_ns / 1e9 + MIN_RETRY_INTERVAL_S
+        elif start_ns / 1e9 >= self._backoff_until_s:  # later answers of the same batch do not extend the wait
             self._backoff_from_s = time.monotonic()
             self._backoff_until_s = self._backoff_from_s + self._backoff.next_wait_s()
-
-
-def _wait(sender: Sender, stop: threading.Event, until_s: float) -> bool:
-    """Wait until ``until_s`` while handling answers; return False if the worker was stopped."""
-    while not stop.is_set():
-        left_s = until_s - time.monotonic()
-        if left_s <= 0:
-            return True
-        if not sender.poll(min(left_s, _SENDER_POLL_TIMEOUT_S)):
-            return not stop.wait(max(0.0, until_s - time.monotonic()))
-    return False
 
 
 def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
@@ -479,11 +430,7 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 
 
 class WorkerPool(Closing):
-    """All senders of ``plan``. Call :meth:`start`, :meth:`take` until :attr:`running` is false, and :meth:`finish`.
-
-    ``producers`` are the producers of all drivers except the built-in one. All threads of a driver share its producer,
-    as they do in a service.
-    """
+    """All senders of ``plan``. Call :meth:`start`, :meth:`take` while :attr:`running`, and :meth:`finish`."""
 
     def __init__(
         self,
@@ -491,23 +438,19 @@ class WorkerPool(Closing):
         plan: SendPlan,
         nameservers: Sequence[str],
         *,
-        producers: Mapping[str, DriverProducer] | None = None,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
         self._run = run
         self.plan = plan
         self._nameservers = nameservers
-        self._producers = producers or {}
         self._pool = ChannelPool(security=security)
         self._sends: list[SendRow] = []
-        self._threads = ThreadGroup(self._work, range(plan.senders), name="rmqkit-load")
+        self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load")
         self._workers: list[Worker] = []
         self.cpu_s = 0.0
         """The processor time of this process from :meth:`start` to :meth:`finish`."""
         self._stopped_ns = 0
-        # Clients of other drivers retry by themselves, with their own time limits.
-        other_drivers_s = 60 if set(plan.drivers) - {BUILT_IN} else 0
-        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s) + other_drivers_s
+        self.longest_end_s = longest_end_s(nameservers, plan.timeout_s)
         """How long the senders may take to end after :meth:`stop`."""
 
     def start(self, start_ns: int) -> None:
@@ -515,7 +458,7 @@ class WorkerPool(Closing):
         body, record = self.plan.body, self._sends.append
         self._workers = [
             Worker(self._run, self.plan, number, start_ns=start_ns, body=body, record=record)
-            for number in range(self.plan.senders)
+            for number in range(self.plan.threads)
         ]
         self.cpu_s = -time.process_time()
         self._threads.start()
@@ -563,12 +506,7 @@ class WorkerPool(Closing):
         return sum(worker.backed_off_s for worker in self._workers)
 
     def _work(self, number: int, stop: threading.Event) -> None:
-        producer = self._producers.get(self.plan.driver_of(number))
-        if producer is not None:
-            self._workers[number].run(nullcontext(Sender(partial(map, producer.send))), stop)
-        else:
-            sender = open_built_in_sender(self._nameservers, self.plan, shared=self._pool, security=self._pool.security)
-            self._workers[number].run(sender, stop)
+        self._workers[number].run(open_built_in_sender(self._nameservers, self.plan, shared=self._pool), stop)
 
 
 # -- Steady traffic during a test

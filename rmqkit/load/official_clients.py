@@ -79,7 +79,7 @@ class _OfficialClients(Clients):
 
     def sender(self, workload: Workload) -> AbstractContextManager[Sender]:
         send = partial(self._producer.send, timeout_s=self._timeout_s)
-        return nullcontext(Sender(self._producer.send_batch if workload.batch > 1 else partial(map, send)))
+        return nullcontext(self._producer.send_batch if workload.batch > 1 else partial(map, send))
 
     @contextmanager
     def transactions(self, workload: Workload, check: Callable[..., Decision]) -> Iterator[Any]:

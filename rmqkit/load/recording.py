@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
@@ -31,7 +31,7 @@ from rmqkit.history import (
     ReceiveRecord,
     SendRecord,
 )
-from rmqkit.load.plan import ReceivePlan, SendPlan
+from rmqkit.load.plan import ReceivePlan
 from rmqkit.protocol.bodies import QueueRange
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
@@ -106,26 +106,6 @@ class ReceivedRow(NamedTuple):
 
 HIDDEN_ATTEMPTS = 5
 """How many times librocketmq may have stored a message: it retries by itself and does not report it."""
-
-
-def record_sends(
-    history: History, plan: SendPlan, rows: Sequence[SendRow], *, hidden_retries: Collection[str] = ()
-) -> None:
-    """Append finished sends to the history. Their ``start_ns`` is when the request began, not when it was due.
-
-    ``hidden_retries`` are the drivers whose clients retry without reporting it.
-    """
-    workers = {row.worker for row in rows}
-    senders = {worker: f"{plan.driver_of(worker)}/{worker % plan.threads}" for worker in workers}
-    attempts = {worker: HIDDEN_ATTEMPTS if plan.driver_of(worker) in hidden_retries else 1 for worker in workers}
-
-    def fields(row: SendRow) -> tuple[Any, ...]:
-        worker, message_id, _, start_ns, end_ns, _, outcome = row
-        sender, count = senders[worker], len(outcome.attempts) or attempts[worker]
-        details = sender, count, "", 0, "", _log_position(outcome)
-        return message_id, plan.topic, start_ns, end_ns, *_outcome_fields(outcome), *details
-
-    history.add_sends(map(fields, rows))  # tuples are faster than records
 
 
 def record_received(history: History, plan: ReceivePlan, rows: Sequence[ReceivedRow]) -> None:

@@ -180,7 +180,7 @@ class Workload:
             return outcomes
 
         with self.clients.sender(self) as sender:
-            yield Sender(send)
+            yield send
 
     def open_member(self) -> AbstractContextManager[Member]:
         """Open a member of the consumer group."""
@@ -319,7 +319,7 @@ class Transaction(Workload):
 
     @contextmanager
     def open_sender(self, name: str) -> Iterator[Sender]:
-        yield Sender(partial(map, partial(self._send, name)))
+        yield partial(map, partial(self._send, name))
 
     def _send(self, sender: str, message: OutgoingMessage) -> SendOutcome:
         start_ns = time.monotonic_ns()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -12,7 +12,6 @@ import numpy as np
 import numpy.typing as npt
 from duckdb import DuckDBPyConnection
 
-from rmqkit.artifacts.run_folder import reading_summary
 from rmqkit.checks import Timeline, fault_intervals, outages, timelines
 from rmqkit.history import Event, History, open_database
 from rmqkit.history.history import FIRST_ACK, FIRST_CONSUMED, LAST_ACK
@@ -213,8 +212,7 @@ class Analysis:
     first. ``lag`` has the number of acknowledged messages that each consumer group had not received yet.
     """
 
-    def __init__(self, history: History, summary: Mapping[str, Any]) -> None:
-        self._summary = summary
+    def __init__(self, history: History) -> None:
         self.timelines = timelines(history)
         harmless = {timeline.injected_ns for timeline in self.timelines if is_without_outage(timeline)}
         self.outages = tuple(outage for outage in outages(history) if outage.injected_ns not in harmless)
@@ -267,22 +265,7 @@ class Analysis:
             name: quantile_over_time(edges_s, ended_s, latency_ms, share)
             for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
         }
-        # If no message was sent late, both are nearly the same, and one line is enough.
-        due = self._p99_since_due(edges_s)
-        return edges_s, rows | ({"p99 since due": due} if np.any(due > 1.1 * rows["p99"]) else {})
-
-    def _p99_since_due(self, edges_s: Floats) -> Floats:
-        """Return the p99 latency since each message was due, as measured by the load: the worst second of each step."""
-        worst = np.full(len(edges_s) - 1, np.nan)
-        windows, start_ns = self._summary.get("per_second"), self._summary.get("start_ns")
-        if windows and isinstance(start_ns, int):
-            with reading_summary("per_second"):
-                for window in windows:
-                    if window["latency"]["count"]:
-                        middle_s = self.at_s(start_ns) + window["second"] + 0.5
-                        step = np.clip(np.searchsorted(edges_s, middle_s, side="right") - 1, 0, len(worst) - 1)
-                        worst[step] = np.fmax(worst[step], window["latency"]["p99_ms"])
-        return worst
+        return edges_s, rows
 
     def closeups(self) -> Iterator[tuple[int, float, float]]:
         """Return the numbers of the first faults, and the time around each, if the whole run is too long to show it."""

@@ -236,8 +236,6 @@ def figures(run: Analysis) -> Iterator[FigureBlock]:
     if run.acked.any():
         yield _latency(run)
         yield _latency_cdf(run)
-    if len(run.drivers) > 1 and run.outages:
-        yield _outages(run)
     if run.errors:
         yield _errors(run)
     if run.lag:
@@ -359,8 +357,6 @@ def _latency(run: Analysis) -> FigureBlock:
     _show_times(axes.yaxis)
     legend(axes)
     note = "The time from request to answer, on a logarithmic scale. Only acknowledged sends are included."
-    if "p99 since due" in curves:
-        note += " “Since due” starts when a send was scheduled, so it includes waiting for earlier sends."
     table = _distributions({part.name: run.latency_ms[part.ended & run.acked] for part in run.parts()})
     return FigureBlock("latency", "Latency over time", note + _shading_note(run), table, figure)
 
@@ -434,28 +430,6 @@ OUTAGE_NOTE = (
 
 def _unbounded_reason(outage: Outage) -> str:
     return "not back" if outage.first_ack_ns is None else "no service before"
-
-
-def _outages(run: Analysis) -> FigureBlock:
-    """Draw the bounds of each outage as bars, with a line at the gap between two acknowledgements."""
-    starts = [fault.start_s for fault in run.faults]
-    names = [
-        (sanitize_text(outage.sender, 18) or UNNAMED)
-        + (f" · {starts.index(run.at_s(outage.injected_ns)) + 1}" if len(starts) > 1 else "")
-        for outage in run.outages
-    ]
-    figure, axes = row_panel("Time without service", names)
-    places = range(len(run.outages))
-    gaps = [outage.gap_s for outage in run.outages]
-    most = [outage.gap_s if outage.upper_s is None else outage.upper_s for outage in run.outages]
-    axes.barh(places, [outage.lower_s for outage in run.outages], height=0.5, color=series_colour(0), label="at least")
-    axes.barh(places, most, height=0.5, color=series_colour(0), alpha=0.35, label="at most")
-    axes.vlines(gaps, [at - 0.36 for at in places], [at + 0.36 for at in places], color=colour("ink"), label="gap seen")
-    for place, outage in enumerate(run.outages):
-        if outage.upper_s is None:
-            axes.text(outage.gap_s, place, f" ▸ {_unbounded_reason(outage)}", va="center", size=8, color=colour("edge"))
-    legend(axes)
-    return FigureBlock("outages", "Outage as each driver saw it", OUTAGE_NOTE, outage_table(run), figure)
 
 
 def _errors(run: Analysis) -> FigureBlock:

@@ -11,7 +11,7 @@ from typing import Any
 from jinja2 import Environment, FileSystemLoader, StrictUndefined, select_autoescape
 from markupsafe import Markup
 
-from rmqkit.artifacts.run_folder import SavedRun, reading_summary
+from rmqkit.artifacts.run_folder import SavedRun
 from rmqkit.checks import Verdict
 from rmqkit.report.analysis import (
     NO_VALUE,
@@ -62,7 +62,7 @@ def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
 def facts(saved: SavedRun, run: Analysis) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Return facts about the run, the cluster, the options and the machine, each with a heading."""
     summary = saved.summary
-    names = {"run_id": "id", "topic": "topic", "seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
+    names = {"seed": "seed", "started_at": "started (UTC)", "ended_by": "ended by"}
     about = {label: _format_value(summary[key]) for key, label in names.items() if summary.get(key) not in (None, "")}
     if isinstance(summary.get("duration_s"), int | float):
         about["lasted"] = format_seconds(summary["duration_s"], 1)
@@ -108,82 +108,12 @@ def phases_table(run: Analysis) -> TextTable | None:
     return TextTable(["", *(["fault"] if several else []), *names], rows, text_columns=3 if several else 2)
 
 
-def _microseconds(value: float | None) -> str:
-    # If senders and consumers share a process, their processor time cannot be told apart.
-    return "unknown: senders ran in the same process" if value is None else f"{value:.1f} µs"
-
-
-def _lag(lag: Mapping[str, int]) -> str:
-    left = ", ".join(f"{name}: {format_count(number)}" for name, number in lag.items() if number)
-    return left or f"none in {len(lag)} queues"
-
-
-SENDERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
-    "body_bytes": ("body size in bytes", format_count),
-    "unsent": ("due but never sent", format_count),
-    "backed_off_s": ("waited for flow control, all threads", format_seconds),
-    "cpu_us_per_message": ("CPU time per message", _microseconds),
-}
-CONSUMERS: Mapping[str, tuple[str, Callable[[Any], str]]] = {
-    "consumer_group": ("consumer group", str),
-    "members": ("members", format_count),
-    "received": ("received", format_count),
-    "unique": ("of this run, each once", format_count),
-    "redelivered": ("more than once", format_count),
-    "missing": ("acknowledged and never received", format_count),
-    "received_per_s": ("received per second", format_rate),
-    "drained": ("drained", _format_value),
-    "lag": ("lag left", _lag),
-    "cpu_us_per_message": ("CPU time per message", _microseconds),
-}
-"""The label of each value of the summary, and how it is shown."""
-
-
-def load_tables(summary: Mapping[str, Any]) -> Iterator[TextTable]:
-    """Return tables with the load's own numbers: sends and latencies of each driver, senders, and consumers."""
-    produced, consumed = summary.get("produced"), summary.get("consumed")
-    if isinstance(produced, Mapping):
-        with reading_summary("produced"):
-            drivers = list(produced.get("drivers") or [])
-            everything = [produced["traffic"], *(drivers if len(drivers) > 1 else [])]
-            numbers = ("threads", "sent", "acknowledged", "refused", "unknown", "flow_control", "unknown_busy")
-            sends = [
-                [
-                    str(traffic["driver"]),
-                    *(format_count(traffic.get(name)) for name in numbers),
-                    format_rate(traffic["acked_per_s"]),
-                    format_seconds(traffic["outage_s"]),
-                ]
-                for traffic in everything
-            ]
-            times = ("mean_ms", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms")
-            latencies = [
-                [str(traffic["driver"]), since, *(format_milliseconds(traffic[kind][name]) for name in times)]
-                for traffic in everything
-                for kind, since in (("latency", "when it was due"), ("service_time", "the request"))
-            ]
-            facts = [(label, show(produced[name])) for name, (label, show) in SENDERS.items()]
-        columns = ["driver", *(name.replace("_", " ") for name in numbers), "per second", "longest gap"]
-        caption = "Counted by the load. Refused sends include flow control; unknown sends include busy brokers"
-        yield TextTable(columns, sends, caption=caption)
-        columns = ["driver", "from", "mean", "p50", "p90", "p99", "p99.9", "max"]
-        yield TextTable(columns, latencies, text_columns=2, caption="Latency of acknowledged sends, to three digits")
-        yield TextTable(["", ""], facts, caption="Senders")
-    if isinstance(consumed, Mapping):
-        with reading_summary("consumed"):
-            facts = [(label, show(consumed[name])) for name, (label, show) in CONSUMERS.items()]
-        yield TextTable(["", ""], facts, caption="Consumers")
-
-
 TEMPLATE_FOLDER = Path(__file__).parent
 
 
 def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[str, bytes]:
-    """Create the page and its figures. Returns the content of each file by name.
-
-    Raises UsageError if the summary is invalid.
-    """
-    run = Analysis(saved.history, saved.summary)
+    """Create the page and its figures. Returns the content of each file by name."""
+    run = Analysis(saved.history)
     files: dict[str, bytes] = {}
     drawings = []
     with fixed_settings():
@@ -210,10 +140,8 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         notes=saved.notes,
         phases=phases_table(run),
         figures=drawings,
-        # With several drivers, there is a figure of the outages, which has this table.
-        outages=outage_table(run) if run.outages and len(run.drivers) == 1 else None,
+        outages=outage_table(run) if run.outages else None,
         outage_note=OUTAGE_NOTE,
-        load=list(load_tables(saved.summary)),
     )
     return files | {"index.html": html.encode(errors="backslashreplace")}
 

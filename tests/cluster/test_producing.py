@@ -16,7 +16,7 @@ from audits import held_by_every_replica
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
-from rmqkit.client.producer import PipelinedProducer, Producer, QueueTarget, send_batch_to
+from rmqkit.client.producer import Producer, QueueTarget, send_batch_to
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_topic, wait_topic_everywhere
@@ -239,25 +239,6 @@ def test_a_oneway_message_arrives_and_is_never_reported_as_acknowledged(
     assert found.items() <= ids.items()
 
 
-def test_pipelined_messages_each_get_one_outcome_and_a_position(healthy_cluster: Cluster, topic: str) -> None:
-    outcomes: dict[str, list[SendOutcome]] = {}
-    with PipelinedProducer(healthy_cluster.pool, healthy_cluster.nameservers, window=32) as pipeline:
-        for number in range(1000):
-            pipeline.submit(
-                OutgoingMessage(topic, f"{number}".encode()),
-                on_done=lambda message, outcome: outcomes.setdefault(message.message_id, []).append(outcome),
-            )
-    assert {len(results) for results in outcomes.values()} == {1}
-    assert len(outcomes) == 1000
-    acknowledged = [results[0] for results in outcomes.values() if isinstance(results[0], Acknowledged)]
-    others = [results[0] for results in outcomes.values() if not isinstance(results[0], Acknowledged)]
-    # A busy machine may shed load. Any other error is a failure.
-    assert all(not isinstance(failure, Acknowledged) and failure.is_flow_control for failure in others), others[:3]
-    assert len(acknowledged) > 100
-    held = held_by_every_replica(healthy_cluster, topic)
-    assert_receipts_match_replicas(acknowledged, held)
-
-
 class Traffic:
     """Sends from a thread until stopped, for at most 90 s, and records every outcome."""
 
@@ -293,12 +274,13 @@ class Traffic:
 
     def _send(self) -> None:
         end = time.monotonic() + 90
-        with PipelinedProducer(self._cluster.pool, self._cluster.nameservers, window=64, timeout_s=2.0) as pipeline:
-            while time.monotonic() < end and not self._stopping.is_set():
-                if self.done and isinstance(self.done[-1][1], Refused):
-                    self._stopping.wait(0.005)  # paces the sender during the outage, when rejections return instantly
-                self.submitted += 1
-                pipeline.submit(OutgoingMessage(self._topic, b"x" * 100), on_done=lambda m, o: self.done.append((m, o)))
+        producer = Producer(self._cluster.pool, self._cluster.nameservers, timeout_s=2.0)
+        while time.monotonic() < end and not self._stopping.is_set():
+            if self.done and isinstance(self.done[-1][1], Refused):
+                self._stopping.wait(0.005)  # paces the sender during the outage, when rejections return instantly
+            message = OutgoingMessage(self._topic, b"x" * 100)
+            self.submitted += 1
+            self.done.append((message, producer.send_message(message)))
 
 
 class Batches(Traffic):
@@ -316,9 +298,7 @@ class Batches(Traffic):
 
 @pytest.mark.failover
 @pytest.mark.kills_broker
-def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
-    healthy_cluster: Cluster, topic: str
-) -> None:
+def test_acknowledged_single_and_batched_messages_survive_a_killed_leader(healthy_cluster: Cluster, topic: str) -> None:
     kinds = [Traffic, Batches] if broker_can_batch(healthy_cluster) else [Traffic]
     with ExitStack() as killed, ExitStack() as block:
         traffics = [block.enter_context(kind(healthy_cluster, topic)) for kind in kinds]
@@ -334,7 +314,7 @@ def test_acknowledged_pipelined_and_batched_messages_survive_a_killed_leader(
         assert_receipts_match_replicas(traffic.of(Acknowledged), held)  # each one is at the position in its receipt
         stored_refusals = [outcome for outcome in traffic.of(Refused) if outcome.message_id in held]
         assert stored_refusals == [], "called refused, but stored"
-    assert traffics[0].of(OutcomeUnknown), "nothing was under way when the leader died: was it killed?"
+    assert traffics[0].of(Refused), "every send succeeded: was the leader killed?"
 
 
 def test_a_mistyped_topic_error_explains_how_to_create_it(rmq_producer: RmqProducer) -> None:

@@ -166,7 +166,7 @@ def test_sends_that_wait_too_long(cluster: Cluster, topic: str, capsys: pytest.C
         topic,
         "--count",
         "3000",
-        "--window",
+        "--threads",
         "50",
     ]
 

@@ -16,7 +16,7 @@ from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Kill, Pause, Schedule, Step
 from rmqkit.fixtures.failure import locate_lost, read_after_failure
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.history import History, Outcome, SendRecord, load_history
+from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.start import new_cluster, run_plan
 
@@ -90,10 +90,9 @@ def test_fixtures_locate_and_load_tell_two_groups_apart(tmp_path: Path) -> None:
         assert lost.of(MessageState.DATA_LOSS) == ("never-stored",)
         assert [view.peer for view in lost.places[0].views] == ["RaftNode01/n0"]
 
-        rmqkit(tmp_path, f"load run --namesrv {cluster.namesrv_addr} --topic orders --rate 50 --duration 2 --history h")
-    load = load_history(tmp_path / "h")
-    assert {record.broker_group for record in load.offsets()} == set(GROUPS)
-    assert not judge(load, Thresholds(ordered=True)).violations
+        load = rmqkit(tmp_path, f"load run --namesrv {cluster.namesrv_addr} --topic orders --rate 50 --duration 2")
+    assert {queue.partition("/")[0] for queue in load["consumed"]["lag"]} == set(GROUPS)
+    assert load["consumed"]["missing"] == 0
 
 
 def test_a_run_waits_until_its_workload_has_reached_each_group(tmp_path: Path) -> None:

@@ -99,7 +99,6 @@ def test_a_kept_cluster_is_preferred_to_clusters_of_running_tests(
         (["down", "--all"], "", EXIT_INTERRUPTED, 1),
         (["down", "--all"], "y", EXIT_OK, 0),
         (["kill-leader"], "n", EXIT_INTERRUPTED, 1),
-        (["load", "run", "--kill-leader-at", "5"], "n", EXIT_INTERRUPTED, 1),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else None,
 )

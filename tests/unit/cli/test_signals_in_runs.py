@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 from fake_runs import FAILED, FakeRuns, raising
 from interrupts import EACH_SIGNAL, interrupt_before
-from loopback_cluster import LoopbackCluster
 
 from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_USAGE
@@ -88,47 +87,17 @@ def test_a_run_under_nohup_survives_its_terminal(run_rmqkit: RunRmqkit, monkeypa
     assert run_rmqkit("drill")[0] == EXIT_FAILED
 
 
-@EACH_SIGNAL
-@pytest.mark.parametrize(
-    ("target", "times", "is_complete"),
-    [
-        ("rmqkit.load.runner.Load._finish", 1, True),
-        ("rmqkit.load.runner.Load._finish", 3, False),
-        ("rmqkit.history.history.History.write", 1, True),
-        ("rmqkit.runs.load.timelines", 1, True),
-        ("rmqkit.cli.load.show", 1, True),
-        (PHASES["save"], 1, True),
-    ],
-)
-def test_a_signal_keeps_a_load(
-    run_rmqkit: RunRmqkit,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    target: str,
-    times: int,
-    is_complete: bool,
-    number: int,
-) -> None:
-    interrupt_before(monkeypatch, target, number, times=times)
-    with LoopbackCluster() as cluster:
-        options = ("--count", "5", "--threads", "1", "--report", tmp_path / "run", "--history", tmp_path / "history")
-        run_rmqkit("load", "produce", "--namesrv", cluster.address, *options)
-    for history in (load(tmp_path / "run").history, load_history(tmp_path / "history")):
-        assert (not history.incomplete) == (is_complete or number == signal.SIGHUP), "SIGHUP counts only once"
-        assert {send.message_id for send in history.sends()} == set(cluster.ids)
-
-
 # ---- settings and output
 
 
-@pytest.mark.parametrize("command", ["drill", "chaos", "replay", "load"])
+@pytest.mark.parametrize("command", ["drill", "chaos", "replay"])
 def test_an_invalid_query_memory_is_refused_before_a_cluster_starts(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     run_rmqkit("drill", "--report", tmp_path / "first")
     fake.started.clear()
     monkeypatch.setenv("RMQKIT_QUERY_MEMORY", "4")
-    more: dict[str, Any] = {"replay": [tmp_path / "first"], "load": ["produce", "--namesrv", "127.0.0.1:1"]}
+    more: dict[str, Any] = {"replay": [tmp_path / "first"]}
     code, _, err = run_rmqkit(command, *more.get(command, ()), "--report", tmp_path / "new")
     assert (code, fake.started) == (EXIT_USAGE, [])
     assert "RMQKIT_QUERY_MEMORY=4 is not a valid size" in err

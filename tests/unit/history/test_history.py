@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
-from dataclasses import astuple
 from pathlib import Path
 
 import pytest
@@ -139,15 +138,6 @@ def test_a_single_topic_may_be_given_as_a_string() -> None:
     assert history.consumers["g"].topics == ("orders",)
 
 
-def test_many_records_are_added_at_once_and_keep_their_order() -> None:
-    history = history_with(SEND)
-    one, other = (SendRecord(name, "T", at, 9, Outcome.UNKNOWN, -1, -1, "", "") for name, at in (("a", 1), ("b", 2)))
-    history.add_sends([astuple(one), astuple(other)])
-    history.add_send(SEND)
-    history.add_sends([])
-    assert list(history.sends()) == [SEND, one, other, SEND]
-
-
 def test_the_topics_and_queues_that_were_sent_to_are_known() -> None:
     unknown = SendRecord("m", "U", 1, 2, Outcome.UNKNOWN, -1, -1, "", "")
     assert history_with(SEND, SEND, unknown).sent_to() == {"T": {3}, "U": set()}
@@ -185,26 +175,16 @@ for module in pkgutil.walk_packages(rmqkit.__path__, "rmqkit."):
         __import__(module.name)
 from rmqkit import cli
 from rmqkit.checks import judge, longest_gap_s, timelines
-from rmqkit.client.outcomes import Acknowledged
 from rmqkit.history import Outcome, ReadRecord, SendRecord, record_history
-from rmqkit.load.plan import SendPlan
-from rmqkit.load.recording import SendStatus, SendRow, record_sends
-from rmqkit.load.statistics import Statistics
 
-folder, plan, rows = Path(sys.argv[1]), SendPlan(threads=1), []
+folder = Path(sys.argv[1])
 with record_history(folder) as history:
     history.add_run_prefix("r-")
     history.add_fault_event("kill", "injected", "n0", at_ns=50)
     history.add_fault_event("kill", "undone", "n0", at_ns=60)
     for at in range(100):
-        place = {"queue_id": 0, "queue_offset": at}
-        receipt = Acknowledged(message_id="", address="a:1", latency_ms=1, broker_message_id="", **place)
-        rows.append(SendRow(0, f"r-0-{at}", at, at, at + 1, SendStatus.ACKNOWLEDGED, receipt))
+        history.add_send(SendRecord(f"r-0-{at}", "TopicTest", at, at + 1, Outcome.ACKNOWLEDGED, 0, at, "a:1", ""))
         history.add_read(ReadRecord("n0", f"r-0-{at}", "TopicTest", 0, at))
-    record_sends(history, plan, rows)
-    statistics = Statistics(0, plan)
-    statistics.add_sends(rows)
-    assert statistics.traffic(1.0).acknowledged == 100
     history.add_read_end("n0", reached_end=True)
 assert judge(history).status == "PASSED", judge(history)
 assert len(timelines(history)) == 1 and longest_gap_s(history) == 1e-9

@@ -9,7 +9,8 @@ import pytest
 from loopback_cluster import QUEUES, LoopbackCluster
 
 from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.load.plan import ClusterFacts, Pacer, ReceivePlan, SendPlan, prepare_load
+from rmqkit.load.plan import Pacer, ReceivePlan, SendPlan
+from rmqkit.load.preparation import prepare_load
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.pool import ChannelPool
@@ -18,7 +19,7 @@ from rmqkit.transport.pool import ChannelPool
 def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
     plan = SendPlan()
     assert (plan.topic, plan.tag, plan.body, plan.threads) == ("TopicTest", "TagA", b"Test", 10)
-    assert (plan.rate, plan.duration_s, plan.count, plan.window, plan.batch) == (None, None, None, 0, 1)
+    assert (plan.rate, plan.duration_s, plan.count, plan.batch) == (None, None, None, 1)
     assert (ReceivePlan().consumer_group, ReceivePlan().expression) == ("test_consumer_group", "*")
 
 
@@ -36,8 +37,6 @@ def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
         ({"size": -4}, "--size -4 is"),
         ({"size": 1 << 30}, "--size 1073741824 is"),
         ({"batch": 0}, "--batch 0 is"),
-        ({"window": -1}, "--window -1 is"),
-        ({"batch": 2, "window": 8}, "--batch and --window cannot be combined"),
         ({"duration_s": 0.0}, "--duration 0 is"),
         ({"duration_s": -1.0}, "--duration -1 is"),
         ({"duration_s": float("nan")}, "--duration nan is"),
@@ -48,11 +47,6 @@ def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:
         ({"topic": ""}, "not a topic name: ''"),
         ({"topic": "T" * 128}, "not a topic name"),
         ({"tag": "A || B"}, "--tag 'A || B' is"),
-        ({"drivers": ("fast",)}, "there is no driver fast"),
-        ({"drivers": ()}, "there is no driver named"),
-        ({"drivers": ("java", "java")}, "a driver is named twice"),
-        ({"drivers": ("built-in", "java"), "window": 8}, "--window only works with the built-in driver"),
-        ({"drivers": ("native",), "batch": 8}, "--batch only works with the built-in driver"),
     ],
 )
 def test_invalid_plans_are_refused(changes: dict[str, object], text: str) -> None:
@@ -82,8 +76,8 @@ def test_invalid_consumers_are_refused(changes: dict[str, object], text: str) ->
 
 
 def test_bodies_are_reproducible_and_incompressible() -> None:
-    body = SendPlan(size=1000, seed=3).body
-    assert body == SendPlan(size=1000, seed=3).body != SendPlan(size=1000, seed=4).body
+    body = SendPlan(size=1000).body
+    assert body == SendPlan(size=1000).body
     assert len(set(body)) > 200
 
 
@@ -115,19 +109,9 @@ def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
     assert sent == [10.0, 19.0, 19.5, 19.5, 19.5, 20.0]
 
 
-def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> ClusterFacts:
+def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> int:
     with ChannelPool() as pool:
         return prepare_load(pool, [cluster.address], topic=topic, plan=plan)
-
-
-def test_the_survey_describes_topic_and_brokers(loopback_cluster: LoopbackCluster) -> None:
-    facts = run_survey(loopback_cluster, SendPlan())
-    assert facts.queues == {"b": QUEUES}
-    assert not facts.topic_created
-    summary = facts.as_dict()
-    assert summary["nameservers"] == (loopback_cluster.address,)
-    assert summary["brokers"] == {"b": {"address": loopback_cluster.address, "version": "V4_9_8"}}
-    assert loopback_cluster.ids == []
 
 
 @pytest.mark.parametrize(
@@ -146,8 +130,7 @@ def test_batches_are_refused_if_the_broker_does_not_support_them(
 
 
 def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_cluster: LoopbackCluster) -> None:
-    facts = run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
-    assert facts.topic_created
+    run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
     assert "New" in loopback_cluster.topics
 
 
@@ -162,8 +145,8 @@ def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cl
         return answer(command)
 
     loopback_cluster.answer = registered_late  # type: ignore[method-assign]
-    facts = run_survey(loopback_cluster, SendPlan())
-    assert (facts.queues, facts.topic_created) == ({"b": QUEUES}, False)
+    queues = run_survey(loopback_cluster, SendPlan())
+    assert queues == QUEUES
     assert RequestCode.UPDATE_AND_CREATE_TOPIC not in asked
 
 
@@ -189,9 +172,8 @@ def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCl
     with ChannelPool() as pool:
         with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
             prepare_load(pool, [dead], topic="T", plan=SendPlan())
-        facts = prepare_load(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
-        assert facts.queues
-        assert {master["address"]: name for name, master in facts.brokers.items()}.items() <= facts.peers.items()
+        queues = prepare_load(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+        assert queues == QUEUES
         with pytest.raises(UsageError, match="not an address: 'nonsense'"):
             prepare_load(pool, ["nonsense"], topic="T", plan=SendPlan())
         with pytest.raises(UsageError, match="no NameServer was given"):

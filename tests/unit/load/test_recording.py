@@ -9,36 +9,21 @@ from typing import Self
 
 import pytest
 from scripted_pool import ScriptedPool
-from test_statistics import batch, receipt
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.history import History, OffsetRecord, Outcome, ReceiveRecord
-from rmqkit.load.plan import ReceivePlan, SendPlan
+from rmqkit.load.plan import ReceivePlan
 from rmqkit.load.recording import (
-    HIDDEN_ATTEMPTS,
     CommittedOffsets,
     ReceivedRow,
     record_received,
-    record_sends,
     sample_offsets,
     send_record,
 )
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
-
-
-def test_retries_by_the_client_are_recorded_as_attempts() -> None:
-    """Otherwise a message that the client sent twice would be judged as duplicated by the broker."""
-    history = History()
-    plan = SendPlan(threads=1, drivers=("built-in", "native"))
-    sends = batch((0, 1, 2, 3, receipt()), (1, 1, 2, 3, receipt()))
-    record_sends(history, plan, sends, hidden_retries={"native"})
-    assert {record.sender: record.attempts for record in history.sends()} == {
-        "built-in/0": 1,
-        "native/0": HIDDEN_ATTEMPTS,
-    }
 
 
 def test_received_messages_are_recorded() -> None:

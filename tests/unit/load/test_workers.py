@@ -7,7 +7,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -17,7 +16,6 @@ from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
-from rmqkit.client.producer import OnDone
 from rmqkit.load.clients import MIN_RETRY_INTERVAL_S, ThreadGroup, Worker, WorkerPool
 from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.load.recording import SendRow
@@ -25,43 +23,26 @@ from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
 
-WINDOW = 64
-
 
 class FakeSender:
-    """Answers with ``answer`` immediately or, with a ``window``, when it is polled or the window is full."""
+    """Answers with ``answer``, which gets the number of the message."""
 
-    def __init__(self, answer: Callable[[int], SendOutcome], *, window: bool = False) -> None:
+    def __init__(self, answer: Callable[[int], SendOutcome]) -> None:
         self.ids: list[str] = []
         self.calls: list[int] = []
         self.open = 0
         self._answer = answer
-        self._window = window
-        self._waiting: list[Callable[[], None]] = []
 
-    def send(self, messages: Sequence[OutgoingMessage], on_done: OnDone) -> None:
+    def __call__(self, messages: Sequence[OutgoingMessage]) -> Iterator[SendOutcome]:
         self.calls.append(len(messages))
-        if len(self._waiting) >= WINDOW:
-            self.poll(0)
         for message in messages:
             self.ids.append(message.message_id)
-            outcome = self._answer(len(self.ids) - 1)
-            if self._window:
-                self._waiting.append(partial(on_done, message, outcome))
-            else:
-                on_done(message, outcome)
-
-    def poll(self, timeout_s: float) -> int:
-        for item in self._waiting:
-            item()
-        self._waiting.clear()
-        return 0
+            yield self._answer(len(self.ids) - 1)
 
     @contextmanager
     def opener(self) -> Iterator[Any]:
         self.open += 1
         yield self
-        self.poll(0)
         self.open -= 1
 
 
@@ -84,24 +65,9 @@ def test_the_count_is_exact_with_batches() -> None:
     assert len(set(sender.ids)) == 10
 
 
-def test_after_a_stop_messages_in_flight_are_recorded() -> None:
-    sender = FakeSender(lambda _number: receipt(), window=True)
-    stop = threading.Event()
-    rows: list[SendRow] = []
-    worker = worker_of(SendPlan(threads=1, rate=1000, window=4), rows.append)
-    thread = threading.Thread(target=worker.run, args=(sender.opener(), stop))
-    thread.start()
-    while not rows:
-        time.sleep(0.001)
-    stop.set()
-    thread.join(timeout=10)
-    assert not thread.is_alive()
-    assert len(rows) == len(sender.ids)
-
-
 def test_only_flow_control_causes_a_backoff() -> None:
     busy = refused(code=2)
-    plan = SendPlan(threads=1, count=4, seed=1)
+    plan = SendPlan(threads=1, count=4)
     worker, rows = run_worker(FakeSender(lambda number: busy if number < 3 else receipt()), plan)
     waits = [(later.start_ns - earlier.start_ns) / 1e9 for earlier, later in pairwise(rows)]
     assert all(wait >= FIRST_BACKOFF_S / 2 * 2**step for step, wait in enumerate(waits))
@@ -115,7 +81,7 @@ def test_only_flow_control_causes_a_backoff() -> None:
 
 def test_a_refused_batch_causes_one_backoff() -> None:
     sender = FakeSender(lambda number: refused(code=2) if number < 8 else receipt())
-    worker, _ = run_worker(sender, SendPlan(threads=1, count=16, batch=8, seed=1))
+    worker, _ = run_worker(sender, SendPlan(threads=1, count=16, batch=8))
     assert FIRST_BACKOFF_S / 2 <= worker.backed_off_s < 1, "each refusal was waited for"
 
 
@@ -179,11 +145,8 @@ def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> No
     assert pool.cpu_s > 0
 
 
-@pytest.mark.parametrize(("window", "batch"), [(16, 1), (0, 5)])
-def test_windows_and_batches_also_report_every_message(
-    loopback_cluster: LoopbackCluster, window: int, batch: int
-) -> None:
-    plan = SendPlan(threads=2, window=window, batch=batch, count=200)
+def test_batches_also_report_every_message(loopback_cluster: LoopbackCluster) -> None:
+    plan = SendPlan(threads=2, batch=5, count=200)
     with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))

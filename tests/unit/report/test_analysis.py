@@ -52,7 +52,7 @@ def test_percentiles_over_time_have_gaps_without_sends() -> None:
 
 
 def test_every_send_belongs_to_one_part_of_the_run() -> None:
-    run = Analysis(small_history(), {})
+    run = Analysis(small_history())
     whole, before, fault, after = run.parts()
     assert [int(part.ended.sum()) for part in (whole, before, fault, after)] == [300, 100, 59, 141]
     assert [int((part.ended & run.acked).sum()) for part in (whole, before, fault, after)] == [240, 100, 0, 140]
@@ -63,7 +63,7 @@ def test_every_send_belongs_to_one_part_of_the_run() -> None:
 def test_overlapping_faults_are_counted_once() -> None:
     history = small_history()
     fault(history, 12.0, kind="stop-leader")
-    _, before, during, after = Analysis(history, {}).parts()
+    _, before, during, after = Analysis(history).parts()
     assert (before.lasted_s, during.lasted_s) == (10.0, pytest.approx(7.83))
     assert after.lasted_s == pytest.approx(31.13 - 17.83)
 
@@ -82,7 +82,7 @@ def test_lag_starts_at_the_acknowledgement() -> None:
         ("g/0", 77, 0.1),  # not sent by this run
     ):
         history.add_receive(ReceiveRecord(consumer, f"run-{number}", "T", 0, number, START + round(at_s * SECOND)))
-    found = {group: lag.mean.tolist() for group, lag in Analysis(history, {}).lag.items()}
+    found = {group: lag.mean.tolist() for group, lag in Analysis(history).lag.items()}
     assert found == {"g": [2, 2, 1, 1, 1], "other": [4, 3, 3, 3, 3]}
 
 
@@ -95,26 +95,12 @@ def test_errors_are_grouped_by_reason() -> None:
             history.add_send(send(number, Outcome.REFUSED, start_s=number, reason=reason))
             number += 1
     history.add_send(send(99, Outcome.UNKNOWN, start_s=30, reason="why 1"))
-    found = [(outcome, reason, len(ended_s)) for outcome, reason, ended_s in Analysis(history, {}).errors]
+    found = [(outcome, reason, len(ended_s)) for outcome, reason, ended_s in Analysis(history).errors]
     assert found == [*(("refused", reason, times) for reason, times in counts.items()), ("unknown", "why 1", 1)]
 
 
-def test_latency_from_the_due_time_is_drawn_if_it_differs() -> None:
-    window = {"second": 1, "latency": {"count": 10, "p99_ms": 500.0}}
-    idle = {"second": 2, "latency": {"count": 0, "p99_ms": 0.0}}
-    _, rows = Analysis(small_history(), {"start_ns": START, "per_second": [window, idle]}).latency_over_time()
-    due = rows["p99 since due"]
-    assert due[3] == 500.0
-    assert np.isnan(np.delete(due, 3)).all()
-    same = {"second": 1, "latency": {"count": 10, "p99_ms": 2.0}}
-    assert (
-        "p99 since due"
-        not in Analysis(small_history(), {"start_ns": START, "per_second": [same]}).latency_over_time()[1]
-    )
-
-
 def test_an_empty_history_can_be_analysed() -> None:
-    run = Analysis(empty_history(), {})
+    run = Analysis(empty_history())
     assert run.empty
     assert run.errors == []
     assert run.outages == ()
@@ -124,9 +110,9 @@ def test_an_empty_history_can_be_analysed() -> None:
 
 def test_the_longest_gap_is_between_two_acknowledgements() -> None:
     history = small_history()
-    assert Analysis(history, {}).longest_gap == (pytest.approx(9.902), pytest.approx(6.1))
+    assert Analysis(history).longest_gap == (pytest.approx(9.902), pytest.approx(6.1))
     history.add_send(send(999, Outcome.ACKNOWLEDGED, start_s=13.0, sender="java/0"))
-    assert Analysis(history, {}).longest_gap == (pytest.approx(9.902), pytest.approx(3.099))
+    assert Analysis(history).longest_gap == (pytest.approx(9.902), pytest.approx(3.099))
 
 
 def test_only_the_first_faults_of_long_runs_have_a_detailed_figure() -> None:
@@ -135,10 +121,10 @@ def test_only_the_first_faults_of_long_runs_have_a_detailed_figure() -> None:
         history.add_send(send(number, Outcome.ACKNOWLEDGED, start_s=number))
     for at_s in (100, 110, 500, 700):
         fault(history, at_s)
-    found = list(Analysis(history, {}).closeups())
+    found = list(Analysis(history).closeups())
     assert [number for number, _, _ in found] == [1, 2, 3]
     assert [round(time_s) for _, *times_s in found for time_s in times_s] == [95, 113, 105, 124, 495, 524]
-    assert list(Analysis(small_history(), {}).closeups()) == []
+    assert list(Analysis(small_history()).closeups()) == []
 
 
 # ---- phases
@@ -187,7 +173,7 @@ def test_many_faults_are_drawn_without_their_phases(faults: int, numbered: bool)
     for number in range(faults):
         fault(history, 30.0 * number)
     with fixed_settings():
-        figure, axes = over_time(Analysis(history, {}), "Sends")
+        figure, axes = over_time(Analysis(history), "Sends")
         save_figure("sends", figure)
     shades, *lines = axes.collections
     assert len(shades.get_paths()) == faults

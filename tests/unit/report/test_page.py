@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 from html.parser import HTMLParser
-from typing import Any, get_args, get_type_hints
+from typing import Any
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -13,9 +13,7 @@ from report_runs import SECOND, START, big_history, empty_history, fault, send, 
 
 from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
-from rmqkit.errors import UsageError
 from rmqkit.history import Event, History, Outcome, ReadRecord
-from rmqkit.load.statistics import ConsumerSummary
 from rmqkit.report import page
 from rmqkit.report.figures import COLOURS
 
@@ -37,26 +35,6 @@ ACTIVE = {
     "video",
 }
 VOID = {"meta", "br", "hr", "img", "link", "input", "col", "wbr"}
-
-PERCENTILES = dict.fromkeys(("mean_ms", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"), 1.5) | {"count": 10}
-TRAFFIC = {
-    "driver": "all", "threads": 4, "sent": 12, "acknowledged": 11, "refused": 1, "unknown": 0, "flow_control": 1,
-    "acked_per_s": 5.5, "outage_s": 6.25, "latency": PERCENTILES, "service_time": PERCENTILES,
-}  # fmt: skip
-LOAD: dict[str, Any] = {
-    "format": 1, "command": "run", "run_id": "3f2a9c01", "seed": 4711, "topic": "TopicTest", "duration_s": 60.5,
-    "options": {"rate": None, "threads": 10, "batch": False}, "cluster": {"nameservers": ["127.0.0.1:1"]},
-    "notes": ["short"],
-    "produced": {
-        "traffic": TRAFFIC, "drivers": [TRAFFIC | {"driver": "built-in"}, TRAFFIC | {"driver": "java"}], "errors": [],
-        "body_bytes": 128, "unsent": 3, "backed_off_s": 0.5, "cpu_us_per_message": 61.2,
-    },
-    "consumed": {
-        "consumer_group": "g", "members": 2, "received": 11, "unique": 10, "redelivered": 1, "missing": 1,
-        "received_per_s": 5.0,
-        "drained": False, "lag": {"n0/0": 1, "n0/1": 0}, "cpu_us_per_message": 30.0,
-    },
-}  # fmt: skip
 
 
 class ParsedPage(HTMLParser):
@@ -118,7 +96,7 @@ def drill() -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def load() -> dict[str, str]:
-    return rendered(big_history(1_000, lasted_s=60), LOAD, judged=False)
+    return rendered(big_history(1_000, lasted_s=60))
 
 
 @pytest.fixture(scope="module")
@@ -233,14 +211,12 @@ def test_a_finding_does_not_repeat_its_kind() -> None:
 
 def test_the_page_of_a_load_compares_drivers(load: dict[str, str]) -> None:
     found = ParsedPage(load["index.html"])
-    assert {"outages", "lag", "load"} <= {attributes["id"] for attributes in found.all("section")}
+    assert {"outages", "lag"} <= {attributes["id"] for attributes in found.all("section")}
     for expected in (
         "built-in",
         "java",
         "native",
         "test_consumer_group",
-        "measured, not judged",
-        "Counted by the load",
     ):
         assert expected in found.text
 
@@ -252,21 +228,6 @@ def test_the_page_has_command_verdict_and_check_command(drill: dict[str, str]) -
         "+5.200 s", "no route: no broker has a master (broker id 0)", "80.0 % of 300 sends; 59 refused, 1 unknown",
         "6.10 s", "rmqkit report .", "load_report", "Python CPython",
     ):  # fmt: skip
-        assert expected in text, expected
-
-
-def test_the_summary_of_a_load_is_on_the_page(load: dict[str, str]) -> None:
-    text = ParsedPage(load["index.html"]).text
-    for expected in (
-        "61.2 µs",
-        "due but never sent 3",
-        "n0/0: 1",
-        "drained no",
-        "seed 4711",
-        "6.25 s",
-        "when it was due",
-        "short",
-    ):
         assert expected in text, expected
 
 
@@ -282,16 +243,6 @@ def test_findings_are_shown_on_the_page(status: str) -> None:
     assert status in text
     assert "Nothing lost" not in text
     assert ("run-0" if status == "FAILED" else "2 gaps <here>") in text
-
-
-@pytest.mark.usefixtures("undrawn")
-def test_a_load_without_a_verdict_has_a_page() -> None:
-    """The processor time is unknown if senders and consumers share a process, or if there are no senders."""
-    unknown = [name for name, kind in get_type_hints(ConsumerSummary).items() if type(None) in get_args(kind)]
-    assert "cpu_us_per_message" in unknown
-    consumed = LOAD["consumed"] | dict.fromkeys(unknown)
-    page = rendered(big_history(300, lasted_s=6), {**LOAD, "consumed": consumed}, judged=False)["index.html"]
-    assert "CPU time per message unknown: senders ran in the same process" in ParsedPage(page).text
 
 
 def test_an_empty_run_has_no_figures() -> None:
@@ -311,20 +262,6 @@ def test_a_run_that_recorded_only_faults_has_a_timeline() -> None:
         "plots/phases-1.svg",
         "plots/phases-2.svg",
     }
-
-
-@pytest.mark.usefixtures("undrawn")
-@pytest.mark.parametrize(
-    ("part", "value"),
-    [
-        ("produced", {**LOAD["produced"], "traffic": {**TRAFFIC, "sent": "many"}}),
-        ("consumed", {"consumer_group": "g"}),
-        ("per_second", [{"second": 1}]),
-    ],
-)
-def test_an_invalid_summary_is_refused(part: str, value: Any) -> None:
-    with pytest.raises(UsageError, match=rf"summary\.json: {part} does not match format 1"):
-        rendered(small_history(), {**LOAD, "start_ns": 5, part: value})
 
 
 @pytest.mark.usefixtures("undrawn")

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import cast
 
 import pytest
 from fake_engine import fake_cluster
@@ -22,11 +21,9 @@ from stored_bytes import encode_stored
 from rmqkit.artifacts.run_folder import load
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import judge, longest_gap_s
-from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, MachineError, NotReadyError
+from rmqkit.errors import MachineError, NotReadyError
 from rmqkit.faults import ClockSkew, DiskFull, Fault, Injection, Kill, Schedule, Step
 from rmqkit.history import History, Outcome, SendRecord, load_history
-from rmqkit.load.runner import Load
 from rmqkit.load.statistics import SecondStats, Summary
 from rmqkit.load.workloads import QUEUES
 from rmqkit.protocol.codes import RequestCode
@@ -38,7 +35,6 @@ from rmqkit.runs.execution import (
     drill_schedule,
     run_schedule,
 )
-from rmqkit.runs.load import PlannedKill
 from rmqkit.runs.plan import RunPlan
 from rmqkit.runs.recorder import RunRecorder
 
@@ -348,16 +344,6 @@ def test_a_replica_that_stays_out_of_sync_is_reported_even_with_a_complete_log(b
 def test_a_run_does_not_pass_if_a_late_replica_caused_faults_to_be_skipped(brokers: Brokers) -> None:
     with pytest.raises(NotReadyError):
         run_without_n2(brokers, back_at_last=True)
-
-
-def test_traffic_that_ends_before_the_leader_kill_is_an_error() -> None:
-    class Ended:
-        def wait_for(self, at_s: float) -> bool:
-            assert at_s == 20.0
-            return False
-
-    with pytest.raises(FaultError, match="the traffic ended before 20 s: no leader was killed"):
-        PlannedKill(20.0).apply(cast("Cluster", None), cast("Load", Ended()))
 
 
 @pytest.mark.parametrize(("bound_s", "status"), [(None, "PASSED"), (60.0, "PASSED"), (2.0, "FAILED")])

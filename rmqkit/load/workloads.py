@@ -164,9 +164,10 @@ class Workload:
         """Open the sender of one thread, which records its sends under ``name``."""
 
         def send(messages: Sequence[OutgoingMessage]) -> list[SendOutcome]:
-            start_ns, outcomes = time.monotonic_ns(), []
-
-            def record(message: OutgoingMessage, outcome: SendOutcome) -> None:
+            prepared = [self.prepare(message) for message in messages]
+            start_ns = time.monotonic_ns()
+            outcomes = list(sender(prepared))
+            for message, outcome in zip(prepared, outcomes, strict=True):
                 level = message.delay_level
                 delay_s = self._delay_s(level) if level else int(message.properties.get(TIMER_DELAY, 0))
                 attempts = len(outcome.attempts) or self.clients.hidden_attempts
@@ -174,9 +175,6 @@ class Workload:
                 self.history.add_send(send_record(outcome, self.topic, start_ns, time.monotonic_ns(), name, **extra))
                 if isinstance(outcome, Acknowledged) and self.wait_s:
                     self._promised.add(message.message_id)
-                outcomes.append(outcome)
-
-            sender.send([self.prepare(message) for message in messages], record)
             return outcomes
 
         with self.clients.sender(self) as sender:

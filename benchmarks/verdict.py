@@ -32,7 +32,7 @@ SELECT 'd3f2a9c01-' || sender || '-' AS id_stem, number AS id_number, 'TopicTest
   start_ns + 400000 + (hash(sender, number) % 2600000)::BIGINT AS end_ns, 'ACKNOWLEDGED' AS outcome,
   (number + sender) % 8 AS queue, number // 8 * 10 + sender AS "offset", '127.0.0.1:30911' AS address, '' AS reason,
   'built-in/' || sender AS sender, 1::BIGINT AS attempts, '' AS sharding_key, 0::BIGINT AS delay_ms, '' AS transaction,
-  -1::BIGINT AS log_position
+  -1::BIGINT AS log_position, '' AS cause
 FROM range({sends} // 10) numbers(number), range(10) senders(sender) ORDER BY number, sender
 """
 READS = """

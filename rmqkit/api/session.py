@@ -110,7 +110,7 @@ class Session:
         history.fault_events = list(history.fault_events)
         for fault in self.faults():
             if fault.active and fault.hits == 0:
-                history.add_fault_event(fault.fault, NO_EFFECT, fault.target)
+                history.add_fault_event(fault.fault, NO_EFFECT, target=fault.target)
         return judge_clients(history)
 
     def close(self) -> None:

@@ -12,13 +12,13 @@ from dataclasses import replace
 from rmqkit.artifacts.collect import MAX_LINES, read_log_tails
 from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.bugs.catalog import known_bugs
-from rmqkit.bugs.matching import Circumstances, Loss, brokers_hit, may_affect
+from rmqkit.bugs.matching import Circumstances, Loss, may_affect
 from rmqkit.checks.availability import FaultInterval, fault_intervals
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.errors import RmqkitError
 from rmqkit.history import Event, History, Outcome, SendRecord
-from rmqkit.history.history import ELECTED, INJECTED, PROBE_ACKED
+from rmqkit.history.history import ELECTED, PROBE_ACKED
 from rmqkit.spec.broker_conf import broker_config
 
 _MARGIN_NS = 3e9
@@ -47,7 +47,7 @@ def read_circumstances(
             for _, content in read_log_tails(files):
                 by_group[peer.group] += search(content.decode(errors="replace"))
         logged |= by_group[peer.group]
-    upgrades = (event.target for event in history.fault_events if (event.kind, event.step) == ("upgrade", INJECTED))
+    upgrades = (event.version for event in history.fault_events)
     return Circumstances(
         releases=tuple(dict.fromkeys(re.findall(r"\d+\.\d+\.\d+", " ".join([version, *upgrades])))),
         mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
@@ -116,8 +116,8 @@ def _allowed(
     leaders = {name for name, peer in members.items() if peer.address == ack.address} or set(members)
     copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(members))  # slaves give nothing back
     for fault in faults:
-        hit = members.keys() & brokers_hit(fault)
-        elected = any(event.target in members and _is_during(event.at_ns, fault) for event in elections)
+        hit = members.keys() & set(fault.brokers)
+        elected = any(members.keys() & set(event.brokers) and _is_during(event.at_ns, fault) for event in elections)
         if (hit or elected) and _is_during(ack.end_ns, fault) and (setting := mode.single_copy_setting(config)):
             return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
         age_ns = fault.start_ns - ack.end_ns

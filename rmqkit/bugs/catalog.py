@@ -75,7 +75,7 @@ class KnownBug:
     match: Sequence[Signature] = ()
 
     def __str__(self) -> str:
-        about = [", ".join(self.issues), self.fixed_in and f"fixed in {self.fixed_in}"]
+        about = [", ".join(self.issues), f"fixed in {self.fixed_in}" if self.fixed_in else ""]
         return f"{self.title} ({'; '.join(filter(None, about))})" if any(about) else self.title
 
     @property
@@ -88,14 +88,22 @@ class KnownBug:
 
     def affects(self, number: tuple[int, ...] | None) -> bool:
         """Return whether a release has the bug. An unknown release has only the bugs of all releases."""
-        ranges = (map(release, text.split("..")) for text in self.releases)
-        return not self.releases or any(number and (first or ()) <= number < (end or (999,)) for first, end in ranges)
+        if not self.releases:
+            return True
+        if not number:
+            return False
+        for text in self.releases:
+            first, end = map(release, text.split(".."))
+            if (first is None or first <= number) and (end is None or number < end):
+                return True
+        return False
 
 
 @cache
 def known_bugs() -> Mapping[str, KnownBug]:
     """Return all known bugs by their ids."""
-    return {
-        name: KnownBug(**{**bug, "id": name, "match": [Signature(**each) for each in bug.get("match", ())]})
-        for name, bug in tomllib.loads(known_bugs_file()).items()
-    }
+    bugs = {}
+    for name, table in tomllib.loads(known_bugs_file()).items():
+        table["match"] = [Signature(**conditions) for conditions in table.get("match", ())]
+        bugs[name] = KnownBug(id=name, **table)
+    return bugs

@@ -8,11 +8,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Self
 
+from pydantic import TypeAdapter, ValidationError
+
 from rmqkit.bugs.catalog import KnownBug, Signature, known_bugs
 from rmqkit.checks import LOST, Finding, Verdict, fault_intervals
 from rmqkit.checks.availability import FaultInterval
 from rmqkit.errors import MachineError, installed_paths, plural
 from rmqkit.history import History, query
+from rmqkit.history.history import group_of_broker
 from rmqkit.spec.versions import release
 
 _EFFECTS_OF_A_LOSS = ("vanished", "misplaced")
@@ -28,8 +31,8 @@ class Loss:
     """
 
     state: str
-    peers: Sequence[str] = ()
-    during: Sequence[str] = ()
+    peers: tuple[str, ...] = ()
+    during: tuple[str, ...] = ()
     allowed: str = ""
     count: int = 1
     delayed: bool = False
@@ -51,29 +54,9 @@ class Circumstances:
     def parse(cls, data: Any) -> Self:
         """Read the result of ``asdict`` back. If it is missing or invalid, nothing is known."""
         try:
-            return cls(
-                releases=_texts(data["releases"]),
-                mode=str(data["mode"]),
-                config={key: str(value) for key, value in data["config"].items()},
-                logged=_counts(data["logged"]),
-                logged_by_group={group: _counts(texts) for group, texts in data.get("logged_by_group", {}).items()},
-                losses=tuple(map(_parse_loss, data["losses"])),
-            )
-        except (KeyError, TypeError, ValueError, AttributeError):
+            return TypeAdapter(cls).validate_python(data)
+        except ValidationError:
             return cls()
-
-
-def _parse_loss(data: Mapping[str, Any]) -> Loss:
-    where = str(data["state"]), _texts(data["peers"]), _texts(data["during"])
-    return Loss(*where, str(data["allowed"]), int(data["count"]), bool(data["delayed"]), str(data.get("group", "")))
-
-
-def _counts(data: Mapping[str, Any]) -> dict[str, int]:
-    return {text: int(times) for text, times in data.items()}
-
-
-def _texts(values: Iterable[object]) -> tuple[str, ...]:
-    return tuple(map(str, values))
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,39 +101,59 @@ def match_bugs(verdict: Verdict, history: History, run: Circumstances, *, tests_
     findings = (*verdict.violations, *verdict.doubts)
     losses = run.losses if any(finding.kind in LOST for finding in findings) else ()
     allowed = [loss for loss in losses if loss.allowed]
-    explained: set[object] = {*allowed, *(_EFFECTS_OF_A_LOSS if allowed else ())}
+    explained: set[Finding | Loss] = set(allowed)
+    explained_kinds: set[str] = set()
+    if allowed:
+        explained_kinds.update(_EFFECTS_OF_A_LOSS)
+    if losses:
+        explained_kinds.update(LOST)  # these are listed by their locations instead
+
     matches: dict[str, BugMatch] = {}
     for bug in known_bugs().values():
         for signature in bug.match:
             found = [finding for finding in findings if _is_about(signature, finding, history)]
-            lost = [loss for loss in losses if _explains(signature, loss, history)]
-            groups = {loss.group for loss in lost}
-            groups = {group for group in groups if _reasons(bug, signature, history, run, group) is not None}
-            lost = [loss for loss in lost if loss.group in groups]
-            shown = found if signature.findings else lost if signature.lost else tests_failed
-            if shown and (reasons := _reasons(bug, signature, history, run, min(groups, default=""))) is not None:
-                why = "; ".join([*sorted({f"the finding {each.kind}" for each in found}), *_describe(lost), *reasons])
-                matches.setdefault(bug.id, BugMatch(bug.id, str(bug), why, bug.workaround, bug.link))
-                explained.update(found, lost, signature.explains)
-    explained.update(LOST if losses else ())  # these are listed by their locations instead
-    rest = [*dict.fromkeys(each.kind for each in verdict.violations if explained.isdisjoint((each, each.kind)))]
+            lost = _losses_of(bug, signature, history, run, losses)
+            if not _has_symptom(signature, found, lost, tests_failed=tests_failed):
+                continue
+            reasons = _reasons(bug, signature, history, run, min((loss.group for loss in lost), default=""))
+            if reasons is None:
+                continue
+            why = "; ".join([*sorted({f"the finding {each.kind}" for each in found}), *_describe(lost), *reasons])
+            matches.setdefault(bug.id, BugMatch(bug.id, str(bug), why, bug.workaround, bug.link))
+            explained.update(found, lost)
+            explained_kinds.update(signature.explains)
+
+    open_kinds = dict.fromkeys(finding.kind for finding in verdict.violations if finding not in explained)
+    rest = [kind for kind in open_kinds if kind not in explained_kinds]
     rest += _describe(loss for loss in losses if loss not in explained)
     return BugMatches(tuple(matches.values()), _describe(allowed), tuple(rest), not rest or bool(run.releases))
 
 
-def brokers_hit(fault: FaultInterval) -> list[str]:
-    """Return the brokers in a target such as ``n0,namesrv0``, ``n0->n1`` or ``RaftNode00/n0 (5.3.2)``."""
-    return [name for name in re.split(",|--|->", fault.target.partition(" ")[0]) if not name.startswith("namesrv")]
+def _losses_of(
+    bug: KnownBug, signature: Signature, history: History, run: Circumstances, losses: Sequence[Loss]
+) -> list[Loss]:
+    """Return the losses that fit a signature, in the broker groups that meet its other conditions."""
+    fitting = [loss for loss in losses if _explains(signature, loss, history)]
+    groups = {loss.group for loss in fitting}
+    affected = {group for group in groups if _reasons(bug, signature, history, run, group) is not None}
+    return [loss for loss in fitting if loss.group in affected]
+
+
+def _has_symptom(signature: Signature, found: Sequence[Finding], lost: Sequence[Loss], *, tests_failed: bool) -> bool:
+    if signature.findings:
+        return bool(found)
+    if signature.lost:
+        return bool(lost)
+    return tests_failed
 
 
 def may_affect(fault: FaultInterval, group: str) -> bool:
     """Return False if a fault hit only brokers of other groups. An empty ``group`` stands for any."""
-    groups = {name.rpartition("/")[0] for name in brokers_hit(fault) if "/" in name}
-    return not group or not groups or group in groups
+    return not group or not fault.broker_groups or group in fault.broker_groups
 
 
 def _most_hit(fault: FaultInterval, group: str) -> int:
-    hit = Counter(name.rpartition("/")[0] for name in brokers_hit(fault))
+    hit = Counter(map(group_of_broker, fault.brokers))
     return hit[group] if group else max(hit.values(), default=0)
 
 
@@ -163,7 +166,7 @@ def _is_about(signature: Signature, finding: Finding, history: History) -> bool:
 
 def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     faults = (fault for fault in fault_intervals(history.fault_events) if fault.kind in signature.faults)
-    hits = Counter(target for fault in faults for target in fault.target.split(","))
+    hits = Counter(broker for fault in faults for broker in fault.brokers)
     return (
         not loss.allowed
         and loss.state in signature.lost

@@ -61,6 +61,8 @@ class FaultInterval:
     target: str
     start_ns: int
     end_ns: int | None = None
+    brokers: tuple[str, ...] = ()
+    broker_groups: tuple[str, ...] = ()
 
 
 def fault_intervals(events: Iterable[Event]) -> list[FaultInterval]:
@@ -69,7 +71,7 @@ def fault_intervals(events: Iterable[Event]) -> list[FaultInterval]:
     A fault ends at the first send that a new leader acknowledges (``probe-acked``). If there is none, for example
     because only followers were killed, it ends when it is undone.
     """
-    faults = [fault for group in _group_by_fault(events) if (fault := _interval(group)) is not None]
+    faults = [fault for fault in map(_interval, _group_by_fault(events)) if fault is not None]
     return sorted(faults, key=lambda fault: fault.start_ns)
 
 
@@ -79,7 +81,9 @@ def _interval(events: Sequence[Event]) -> FaultInterval | None:
     if injected is None:
         return None
     end_ns = next((event.at_ns for event in events if event.step in (PROBE_ACKED, FAULT_UNDONE)), None)
-    return FaultInterval(injected.kind, injected.target, injected.at_ns, end_ns)
+    return FaultInterval(
+        injected.kind, injected.target, injected.at_ns, end_ns, injected.brokers, injected.broker_groups
+    )
 
 
 def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
@@ -101,10 +105,10 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
             faults.append(same_kind[-1])
         own_events = same_kind[-1]
         if event.step in (NO_EFFECT, FAULT_UNDONE, CAUGHT_UP):
-            same_target = (
-                fault for fault in reversed(same_kind) if (first := _injection(fault)) and first.target == event.target
-            )
-            own_events = next(same_target, own_events)
+            for fault in same_kind:  # the latest one with this target
+                injected = _injection(fault)
+                if injected is not None and injected.target == event.target:
+                    own_events = fault
         own_events.append(event)
         if event.step == CAUGHT_UP:
             same_kind[:] = [fault for fault in same_kind if fault is not own_events]
@@ -339,7 +343,10 @@ def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...
 def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> int:
     """Create the table ``faults``. Returns its number of rows."""
     faults = fault_intervals(events)
-    db.execute("CREATE TABLE faults (number BIGINT, kind VARCHAR, target VARCHAR, start_ns BIGINT, end_ns BIGINT)")
+    db.execute("""
+        CREATE TABLE faults (number BIGINT, kind VARCHAR, target VARCHAR, start_ns BIGINT, end_ns BIGINT,
+          brokers VARCHAR[], broker_groups VARCHAR[])
+        """)
     insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(faults)])
     return len(faults)
 
@@ -439,12 +446,13 @@ _MOVES = """
 WITH gaps AS (  -- An outage ends when a new leader is registered, because clients may return much later.
   SELECT broker_group, greatest(end_ns, $start_ns) AS since_ns,
     coalesce(lead(end_ns) OVER (PARTITION BY broker_group ORDER BY end_ns), (SELECT max(end_ns) FROM sends)) AS next_ns
-  FROM group_sends WHERE served AND contains(',' || $target, ',' || broker_group || '/')
+  FROM group_sends WHERE served AND list_contains($groups::VARCHAR[], broker_group::VARCHAR)
   QUALIFY since_ns <= $end_ns AND next_ns - since_ns >= 5e8),
 down AS (
   SELECT broker_group, since_ns, least(next_ns, min(at_ns)) AS until_ns
   FROM gaps g LEFT JOIN fault_events
-    ON step = 'registered' AND starts_with(target, broker_group || '/') AND at_ns BETWEEN since_ns AND next_ns
+    ON step = 'registered' AND list_contains(broker_groups, broker_group::VARCHAR)
+      AND at_ns BETWEEN since_ns AND next_ns
   GROUP BY broker_group, since_ns, next_ns
   HAVING count(at_ns) > 0 OR EXISTS (FROM group_sends s  -- otherwise, the group may just have been idle
     WHERE s.start_ns <= next_ns AND s.end_ns > since_ns AND coalesce(s.broker_group = g.broker_group, true)
@@ -477,7 +485,7 @@ def _query_moves(db: DuckDBPyConnection, history: History) -> dict[FaultInterval
     db.execute(_GROUP_SENDS)
     moves = {}
     for fault in fault_intervals(history.fault_events):
-        values = {"target": fault.target, "start_ns": fault.start_ns, "end_ns": fault.end_ns or 2**63 - 1}
+        values = {"groups": list(fault.broker_groups), "start_ns": fault.start_ns, "end_ns": fault.end_ns or 2**63 - 1}
         moves[fault] = tuple(Move(*row) for row in execute(db, _MOVES, values))
     return moves
 

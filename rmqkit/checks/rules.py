@@ -363,7 +363,8 @@ TABLES = (
         -- Each acknowledged message that a replica or consumer group (``owner``) lacks, with the reason in ``why``.
         -- ``label`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
         -- This query only defines the columns. The next two add the rows.
-        SELECT '' AS label, replica AS owner, message, '' AS why, false AS trimmed FROM not_on_replica LIMIT 0
+        SELECT '' AS label, replica AS owner, message, '' AS why, false AS trimmed, true AS owner_is_replica
+        FROM not_on_replica LIMIT 0
         """,
     ),
     DerivedTable(
@@ -393,7 +394,8 @@ TABLES = (
             WHEN skewed THEN 'delayed-pending'
             WHEN due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
             ELSE 'delayed-lost' END AS why,
-          why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed
+          why NOT IN ('not-asked', 'read-too-early') AND coalesce(deleted, p.message IS NOT NULL) AS trimmed,
+          true AS owner_is_replica
         FROM not_on_replica LEFT JOIN in_time USING (replica, message) LEFT JOIN placed USING (replica, message)
         LEFT JOIN perhaps_deleted p USING (replica, message) LEFT JOIN delayed_messages d USING (message)
         CROSS JOIN (SELECT clock_was_skewed() AS skewed)
@@ -412,7 +414,7 @@ TABLES = (
             WHEN d.message IS NULL THEN 'consumer-lost'
             WHEN clock_was_skewed() THEN 'delayed-pending'
             WHEN due_ns > coalesce(nullif(ended_ns, 0) - $delay_grace_ns, -1) THEN 'delayed-pending'
-            ELSE 'delayed-lost' END AS why, false AS trimmed
+            ELSE 'delayed-lost' END AS why, false AS trimmed, false AS owner_is_replica
         FROM groups_missing_messages CROSS JOIN (FROM messages WHERE acknowledged) m
         ANTI JOIN deliveries USING (consumer_group, message) LEFT JOIN delayed_messages d USING (message)
         WHERE len(topics) = 0
@@ -722,18 +724,18 @@ RULES = (
               WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
                 OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))),
         contents AS (
-          SELECT l.broker_group, topic, queue, queue_offset, replica, readable_id(message) AS content
+          SELECT l.broker_group, topic, queue, queue_offset, replica, readable_id(message) AS content, false AS is_gap
           FROM (SELECT broker_group, topic, queue, queue_offset FROM gaps
             UNION SELECT broker_group, topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
           JOIN locations l USING (broker_group, topic, queue, queue_offset)
           LEFT JOIN replicas ON in_mask(replica_mask, number)
-          UNION ALL SELECT *, 'nothing' FROM gaps),
+          UNION ALL SELECT *, 'nothing', true FROM gaps),
         differing AS (
-          SELECT broker_group, topic, queue, queue_offset,
+          SELECT broker_group, topic, queue, queue_offset, is_gap,
             concat_ws(' on ', content, string_agg(replica, ', ' ORDER BY replica)) AS part
-          FROM contents GROUP BY broker_group, topic, queue, queue_offset, content)
+          FROM contents GROUP BY broker_group, topic, queue, queue_offset, content, is_gap)
         SELECT '' AS about, format('{} queue {} offset {}: {}', topic, queue, queue_offset,
-          string_agg(part, ' / ' ORDER BY part LIKE 'nothing on %', part)) AS example
+          string_agg(part, ' / ' ORDER BY is_gap, part)) AS example
         FROM differing GROUP BY broker_group, topic, queue, queue_offset
         """,
         text="divergent: the replicas differ at {count:offset}",
@@ -1127,7 +1129,7 @@ RULES = (
         """
         -- A replica that was read to its end has deleted every acknowledged message of its broker group.
         SELECT replica AS about FROM missing JOIN replicas ON owner = replica
-        WHERE complete AND label LIKE 'missing on %'
+        WHERE complete AND owner_is_replica
           AND NOT in_mask((SELECT bit_or(replica_mask) FROM messages WHERE acknowledged), number)
         QUALIFY bool_and(why = 'trimmed') OVER (PARTITION BY replica)
         """,
@@ -1141,7 +1143,7 @@ RULES = (
         """
         -- A replica lacks messages as if retention had deleted them, but the run found no reason for retention.
         SELECT owner AS about, message FROM missing
-        WHERE why = 'trimmed' AND owner IN (SELECT target FROM fault_events WHERE step = 'log-cut')
+        WHERE why = 'trimmed' AND owner IN (SELECT unnest(brokers) FROM fault_events WHERE step = 'log-cut')
         """,
         text="{about} lacks {count:acknowledged message}: its oldest log files are gone, and rmqkit found no reason "
         "for retention",
@@ -1254,7 +1256,7 @@ RULES = (
           FROM responsible_groups JOIN messages USING (message) JOIN sends USING (message) GROUP BY ALL),
         hit AS (
           SELECT broker_group, max(start_ns) AS start_ns, max(end_ns) AS end_ns
-          FROM replicas LEFT JOIN faults ON contains(',' || target, ',' || broker_group || '/') GROUP BY ALL)
+          FROM replicas LEFT JOIN faults ON list_contains(broker_groups, broker_group::VARCHAR) GROUP BY ALL)
         SELECT broker_group || ' acknowledged no ' || workload || ' message' || CASE WHEN first_ns IS NULL THEN ''
           WHEN first_ns >= start_ns THEN ' before its last fault' ELSE ' after its last fault' END AS about
         FROM hit CROSS JOIN workloads LEFT JOIN served USING (broker_group, topic)
@@ -1286,7 +1288,7 @@ RULES = (
           SELECT target, at_ns + took_ns AS cut_ns, (
             SELECT max(end_ns) FROM sends LEFT JOIN brokers USING (address)
             WHERE outcome = 'ACKNOWLEDGED' AND end_ns <= at_ns + took_ns
-              AND coalesce(contains(target, group_key(broker_group)::VARCHAR), true)) AS last_ns
+              AND coalesce(list_contains(broker_groups, group_key(broker_group)::VARCHAR), true)) AS last_ns
           FROM fault_events WHERE kind = 'power-cut' AND step = 'injected'),
         lost AS (
           SELECT message, acked_ns FROM messages

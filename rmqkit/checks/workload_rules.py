@@ -15,7 +15,7 @@ WORKLOAD_TABLES = (
         -- delivery. ``times``: how often it was received, without the retries that a handler asked for.
         FROM (SELECT message, topic, min(due_ns) FILTER (stored) AS due_ns,
             min(start_ns) FILTER (transaction = 'commit' AND outcome <> 'REFUSED') AS commit_ns,
-            bool_or(reason = 'check-back') AS checked_back
+            bool_or(cause = 'check-back') AS checked_back
           FROM send_effects GROUP BY ALL)
         JOIN workloads USING (topic)
         JOIN (SELECT message, acknowledged, possible, acked_ns FROM messages) USING (message)

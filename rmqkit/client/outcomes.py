@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from rmqkit.client.request import ACCESS_ERRORS
 from rmqkit.errors import printable
-from rmqkit.history import Outcome
+from rmqkit.history import Cause, Outcome
 from rmqkit.protocol.codes import ResponseCode
 
 
@@ -79,6 +79,16 @@ class _NotAcknowledged:
     code: int | None = None
     remark: str = ""
     attempts: tuple[Attempt, ...] = field(default=(), compare=False)
+    route_problem: Cause = Cause.OTHER
+
+    @property
+    def cause(self) -> Cause:
+        """Why the send failed, for logic. ``reason`` says it to people."""
+        if self.code == ResponseCode.TOPIC_NOT_EXIST:
+            return Cause.UNKNOWN_TOPIC
+        if self.code == ResponseCode.MESSAGE_ILLEGAL:
+            return Cause.MESSAGE_ILLEGAL
+        return self.route_problem
 
     @property
     def is_flow_control(self) -> bool:

@@ -27,7 +27,7 @@ from rmqkit.client.outcomes import (
     with_remark,
 )
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
-from rmqkit.history import Outcome
+from rmqkit.history import Cause, Outcome
 from rmqkit.protocol.bodies import TopicRoute
 from rmqkit.protocol.codes import ResponseCode, response_name
 from rmqkit.protocol.frames import Command, Request
@@ -258,6 +258,11 @@ class TopicTargets:
             return targets[next(self.turn) % len(targets)], ""
         return None, self._no_route_reason("" if queue_id is None else f" with queue {queue_id}")
 
+    @property
+    def lacks_master(self) -> bool:
+        """Whether the topic has writable queues, but none of them has a master."""
+        return bool(self.places) and not self._targets
+
     def _choose_by_key(self, key: str) -> tuple[QueueTarget | None, str]:
         if not self.places:
             return None, self._no_route_reason("")
@@ -353,7 +358,10 @@ class QueueSelector:
         except (NotFoundError, TransportError, RemoteError, WireError) as error:
             is_about_tls = isinstance(error, TransportError) and error.tls_related
             tls_hint = " (does it accept only TLS, or other TLS settings?)" if is_about_tls else ""
-            return Refused(message_id=message.message_id, reason=f"no route: {error.what}{tls_hint}")
+            problem = Cause.UNKNOWN_TOPIC if isinstance(error, NotFoundError) else Cause.OTHER
+            return Refused(
+                message_id=message.message_id, reason=f"no route: {error.what}{tls_hint}", route_problem=problem
+            )
         targets = self._targets.get(message.topic)
         if targets is None or targets.route is not route:
             targets = TopicTargets(message.topic, route, self.producer_group, before=targets)
@@ -364,7 +372,8 @@ class QueueSelector:
             avoid=self._failed_at.get(message.message_id, ""),
         )
         if target is None:
-            return Refused(message_id=message.message_id, reason=reason)
+            problem = Cause.NO_MASTER if targets.lacks_master else Cause.OTHER
+            return Refused(message_id=message.message_id, reason=reason, route_problem=problem)
         if message.delay_level and self.checks_support:
             facts = self.capabilities.of(target.address)
             if facts is not None:

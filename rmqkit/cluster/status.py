@@ -506,9 +506,16 @@ def find_group_problems(
     return absent
 
 
+def is_term_ahead(view: PeerStatus, leader_term: int | None) -> bool:
+    """Return whether a peer follows nobody because its term is higher than the leader's."""
+    if view.term is None or leader_term is None:
+        return False
+    return view.reported_leader is None and view.term > leader_term
+
+
 def _describe_stray(view: PeerStatus, leader: Peer, term: int | None) -> str:
     """Describe a peer that does not follow ``leader``, the leader of ``term``."""
-    if view.reported_leader is not None or view.term is None or term is None or view.term <= term:
+    if not is_term_ahead(view, term):
         return f"{view.peer.id} follows {view.reported_leader or 'nobody'}"
     # It rejects the leader's heartbeats. If its log is shorter, the others reject its requests for votes without
     # looking at the term, so that nothing changes until they elect another leader (dledger #325).

@@ -129,8 +129,13 @@ class Fault(abc.ABC):
         return (targets,) if targets and not self.targets_stay_available else ()
 
     def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
-        """Return the targets as they appear in the history."""
+        """Return the targets as people see them in results."""
         return ",".join(cluster.peer_set.name_of(peer.group, peer.id) for peer in targets)
+
+    @property
+    def installed_version(self) -> str:
+        """The version of RocketMQ that the fault installs, if any."""
+        return ""
 
     @abc.abstractmethod
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:

@@ -182,7 +182,7 @@ class Injection:
     fault: Fault
     targets: tuple[Peer, ...]
     target: str
-    """The targets as they appear in the history: peers, or NameServers."""
+    """The targets as people see them: peers, or NameServers."""
     peer_set: PeerSet = field(default_factory=lambda: PeerSet(()))
     history: History = field(default_factory=History)
     started_ns: int = field(default_factory=time.monotonic_ns)
@@ -208,7 +208,7 @@ class Injection:
     @property
     def elected(self) -> tuple[Peer, ...]:
         """Every leader that was elected in place of a target, in order."""
-        names = [event.target.rpartition("/") for event in self.events if event.step == ELECTED]
+        names = [name.rpartition("/") for event in self.events if event.step == ELECTED for name in event.brokers]
         leaders = [self.peer_set.one(peer, group=group or None) for group, _, peer in names]
         return tuple(leader for leader in leaders if leader not in self.targets)
 
@@ -248,9 +248,15 @@ class Injection:
         """Return the seconds from the start of the fault until ``event`` was complete."""
         return (event.at_ns + event.took_ns - self.started_ns) / 1e9
 
-    def record(self, step: str, target: str = "", **details: Any) -> None:
-        """Add an event to the history. ``details`` are further parameters of :meth:`History.add_fault_event`."""
-        self.events.append(self.history.add_fault_event(self.fault.kind, step, target or self.target, **details))
+    def record(self, step: str, *brokers: str, **details: Any) -> None:
+        """Add an event about ``brokers`` to the history, by default about the targets.
+
+        ``details`` are further parameters of :meth:`History.add_fault_event`.
+        """
+        if not brokers:
+            brokers = tuple(self.peer_set.name_of(peer.group, peer.id) for peer in self.targets)
+            details |= {"target": self.target, "version": self.fault.installed_version}
+        self.events.append(self.history.add_fault_event(self.fault.kind, step, *brokers, **details))
 
     def apply(self, cluster: Cluster, interceptor: Interceptor | None) -> None:
         """Apply the fault. Called by :func:`inject`."""
@@ -470,7 +476,7 @@ def _wait_failover(
         now_ns = time.monotonic_ns()  # later than every event that was seen
         injection.record(
             PROBE_ACKED,
-            ",".join(injection.successors),
+            *injection.successors,
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )
@@ -495,8 +501,10 @@ def _wait_failover(
 
 def _completed_steps(injection: Injection, group: str = "") -> list[str]:
     """Return the steps of the latest failover. A new leader may step down, and another one be elected (dledger #60)."""
-    steps, prefix = [INJECTED], group and injection.peer_set.name_of(group, "")
-    for event in [event for event in injection.events if event.target.startswith(prefix)]:
+    steps = [INJECTED]
+    for event in list(injection.events):
+        if group and event.broker_groups and group not in event.broker_groups:
+            continue
         if event.step == ELECTED:
             steps = [INJECTED, ELECTED]
         elif event.step in (SERVING, REGISTERED):

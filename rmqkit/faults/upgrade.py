@@ -67,6 +67,10 @@ class Upgrade(Fault):
             self._verify_version(cluster, targets[0], before=group)
         return lambda: None
 
+    @property
+    def installed_version(self) -> str:
+        return self.version
+
     def describe(self) -> str:
         return f"{self.kind} of the next process to {self.version}"
 

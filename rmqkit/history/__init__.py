@@ -5,11 +5,11 @@ from __future__ import annotations
 from rmqkit.history.database import QueryPool, Task, open_database, query
 from rmqkit.history.files import load_history, record_history, save_history
 from rmqkit.history.history import (
-    CHECK_BACK,
     COMMIT,
     HALF,
     NO_ANSWER,
     ROLLBACK,
+    Cause,
     ClientEvent,
     ConsumerEnd,
     Event,
@@ -28,11 +28,11 @@ from rmqkit.history.history import (
 from rmqkit.history.table import execute, insert, query_memory
 
 __all__ = [
-    "CHECK_BACK",
     "COMMIT",
     "HALF",
     "NO_ANSWER",
     "ROLLBACK",
+    "Cause",
     "ClientEvent",
     "ConsumerEnd",
     "Event",

@@ -61,7 +61,7 @@ _TABLES = """
 CREATE TABLE sends (
   message {number}, topic names, start_ns BIGINT, end_ns BIGINT, outcome ENUM ('ACKNOWLEDGED', 'REFUSED', 'UNKNOWN'),
   queue BIGINT, queue_offset BIGINT, address names, reason VARCHAR, sender names, attempts BIGINT,
-  sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM {steps}, log_position BIGINT);
+  sharding_key VARCHAR, delay_ms BIGINT, transaction ENUM {steps}, log_position BIGINT, cause VARCHAR);
 CREATE TABLE reads (
   replica names, message {number}, topic names, queue BIGINT, queue_offset BIGINT, intact BOOLEAN, seq BIGINT);
 CREATE TABLE receives (
@@ -81,12 +81,14 @@ CREATE TABLE ranges (
   replica names, topic names, queue BIGINT, first_offset BIGINT, end_offset BIGINT, at_ns BIGINT, log_start BIGINT,
   reads_before BIGINT, seq BIGINT);
 CREATE TABLE fault_events (
-  kind VARCHAR, step VARCHAR, target VARCHAR, at_ns BIGINT, within_ns BIGINT, took_ns BIGINT);
-CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR, address VARCHAR);
+  kind VARCHAR, step VARCHAR, target VARCHAR, at_ns BIGINT, within_ns BIGINT, took_ns BIGINT, brokers VARCHAR[],
+  version VARCHAR, broker_groups VARCHAR[]);
+CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR, address VARCHAR, cause VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
 CREATE TABLE brokers (address names, broker_group names);
 CREATE TABLE workloads (
-  workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR, client VARCHAR);
+  workload VARCHAR, topic names, overdue_ns BIGINT, max_retries BIGINT, shortened VARCHAR, client VARCHAR,
+  driver VARCHAR);
 CREATE TABLE id_prefixes (prefix VARCHAR);
 -- For outages and counts. Most decisions of a workload get no answer, which says nothing about the brokers.
 CREATE VIEW message_sends AS FROM sends WHERE transaction IN ('', 'half') OR topic NOT IN (SELECT topic FROM workloads);
@@ -108,7 +110,7 @@ CREATE MACRO message_id(message) AS (
 _INSERTS = {
     "sends": """
         INSERT INTO sends SELECT {message}, topic, start_ns, end_ns, outcome, queue, "offset", address, reason, sender,
-          attempts, sharding_key, delay_ms, transaction, log_position
+          attempts, sharding_key, delay_ms, transaction, log_position, cause
         FROM ({sends}) JOIN stems USING (id_stem)""",
     "reads": """
         INSERT INTO reads SELECT replica, {message}, topic, queue, "offset", intact, seq
@@ -390,9 +392,15 @@ class _Metadata(NamedTuple):
         readers, peers, workloads = dict(history.readers), dict(history.peers), history.workloads[:]
         tables: dict[str, Sequence[Sequence[Any]]] = {
             "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
-            "fault_events": [astuple(event) for event in history.fault_events],
+            "fault_events": [(*astuple(event), event.broker_groups) for event in history.fault_events],
             "readers": [
-                (name, done, history.unread.get(name, ""), history.read_from.get(name, ""))
+                (
+                    name,
+                    done,
+                    history.unread.get(name, ""),
+                    history.read_from.get(name, ""),
+                    history.unread_causes.get(name, ""),
+                )
                 for name, done in readers.items()
             ],
             "consumer_ends": [astuple(end) for end in consumers],

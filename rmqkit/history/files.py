@@ -17,6 +17,7 @@ import reprlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from enum import EnumType
 from functools import cache, partial
 from io import BytesIO
 from itertools import chain
@@ -193,7 +194,16 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
         yield "peer", {"address": address, "group": group}
     for replica, reached_end in history.readers.items():
         reason, address = history.unread.get(replica, ""), history.read_from.get(replica, "")
-        yield "reader", {"replica": replica, "reached_end": reached_end, "reason": reason, "address": address}
+        yield (
+            "reader",
+            {
+                "replica": replica,
+                "reached_end": reached_end,
+                "reason": reason,
+                "address": address,
+                "cause": history.unread_causes.get(replica, ""),
+            },
+        )
     for offsets in history.ranges:
         yield "range", asdict(offsets)
     for end in history.consumers.values():
@@ -286,6 +296,8 @@ def _has_type(value: Any, kind: Any) -> bool:
         return type(value) is kind
     if kind in (int, float):
         return type(value) in (int, kind) and -(1 << 63) <= value < 1 << 63
+    if isinstance(kind, EnumType):
+        return value in list(kind)
     if isinstance(kind, UnionType):
         return any(_has_type(value, option) for option in get_args(kind))
     return isinstance(value, list) and all(_has_type(item, get_args(kind)[0]) for item in value)

@@ -20,8 +20,6 @@ FORMAT = 1
 
 HALF, COMMIT, ROLLBACK = "half", "commit", "rollback"
 """The steps of a transaction in :attr:`SendRecord.transaction`."""
-CHECK_BACK = "check-back"
-"""The :attr:`SendRecord.reason` of a workload's step that answers a broker's check."""
 
 
 class Outcome(IntEnum):
@@ -30,6 +28,19 @@ class Outcome(IntEnum):
     ACKNOWLEDGED = 0
     REFUSED = 1
     UNKNOWN = 2
+
+
+class Cause(StrEnum):
+    """What logic needs to know of the ``reason`` of a send or a reader, which is a text for people."""
+
+    OTHER = ""
+    NO_MASTER = "no-master"
+    UNKNOWN_TOPIC = "unknown-topic"
+    MESSAGE_ILLEGAL = "message-illegal"
+    CHECK_BACK = "check-back"
+    """A workload's step answers a broker's check."""
+    TERM_AHEAD = "term-ahead"
+    """The replica has a higher term than its leader, and so cannot follow it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +73,7 @@ class SendRecord:
     delay_ms: int = 0
     transaction: str = ""
     log_position: int = -1
+    cause: Cause = Cause.OTHER
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +123,8 @@ class WorkloadRecord:
     max_retries: int = 16
     shortened: str = ""
     client: str = ""
-    """The driver and the version of its official client; empty for the built-in client."""
+    """The driver and the version of its official client, for people; empty for the built-in client."""
+    driver: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,6 +269,11 @@ class ClientEvent:
     """The LanguageCode in the header of a send-back, such as JAVA, GO or CPP."""
 
 
+def group_of_broker(name: str) -> str:
+    """Return the group in a name of :attr:`Event.brokers`; empty if the cluster has only one."""
+    return name.rpartition("/")[0]
+
+
 def driver_of(sender: str) -> str:
     """Return the driver in :attr:`SendRecord.sender`."""
     return sender.partition("/")[0]
@@ -303,9 +321,11 @@ class Event:
     """One step of a fault, or of the failover that it caused.
 
     ``kind`` is the fault, for example "kill". ``step`` is a key of :data:`MEANING`, for example "elected". ``target``
-    is a peer, a NameServer, a driver, a client or a consumer group. Times come from the monotonic clock: the event
-    happened at most ``within_ns`` before it was observed at ``at_ns``. ``took_ns`` is a duration: for "injected", how
-    long the injection took from ``at_ns`` on; for the first acknowledgement after an outage, how long there was none.
+    tells people whom the event is about: peers, a NameServer, a driver, a client or a consumer group.
+
+    Times come from the monotonic clock: the event happened at most ``within_ns`` before it was observed at ``at_ns``.
+    ``took_ns`` is a duration: for "injected", how long the injection took from ``at_ns`` on; for the first
+    acknowledgement after an outage, how long there was none.
     """
 
     kind: str
@@ -314,6 +334,18 @@ class Event:
     at_ns: int
     within_ns: int = 0
     took_ns: int = 0
+    brokers: tuple[str, ...] = ()
+    """The names of the brokers that the event is about, such as ``n0``; with several groups, ``RaftNode00/n0``."""
+    version: str = ""
+    """The version of RocketMQ that the fault installs."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "brokers", tuple(self.brokers))
+
+    @property
+    def broker_groups(self) -> tuple[str, ...]:
+        """The groups of ``brokers``; empty if the cluster has only one."""
+        return tuple(sorted({group_of_broker(name) for name in self.brokers} - {""}))
 
     @property
     def meaning(self) -> str:
@@ -366,6 +398,7 @@ class History:
         """The replicas that were read back, and whether each was read to its end."""
         self.unread: dict[str, str] = {}
         """Why replicas were not read to their end, if that is known."""
+        self.unread_causes: dict[str, Cause] = {}
         self.read_from: dict[str, str] = {}
         """The address of each replica; empty if it is unknown, or if one name was used for several."""
         self.ranges: list[RangeRecord] = []
@@ -436,7 +469,9 @@ class History:
         """Record a message that was read back from a replica."""
         self._reads.append(record)
 
-    def add_read_end(self, replica: str, *, reached_end: bool, reason: str = "", address: str = "") -> None:
+    def add_read_end(
+        self, replica: str, *, reached_end: bool, reason: str = "", address: str = "", cause: Cause = Cause.OTHER
+    ) -> None:
         """Record that reading a replica back has ended. ``reason`` says why it did not reach the end.
 
         With several broker groups, the verdict needs the replica's ``address`` to know its group (:meth:`add_peer`).
@@ -448,6 +483,8 @@ class History:
             self.readers = {**self.readers, replica: self.readers.get(replica, True) and reached_end}
             if reason:
                 self.unread = {replica: reason, **self.unread}
+            if cause:
+                self.unread_causes = {replica: Cause(cause), **self.unread_causes}
 
     def add_range(self, record: RangeRecord) -> None:
         """Record which offsets of a queue a replica has, as it reported before the queue was read."""
@@ -476,15 +513,20 @@ class History:
         self,
         kind: str,
         step: str,
-        target: str,
-        *,
+        *brokers: str,
+        target: str = "",
+        version: str = "",
         at_ns: int | None = None,
         within_s: float = 0.0,
         took_s: float = 0.0,
     ) -> Event:
-        """Record a step of a fault; :class:`Event` describes the parameters. ``at_ns`` defaults to now."""
+        """Record a step of a fault; :class:`Event` describes the parameters.
+
+        ``target`` defaults to the names of the ``brokers``, and ``at_ns`` to now.
+        """
+        target = target or ",".join(brokers)
         at_ns = time.monotonic_ns() if at_ns is None else at_ns
-        event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9))
+        event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9), brokers, version)
         with self.storage.lock:
             self.fault_events.append(event)
         if self.parent is not None:

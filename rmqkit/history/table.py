@@ -404,12 +404,15 @@ def _checksum(path: Path) -> str:
 def insert(db: DuckDBPyConnection, table: str, rows: Sequence[Sequence[Any]]) -> None:
     """Add a few rows to a table."""
     if rows:
-        columns = [
-            [escape_surrogates(value) if isinstance(value, str) else value for value in column]
-            for column in zip(*rows, strict=True)
-        ]
+        columns = [list(map(_escaped, column)) for column in zip(*rows, strict=True)]
         values = ", ".join(f"unnest(${number})" for number in range(1, len(columns) + 1))
         db.execute(f"INSERT INTO {table} SELECT {values}", columns)
+
+
+def _escaped(value: object) -> object:
+    if isinstance(value, tuple):
+        return list(map(_escaped, value))
+    return escape_surrogates(value) if isinstance(value, str) else value
 
 
 def read_parquet_sql(*paths: Path) -> str:

@@ -23,6 +23,7 @@ from rmqkit.history import (
     COMMIT,
     HALF,
     ROLLBACK,
+    Cause,
     History,
     OffsetRecord,
     Outcome,
@@ -76,7 +77,8 @@ def _log_position(outcome: SendOutcome) -> int:
 def send_record(outcome: SendOutcome, topic: str, start_ns: int, end_ns: int, sender: str, **extra: Any) -> SendRecord:
     """Return the record of a finished send. ``extra`` are further fields of the record."""
     fields = (outcome.message_id, topic, start_ns, end_ns, *_outcome_fields(outcome), sender)
-    return SendRecord(*fields, log_position=_log_position(outcome), **extra)
+    cause = Cause.OTHER if isinstance(outcome, Acknowledged) else outcome.cause
+    return SendRecord(*fields, log_position=_log_position(outcome), cause=cause, **extra)
 
 
 class SendRow(NamedTuple):

@@ -21,7 +21,7 @@ from rmqkit.client.pull import read_queue
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, JAVA, NATIVE
 from rmqkit.errors import NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
-from rmqkit.history import CHECK_BACK, History, Outcome, SendRecord, WorkloadRecord
+from rmqkit.history import Cause, History, Outcome, SendRecord, WorkloadRecord
 from rmqkit.load.clients import Member, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import ReceivedRow, property_id, record_transaction, send_record, unique_key
@@ -346,15 +346,15 @@ class Transaction(Workload):
         An official client has answered by itself, and reports its ``answer``.
         """
         decision = self._decisions.setdefault(key, answer)
-        self._record(key, Outcome.UNKNOWN, CHECK_BACK, at_ns)
+        self._record(key, Outcome.UNKNOWN, "check-back", at_ns, Cause.CHECK_BACK)
         if decision is Decision.ROLLBACK:
             self._finished.add(key)
         return decision
 
-    def _record(self, key: str, outcome: Outcome, reason: str, at_ns: int = 0) -> None:
+    def _record(self, key: str, outcome: Outcome, reason: str, at_ns: int = 0, cause: Cause = Cause.OTHER) -> None:
         now_ns, step = at_ns or time.monotonic_ns(), self._decisions[key].name.lower()
         self.history.add_send(
-            SendRecord(key, self.topic, now_ns, now_ns, outcome, -1, -1, "", reason, transaction=step)
+            SendRecord(key, self.topic, now_ns, now_ns, outcome, -1, -1, "", reason, transaction=step, cause=cause)
         )
 
 
@@ -477,6 +477,7 @@ class Workloads:
                     max_retries=workload.max_retries,
                     shortened=", ".join(map("=".join, shortened)),
                     client=workload.clients.client,
+                    driver=workload.clients.name,
                 )
                 workload.history.workloads.append(record)
                 stack.enter_context(workload.running())

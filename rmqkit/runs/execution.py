@@ -31,7 +31,7 @@ from rmqkit.client.pop import pop_retry_topic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import Peer, PeerSet
-from rmqkit.cluster.status import find_group_problems
+from rmqkit.cluster.status import find_group_problems, is_term_ahead
 from rmqkit.cluster.topics import (
     create_consumer_group,
     create_topic,
@@ -44,7 +44,7 @@ from rmqkit.cluster.topics import (
 from rmqkit.errors import NotReadyError, NotSupportedError, ReplacementError, RmqkitError, WaitTimeoutError, plural
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
-from rmqkit.history import History
+from rmqkit.history import Cause, History
 from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.load import read_back
@@ -180,7 +180,7 @@ def run_schedule(
     record_peers(history, peers.values())
 
     def exited(service: str, text: str) -> None:
-        history.add_fault_event("exit", EXITED, service)
+        history.add_fault_event("exit", EXITED, target=service)
         logger.info(text)
 
     with (
@@ -255,7 +255,7 @@ def _inject_all(
             return injections, error
         except ReplacementError as error:
             logger.info("%s; the remaining steps are left out", error.what)
-            history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, error.what)
+            history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, target=error.what)
             break
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
         logger.info("%s; %s%s sends acknowledged so far", injection, hits, traffic.acknowledged)
@@ -351,14 +351,14 @@ def _read_all_back(
     """
     traffic.settle()
     logger.info("traffic ended; waiting until every replica has caught up")
-    unread = {
-        cluster.peer_set.name_of(group, peer_id): reason
-        for group in dict.fromkeys(peer.group for peer in peers.values())
-        for peer_id, reason in _lagging_replicas(cluster, group).items()
-    }
-    for replica, reason in unread.items():
-        logger.info("%s has not caught up, and is not read: %s", replica, reason)
-        history.add_read_end(replica, reached_end=False, reason=reason, address=peers[replica].address or "")
+    unread = {}
+    for group in dict.fromkeys(peer.group for peer in peers.values()):
+        for peer_id, (reason, cause) in _lagging_replicas(cluster, group).items():
+            replica = cluster.peer_set.name_of(group, peer_id)
+            unread[replica] = reason
+            logger.info("%s has not caught up, and is not read: %s", replica, reason)
+            address = peers[replica].address or ""
+            history.add_read_end(replica, reached_end=False, reason=reason, address=address, cause=cause)
     traffic.drain()
     replicas = {name: peer.address for name, peer in peers.items() if peer.address and name not in unread}
     logger.info("reading %s back", plural(len(replicas), "replica"))
@@ -400,7 +400,7 @@ def _retention_is_possible(
     return False
 
 
-def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
+def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, tuple[str, Cause]]:
     """Wait until every replica has caught up with the leader. Returns those that did not in time, and why.
 
     Call this when nothing is sent any more. Raises NotReadyError if something else is wrong, such as a group without a
@@ -414,13 +414,14 @@ def _lagging_replicas(cluster: Cluster, group: str) -> dict[str, str]:
         if group_status.leader is None:
             raise
         reasons = dict(reversed(find_group_problems(group, group_status.peers, status.nameservers)))
-        behind = {
-            view.peer.id: reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
-            for view in group_status.peers
-            if view.reported_leader != group_status.leader.id
-            or view.in_sync is False
-            or (view.usable_position or 0) < group_status.end
-        }
+        leader_term = next(view.term for view in group_status.peers if view.peer == group_status.leader)
+        behind = {}
+        for view in group_status.peers:
+            follows = view.reported_leader == group_status.leader.id and view.in_sync is not False
+            if not follows or (view.usable_position or 0) < group_status.end:
+                reason = reasons.get(view.peer.id, f"{view.peer.id} has not stored and dispatched everything")
+                cause = Cause.TERM_AHEAD if is_term_ahead(view, leader_term) else Cause.OTHER
+                behind[view.peer.id] = (reason, cause)
         if not behind:
             raise
         return behind

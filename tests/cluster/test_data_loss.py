@@ -91,12 +91,12 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     on_volume(cluster, cluster.peers, f"cp -a {STORE_DIR} {EARLIER}")
     lost = acknowledged(cluster, history, 50)
 
-    history.add_fault_event("stores-put-back", "injected", "n0,n1,n2")
+    history.add_fault_event("stores-put-back", "injected", "n0", "n1", "n2")
     kill_all(cluster)
     on_volume(cluster, cluster.peers, f"rm -rf {STORE_DIR} && mv {EARLIER} {STORE_DIR}")
     start(cluster, cluster.peers)
     cluster.wait_ready()
-    history.add_fault_event("stores-put-back", "undone", "n0,n1,n2")
+    history.add_fault_event("stores-put-back", "undone", "n0", "n1", "n2")
 
     later = acknowledged(cluster, history, 20)
     cluster.wait_caught_up()
@@ -157,7 +157,7 @@ def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_c
     lost = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
 
-    history.add_fault_event("wipe", "injected", "two")
+    history.add_fault_event("wipe", "injected", target="two")
     third, wiped = cluster.leader(), cluster.followers()
     kill_all(cluster)
     on_volume(cluster, wiped, f"rm -rf {STORE_DIR}")
@@ -170,7 +170,7 @@ def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_c
         return not without or Pending(f"not on {without}")
 
     wait_until(copied, label="the wiped pair has the topic", timeout_s=cluster.timeout_s, tolerate=(RmqkitError,))
-    history.add_fault_event("wipe", "undone", "two")
+    history.add_fault_event("wipe", "undone", target="two")
     acknowledged(cluster, history, 20)
 
     def same_end() -> bool | Pending:
@@ -193,7 +193,7 @@ def test_two_wiped_stores_lose_nothing_if_the_third_peer_leads(rmq_fresh_cluster
     before = acknowledged(cluster, history, 50)
     cluster.wait_caught_up()
 
-    history.add_fault_event("wipe", "injected", "two")
+    history.add_fault_event("wipe", "injected", target="two")
     third, wiped = cluster.leader(), cluster.followers()
     kill_all(cluster)
     on_volume(cluster, wiped, f"rm -rf {STORE_DIR}")
@@ -202,7 +202,7 @@ def test_two_wiped_stores_lose_nothing_if_the_third_peer_leads(rmq_fresh_cluster
     assert wait_leader(cluster) == third
     start(cluster, wiped[1:])
     cluster.wait_ready()
-    history.add_fault_event("wipe", "undone", "two")
+    history.add_fault_event("wipe", "undone", target="two")
 
     acknowledged(cluster, history, 20)
     wait_topic_everywhere(cluster, TOPIC)

@@ -84,7 +84,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     with RmqProducer(cluster.nameservers) as producer:
         producer.send_acked(topic, b"with a route")
         flush(cluster, followers, f"{'dledger-*/*' if flush_term else ''} {RENAMED}")
-        history.add_fault_event("power-cut", "injected", cut.target)
+        history.add_fault_event("power-cut", "injected", *cut.target.split(","))
         with raw_fault(cluster, cut):
             for _ in range(UNACKNOWLEDGED):
                 producer.send_oneway(topic, b"never acknowledged")
@@ -99,7 +99,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
         with raw_fault(cluster, cut):
             pass
     evidence.append(f"{new} leads in term {new_term} after the power failure of {cut.target}")
-    history.add_fault_event("power-cut", "undone", cut.target)
+    history.add_fault_event("power-cut", "undone", *cut.target.split(","))
     send_acked(cluster, topic, history)
 
     (other,) = {*followers} - {new}

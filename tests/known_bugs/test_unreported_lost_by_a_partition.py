@@ -53,10 +53,10 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
 
     with senders(cluster, topic, master, history) as acked:
         wait_until(lambda: acked() >= 100 or Pending(f"{acked()}"), label="100 messages", timeout_s=60)
-        history.add_fault_event("isolate", "injected", f"{master},{companion}")
+        history.add_fault_event("isolate", "injected", master.id, companion.id)
         with raw_fault(cluster, Isolate(f"{master.id},{companion.id}", traffic="raft,copy,nameserver")):
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
-        history.add_fault_event("isolate", "undone", f"{master},{companion}")
+        history.add_fault_event("isolate", "undone", master.id, companion.id)
     cluster.wait_ready()
     send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))

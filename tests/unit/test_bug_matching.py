@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from collections.abc import Sequence
@@ -18,7 +19,17 @@ from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageStat
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.bugs.catalog import known_bugs
 from rmqkit.bugs.matching import BugMatches, Circumstances, Loss, match_bugs
-from rmqkit.checks import Finding, Thresholds, Verdict, VerdictStatus
+from rmqkit.checks import (
+    Finding,
+    Thresholds,
+    Verdict,
+    VerdictStatus,
+    availability,
+    client_rules,
+    rules,
+    traffic,
+    workload_rules,
+)
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.cli.saved_runs import check
 from rmqkit.cluster.peers import from_spec
@@ -27,9 +38,21 @@ from rmqkit.faults.registry import (
     UnderTest,
     all_faults,
 )
-from rmqkit.history import History, Outcome, ReadRecord, ReceiveRecord, SendRecord, WorkloadRecord, load_history, query
+from rmqkit.history import (
+    Cause,
+    History,
+    Outcome,
+    ReadRecord,
+    ReceiveRecord,
+    SendRecord,
+    WorkloadRecord,
+    load_history,
+    query,
+    save_history,
+)
 from rmqkit.replication import MODES
 from rmqkit.report import write_report
+from rmqkit.resources import known_bugs_file
 from rmqkit.spec.spec import ClusterSpec
 
 HIDDEN, GONE, ON_ONE = Loss("not dispatched", ("n0",)), Loss("data loss"), Loss("lost on some replicas", ("n0",))
@@ -41,9 +64,10 @@ SECOND = 10**9
 def history_of(faults: Sequence[str], target: str = "n0") -> History:
     """Return a history whose faults begin after 100 s, 200 s and so on, and last 10 s."""
     history = History()
+    brokers = [name for name in target.split(",") if not name.startswith("namesrv")]
     for number, kind in enumerate(faults, 1):
-        history.add_fault_event(kind, "injected", target, at_ns=100 * number * SECOND)
-        history.add_fault_event(kind, "undone", target, at_ns=(100 * number + 10) * SECOND)
+        history.add_fault_event(kind, "injected", *brokers, target="any words", at_ns=100 * number * SECOND)
+        history.add_fault_event(kind, "undone", *brokers, target="any words", at_ns=(100 * number + 10) * SECOND)
     return history
 
 
@@ -129,8 +153,7 @@ def test_which_losses_are_allowed(mode: str, setting: str, fault: str, acked_s: 
     [
         ("RaftNode00/n1", "RaftNode00/n2", False, False),
         ("RaftNode01/n0", "", True, True),
-        ("RaftNode01/n0 (5.5.1)", "", True, True),
-        ("RaftNode00/n0--RaftNode00/n1", "", False, False),
+        ("RaftNode00/n0,RaftNode00/n1", "", False, False),
         ("namesrv0", "", True, False),
         ("namesrv0", "RaftNode01/n1", True, True),
     ],
@@ -191,7 +214,7 @@ def fail(history: History, message_id: str, topic: str, at_s: int, retries: int 
 def test_the_bugs_of_the_cpp_client_must_fit_the_lost_message(at_s: int, retries: int, expected: str) -> None:
     history = history_of(["kill"])
     history.add_fault_event("kill", "elected", "n1", at_ns=107 * SECOND)
-    history.workloads.append(WorkloadRecord("retry", "T", max_retries=2, client="native, 2"))
+    history.workloads.append(WorkloadRecord("retry", "T", max_retries=2, driver="native"))
     fail(history, "dead", "T", 99, retries=2)
     history.add_read(ReadRecord("n0", "dead", "%DLQ%g", 0, 0))
     verdict = Verdict(VerdictStatus.FAILED, (fail(history, "lost", "T", at_s, retries),), (), (), {})
@@ -231,6 +254,32 @@ def test_signatures_name_only_things_that_exist() -> None:
             assert set(each.lost) <= set(MessageState), bug.id
             assert not each.log or not re.search(each.log, ""), bug.id
             assert not each.sql or (each.shows and not query(History(), each.sql)[1]), bug.id
+
+
+def conditions_on_wording(sql: str) -> list[str]:
+    """Return the places at which SQL compares a text for people with particular words."""
+    text = r"\b(?:detail|reason|target|label|description)\b"
+    functions = r"\b(?:contains|starts_with|ends_with|split_part|regexp_\w+)"
+    return re.findall(rf"{text} (?:NOT )?(?:=|<>|I?LIKE|IN) \(?'[^']+'|{functions}\([^)]*{text}|\bdetail (?:=|<>)", sql)
+
+
+def test_no_query_depends_on_our_own_wording() -> None:
+    for bad in ("detail = ''", "reason LIKE 'no route%'", "contains(',' || target, 'a')", "detail IN ('by Go')"):
+        assert conditions_on_wording(bad)
+    sources = [known_bugs_file(), *map(inspect.getsource, (availability, client_rules, rules, traffic, workload_rules))]
+    assert conditions_on_wording("".join(sources)) == [
+        "reason LIKE '%in-sync replicas not enough%'"
+    ]  # a broker's words
+
+
+@pytest.mark.parametrize(("cause", "expected"), [(Cause.TERM_AHEAD, ["never-rejoins"]), (Cause.OTHER, [])])
+def test_the_saved_cause_of_an_unread_replica_names_its_bug(cause: Cause, expected: list[str], tmp_path: Path) -> None:
+    history = History()
+    history.add_read_end("n1", reached_end=False, reason="any words", cause=cause)
+    save_history(history, tmp_path / "run")
+    verdict = Verdict(VerdictStatus.INCONCLUSIVE, (Finding("reader-incomplete", 1, ""),), (), (), {})
+    found = match_bugs(verdict, load_history(tmp_path / "run"), Circumstances(releases=["4.9.8"], mode="dledger"))
+    assert [each.id for each in found.matches] == expected
 
 
 @pytest.mark.parametrize("data", [None, [], {"releases": 1}, asdict(Circumstances()) | {"logged": {"a": "b"}}])

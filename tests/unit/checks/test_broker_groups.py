@@ -132,7 +132,7 @@ def test_a_group_without_messages_lost_nothing_but_a_run_did_not_test_it() -> No
 def test_a_healthy_group_is_no_evidence_for_the_one_that_was_hit(kept: str, missing: str) -> None:
     hit = replace(RUN, sends=[item for item in RUN.sends if item.message_id[0] in kept])
     hit = hit.with_reads([read for read in RUN.reads if read.message_id[0] in kept])
-    history = combine(replace(RUN, faults=[replace(event, target="B/n0") for event in RUN.faults]), hit)
+    history = combine(replace(RUN, faults=[replace(event, brokers=("B/n0",)) for event in RUN.faults]), hit)
     history.workloads.append(WorkloadRecord("plain", TOPIC))
     expected = [f"B acknowledged no plain message {missing} its last fault"] if missing else []
     assert [doubt.text for doubt in judge(history, ENOUGH).doubts] == expected
@@ -164,10 +164,10 @@ def test_replicas_of_unknown_groups_are_not_compared() -> None:
 def test_a_client_has_moved_once_its_sends_stop_failing(fails_until_s: int, expected: str | None) -> None:
     """A is killed at 10 s, and gets its next message long after it is back. Without an election, it was only idle."""
     steps = [("injected", 10), ("undone", 20), *([("registered", 14)] if expected else [])]
-    first = Run(faults=[Event("kill", step, "A/n0", at_s * SECOND) for step, at_s in steps])
+    first = Run(faults=[Event("kill", step, "the leader", at_s * SECOND, brokers=("A/n0",)) for step, at_s in steps])
     first = first.plus(*(send(f"a{at_s}", Outcome.ACKNOWLEDGED, at_s=at_s) for at_s in (9, 40)))
     first = first.plus(*(send(f"r{n}", Outcome.REFUSED, at_s=n / 2) for n in range(21, 2 * fails_until_s + 1)))
     second = Run([send(f"b{n}", Outcome.ACKNOWLEDGED, at_s=n / 2 + 0.25) for n in range(80)])
     (timeline,) = timelines(combine(first, second))
-    lines = ["kill of A/n0: A did not serve for 4.0 s", f"  clients: {expected}"]
+    lines = ["kill of the leader: A did not serve for 4.0 s", f"  clients: {expected}"]
     assert timeline.move_lines() == (lines if expected else [])

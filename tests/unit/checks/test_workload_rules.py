@@ -13,7 +13,7 @@ from verdict_helpers import ENOUGH
 from rmqkit.checks import Verdict, judge
 from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.history import (
-    CHECK_BACK,
+    Cause,
     History,
     Outcome,
     ReadRecord,
@@ -80,9 +80,9 @@ def beside_plain(*at_s: float) -> Run:
 PLAIN, ORDERED = good_run("plain"), good_run("ordered", sharding_key="k")
 DELAYED, TIMER = good_run("delayed", delay_ms=1000), good_run("timer", delay_ms=1000)
 UNCHECKED = good_run("transaction", transaction="commit")
-TRANSACTION = UNCHECKED.with_send("a0", reason=CHECK_BACK)
+TRANSACTION = UNCHECKED.with_send("a0", cause=Cause.CHECK_BACK)
 HALF = TRANSACTION.plus(sent("x", 20, transaction="half"))
-ANSWERED = withheld(20).plus(sent("x", 30, UNKNOWN, transaction="commit", reason=CHECK_BACK))
+ANSWERED = withheld(20).plus(sent("x", 30, UNKNOWN, transaction="commit", cause=Cause.CHECK_BACK))
 FAILING = good_run("retry").plus(sent("d", 20), *stored("d", 0), received("d", 20, failed=True))
 EXHAUSTED = FAILING.plus(received("d", 30, retries=1, failed=True))
 RETRY = EXHAUSTED.plus(*stored("d", 0, topic=DEAD))

@@ -17,7 +17,8 @@ from rmqkit.errors import (
     UsageError,
     WireError,
 )
-from rmqkit.history import Outcome
+from rmqkit.history import Cause, Outcome
+from rmqkit.load.recording import send_record
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import decode_properties
@@ -313,3 +314,20 @@ def test_a_network_error_is_only_a_refusal_if_nothing_was_sent(
     assert (outcome.code, outcome.reason) == (None, str(error))
     (attempt,) = outcome.attempts
     assert attempt.outcome is (Outcome.REFUSED if kind is Refused else Outcome.UNKNOWN)
+
+
+@pytest.mark.parametrize(
+    ("handler", "cause"),
+    [
+        (replay("4.9.8", "route_unknown"), Cause.UNKNOWN_TOPIC),
+        (route(f'2:"{OLD}"'), Cause.NO_MASTER),
+        (route(f'0:"{OLD}"', perm=4), Cause.OTHER),
+        (fail(CLOSED), Cause.OTHER),
+    ],
+)
+def test_a_missing_route_is_recorded_with_its_cause(
+    pool: ScriptedPool, producer: Producer, handler: Handler, cause: Cause
+) -> None:
+    pool.on(NAMESERVER, ROUTE, handler)
+    for outcome in (producer.send("T", b"x"), *producer.send_batch([OutgoingMessage("T", b"x")])):
+        assert send_record(outcome, "T", 0, 1, "").cause is cause

@@ -1,0 +1,151 @@
+"""Every message fault on a real broker, with the built-in client. tests/services has the official clients."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+import pytest
+
+from rmqkit import open_sandbox
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.client.pull import FIRST, LAST, StartPosition
+from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.cluster import Cluster
+from rmqkit.errors import RemoteError
+from rmqkit.faults import MessageFault
+from rmqkit.faults.registry import registered_faults
+from rmqkit.protocol.codes import ResponseCode
+from rmqkit.protocol.messages import UNIQUE_KEY, StoredMessage
+from rmqkit.services.sandbox import Sandbox
+from rmqkit.transport.pool import ChannelPool
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+
+
+class Shop:
+    """Clients of one topic behind the interceptor."""
+
+    def __init__(self, sandbox: Sandbox, topic: str, pool: ChannelPool) -> None:
+        self.sandbox = sandbox
+        self.topic = topic
+        self.nameservers = sandbox.namesrv_addr.split(";")
+        self.producer = Producer(pool, self.nameservers)
+
+    def store(self, body: bytes) -> None:
+        """Put a message into the first queue, past the interceptor."""
+        self.sandbox.send(self.topic, body, queue_id=0)
+
+    def consumer(self, begin: StartPosition = FIRST) -> GroupConsumer:
+        return GroupConsumer(self.nameservers, f"group-{self.topic}", topics={self.topic: "*"}, begin=begin)
+
+
+def receive(consumer: GroupConsumer, body: bytes, *, times: int = 1) -> list[StoredMessage]:
+    """Return everything that the consumer gets until ``body`` has come so many times."""
+    messages: list[StoredMessage] = []
+
+    def probe() -> bool | Pending:
+        messages.extend(consumer.poll(0.1))
+        consumer.commit()
+        bodies = [message.stored_body for message in messages]
+        return bodies.count(body) >= times or Pending(str(bodies))
+
+    wait_until(probe, label=f"{body!r} has come {times} times", timeout_s=20)
+    return messages
+
+
+class Sent(NamedTuple):
+    code: int | None
+    copies: int
+    ids: int
+
+
+def send(shop: Shop) -> Sent:
+    outcome = shop.producer.send(shop.topic, b"order", queue_id=0)
+    shop.store(b"last")
+    direct = GroupConsumer(shop.sandbox.cluster.nameservers, f"group-{shop.topic}", topics={shop.topic: "*"})
+    with direct:
+        stored = receive(direct, b"last")[:-1]
+    code = ResponseCode.SUCCESS if isinstance(outcome, Acknowledged) else outcome.code
+    return Sent(code, len(stored), len({message.properties[UNIQUE_KEY] for message in stored}))
+
+
+def is_acknowledged_late(shop: Shop) -> bool:
+    began = time.monotonic()
+    assert isinstance(shop.producer.send(shop.topic, b"order"), Acknowledged)
+    return time.monotonic() - began >= 1
+
+
+def offsets_of_two_deliveries(shop: Shop) -> list[int]:
+    shop.store(b"order")
+    with shop.consumer() as consumer:
+        return [message.queue_offset for message in receive(consumer, b"order", times=2)]
+
+
+def refusal_of_send_back(shop: Shop) -> int:
+    shop.store(b"order")
+    with shop.consumer() as consumer:
+        (message,) = receive(consumer, b"order")
+        with pytest.raises(RemoteError) as refused:
+            consumer.send_back(message)
+    return refused.value.code
+
+
+def join_after_backlog(shop: Shop) -> list[bytes]:
+    shop.store(b"backlog")
+    with shop.consumer(LAST) as consumer:
+        shop.sandbox.wait_consuming()
+        shop.store(b"later")
+        return [message.stored_body for message in receive(consumer, b"later")]
+
+
+def checked_back(shop: Shop) -> list[bytes]:
+    checked = []
+
+    def check(message: StoredMessage) -> Decision:
+        checked.append(message.stored_body)
+        return Decision.COMMIT
+
+    producer = TransactionProducer(shop.nameservers, producer_group=shop.topic, check=check, topics=[shop.topic])
+    with producer, shop.consumer() as consumer:
+        producer.send(OutgoingMessage(shop.topic, b"order"), lambda _message: Decision.COMMIT)
+        receive(consumer, b"order")
+    return checked
+
+
+EFFECTS: dict[str, tuple[Callable[[Shop], object], object]] = {
+    "redeliver": (offsets_of_two_deliveries, [0, 0]),
+    "deliver-concurrently": (offsets_of_two_deliveries, [0, 0]),
+    "rebalance": (offsets_of_two_deliveries, [0, 0]),
+    "refuse-send-back": (refusal_of_send_back, ResponseCode.SERVICE_NOT_AVAILABLE),
+    "no-offset": (join_after_backlog, [b"later"]),
+    "duplicate-send": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=1)),
+    "duplicate-send-new-id": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=2)),
+    "lost-ack": (send, Sent(None, copies=1, ids=1)),
+    "slow-ack": (is_acknowledged_late, True),
+    "busy": (send, Sent(ResponseCode.SYSTEM_BUSY, copies=0, ids=0)),
+    "flush-timeout": (send, Sent(ResponseCode.FLUSH_DISK_TIMEOUT, copies=1, ids=1)),
+    "replica-timeout": (send, Sent(ResponseCode.FLUSH_SLAVE_TIMEOUT, copies=0, ids=0)),
+    "lost-commit": (checked_back, [b"order"]),
+    "no-route": (send, Sent(None, copies=0, ids=0)),
+}
+
+
+@pytest.fixture
+def shop(rmq_cluster: Cluster, rmq_topic: str) -> Iterator[Shop]:
+    with open_sandbox(rmq_cluster) as sandbox, ChannelPool() as pool:
+        yield Shop(sandbox, rmq_topic, pool)
+
+
+@pytest.mark.parametrize("kind", registered_faults(MessageFault))
+def test_a_client_sees_the_effect(shop: Shop, kind: str) -> None:
+    assert kind in EFFECTS, "add a row for the new fault"
+    scenario, expected = EFFECTS[kind]
+    with shop.sandbox.inject(kind) as fault:
+        assert scenario(shop) == expected
+    assert fault.hits

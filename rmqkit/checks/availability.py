@@ -522,7 +522,8 @@ class Timeline:
 
     def lines(self) -> list[str]:
         """Return one line per event, with the seconds since the fault and since the previous event."""
-        lines, before_ns = [f"{self.fault} of {self.target}"], None
+        lines = [f"{self.fault} of {self.target}"]
+        before_ns = None
         for event in self.events:
             since_s = self.since_s(event)
             at = "       –  " if since_s is None else f"{since_s:8.3f} s"
@@ -621,7 +622,8 @@ def _outage_events(outage: Outage) -> Iterator[Event]:
         within_ns = round(outage.last_ack_took_s * _SECOND_NS)
         yield Event(outage.fault, LAST_ACK, sender, outage.last_ack_ns, within_ns=within_ns)
     if outage.first_ack_ns is not None:
-        within_ns, took_ns = round(outage.first_ack_took_s * _SECOND_NS), round(outage.gap_s * _SECOND_NS)
+        within_ns = round(outage.first_ack_took_s * _SECOND_NS)
+        took_ns = round(outage.gap_s * _SECOND_NS)
         yield Event(outage.fault, FIRST_ACK, sender, outage.first_ack_ns, within_ns, took_ns)
 
 

@@ -75,7 +75,9 @@ class Severity(Enum):
     NOTE = "no effect"
 
 
-VIOLATION, DOUBT, NOTE = Severity.VIOLATION, Severity.DOUBT, Severity.NOTE
+VIOLATION = Severity.VIOLATION
+DOUBT = Severity.DOUBT
+NOTE = Severity.NOTE
 
 
 @dataclass(frozen=True, slots=True)

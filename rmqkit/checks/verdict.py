@@ -82,6 +82,8 @@ class Verdict:
     ack_gaps: tuple[AckGap, ...] = ()
     workloads: dict[str, dict[str, int]] = field(default_factory=dict)
     """The counts of each workload; docs/workloads.md describes them."""
+    driver: str = ""
+    """The driver of a run and the version of its client; empty for the built-in client."""
 
     @property
     def workload_lines(self) -> list[str]:
@@ -93,11 +95,6 @@ class Verdict:
         return lines + [note.text for note in self.notes if note.kind in ("driver", "intervals-shortened")]
 
     @property
-    def driver(self) -> str:
-        """The driver of a run and the version of its client; empty for the built-in client."""
-        return next((note.text.removeprefix("driver: ") for note in self.notes if note.kind == "driver"), "")
-
-    @property
     def exit_code(self) -> int:
         """0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
         return {VerdictStatus.PASSED: 0, VerdictStatus.FAILED: 1, VerdictStatus.INCONCLUSIVE: 3}[self.status]
@@ -105,7 +102,8 @@ class Verdict:
     @property
     def caveat(self) -> str:
         """How many acknowledged messages could not be checked on every replica; empty if retention deleted none."""
-        if not (unchecked := self.counts.get("unchecked")):
+        unchecked = self.counts.get("unchecked")
+        if not unchecked:
             return ""
         messages = plural(self.counts["acknowledged"], "acknowledged message")
         return f"{unchecked} of {messages} could not be checked, because of retention"
@@ -117,7 +115,8 @@ class Verdict:
             for finding in findings:
                 lines.append(f"  {mark} {finding.text}")
                 lines += [f"      {message_id}" for message_id in finding.examples]
-                lines += [f"      → {ADVICE[finding.kind]}"] if mark != "·" and finding.kind in ADVICE else []
+                if finding not in self.notes and finding.kind in ADVICE:
+                    lines.append(f"      → {ADVICE[finding.kind]}")
         lines += [f"  · {gap}" for gap in self.ack_gaps[:_MAX_SHOWN]]
         if len(self.ack_gaps) > _MAX_SHOWN:
             lines.append(f"  · and {plural(len(self.ack_gaps) - _MAX_SHOWN, 'more period')} without an acknowledgement")
@@ -153,12 +152,14 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     ack_gaps = pending_gaps.result()
     findings[VIOLATION] += _outage_violations(ack_gaps, bound_s)
     findings[DOUBT] += _open_outage_doubts(ack_gaps, bound_s)
-    return replace(_conclude(history, findings, counts, ack_gaps), workloads=workloads)
+    driver = min((record.client for record in history.workloads if record.client), default="")
+    return replace(_conclude(history, findings, counts, ack_gaps), workloads=workloads, driver=driver)
 
 
 def judge_clients(history: History) -> Verdict:
     """Judge the clients whose traffic the interceptor recorded. This says nothing about the brokers or the handlers."""
-    rules, thresholds = (*CLIENT_RULES, *EVIDENCE_RULES), Thresholds()
+    rules = (*CLIENT_RULES, *EVIDENCE_RULES)
+    thresholds = Thresholds()
     with _open_pool(history) as (db, pool):
         results = [pool.submit(_run_rule, rule, {}, thresholds, all_examples=False) for rule in rules]
         pool.wait()
@@ -170,12 +171,20 @@ def judge_clients(history: History) -> Verdict:
 def _conclude(
     history: History, findings: dict[Severity, list[Finding]], counts: dict[str, int], ack_gaps: tuple[AckGap, ...] = ()
 ) -> Verdict:
-    violations, doubts, notes = findings[VIOLATION], findings[DOUBT], findings[NOTE]
+    violations = findings[VIOLATION]
+    doubts = findings[DOUBT]
+    notes = findings[NOTE]
     if history.incomplete:
         doubts.insert(0, Finding("incomplete", 1, f"the history is incomplete: {history.incomplete}"))
         # The missing part may explain the violations.
-        notes, violations = [*_mark_not_counted(violations), *notes], []
-    status = VerdictStatus.FAILED if violations else VerdictStatus.INCONCLUSIVE if doubts else VerdictStatus.PASSED
+        notes = [*_mark_not_counted(violations), *notes]
+        violations = []
+    if violations:
+        status = VerdictStatus.FAILED
+    elif doubts:
+        status = VerdictStatus.INCONCLUSIVE
+    else:
+        status = VerdictStatus.PASSED
     return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), counts, ack_gaps)
 
 
@@ -196,7 +205,8 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
 
 @contextmanager
 def _open_pool(history: History) -> Iterator[tuple[DuckDBPyConnection, QueryPool]]:
-    if (replicas := len({*history.readers, *(record.replica for record in history.ranges)})) > _MAX_REPLICAS:
+    replicas = len({*history.readers, *(record.replica for record in history.ranges)})
+    if replicas > _MAX_REPLICAS:
         hint = "use a separate history for each group of brokers"
         raise UsageError(f"the history has {replicas} replicas; at most {_MAX_REPLICAS} can be compared", hint=hint)
     with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
@@ -210,10 +220,16 @@ def _evaluate_rules(
     tasks = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
     tasks["faults"] = pool.submit(insert_faults, history.fault_events)
     tasks["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
-    for table in (*TABLES, *WORKLOAD_TABLES) if history.workloads else TABLES:
+    tables = list(TABLES)
+    rules = list(RULES)
+    if history.workloads:
+        tables += WORKLOAD_TABLES
+        rules += WORKLOAD_RULES
+    if history.client_event_count:
+        rules += CLIENT_RULES
+    for table in tables:
         inputs = _inputs(f"{table.name} {table.sql}", tasks)
         tasks[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
-    rules = (*RULES, *WORKLOAD_RULES * bool(history.workloads), *CLIENT_RULES * bool(history.client_event_count))
     results = [
         pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in rules
     ]

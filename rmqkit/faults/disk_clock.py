@@ -101,7 +101,8 @@ class StoreFault(SidecarFault):
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:
         """Start the sidecars. The revert reports a reaction if one of them has counted an effect."""
-        stops, effects = ExitStack(), list[int | None]()
+        stops = ExitStack()
+        effects = list[int | None]()
 
         def revert() -> Reaction | None:
             stops.close()
@@ -399,7 +400,8 @@ class Damage(StoreFault):
         timeout_s = min(cluster.timeout_s, self.auto_revert_s - lasted_s - _REVERT_MARGIN_S)
         if not self.restart or timeout_s <= 0:
             return None
-        group, exited = targets[0].group, list[Peer]()
+        group = targets[0].group
+        exited = list[Peer]()
 
         def alive() -> None:
             # Not Cluster.check_alive, which would use up the only automatic restart while the store is still damaged.

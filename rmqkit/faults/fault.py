@@ -209,8 +209,14 @@ class PeerFault(Fault):
         return tuple(group_of(cluster, self.target, group=name) for name in names)
 
     def targets(self, cluster: Cluster) -> tuple[Peer, ...]:
-        groups, rng = self.groups(cluster), Random(self.seed)
-        scope = "host" if self.target.startswith(HOST) else "groups" if len(groups) > 1 else "group"
+        groups = self.groups(cluster)
+        rng = Random(self.seed)
+        if self.target.startswith(HOST):
+            scope = "host"
+        elif len(groups) > 1:
+            scope = "groups"
+        else:
+            scope = "group"
         if scope not in self.scopes:
             what = "a whole host" if scope == "host" else "several groups at once"
             raise UsageError(f"{self.kind} cannot hit {what}", hint="name one group and its peers; see docs/faults.md")
@@ -236,7 +242,8 @@ class PeerFault(Fault):
         return ",".join([Fault.target_text(self, cluster, targets), *self.nameservers(cluster)])
 
     def describe(self) -> str:
-        suffix = f" of {'every group' if self.group == ALL_GROUPS else self.group}" if self.group else ""
+        group = "every group" if self.group == ALL_GROUPS else self.group
+        suffix = f" of {group}" if group else ""
         target = self.target.replace(HOST, "the broker on host " if self.group else "host ")
         return f"{self.verb or self.kind} {ROLE_TEXT.get(target, target)}{suffix}"
 
@@ -260,9 +267,12 @@ def hosts_of(cluster: Cluster) -> dict[str, list[Peer | str]]:
     places = {peer: cluster.host_of(peer) for peer in cluster.peers if peer.address}
     is_local = len(set(places.values())) == 1
     for peer, host in places.items():
-        hosts.setdefault(str(cluster.peer_set.of(peer.group).index(peer)) if is_local else host, []).append(peer)
+        key = str(cluster.peer_set.of(peer.group).index(peer)) if is_local else host
+        hosts.setdefault(key, []).append(peer)
     for number, name in enumerate(cluster.nameserver_services):
-        hosts.get(str(number) if is_local else cluster.host_of(name), []).append(name)
+        key = str(number) if is_local else cluster.host_of(name)
+        if key in hosts:
+            hosts[key].append(name)
     return hosts
 
 

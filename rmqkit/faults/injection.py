@@ -152,7 +152,8 @@ class ElectionWatcher:
                 for step, subject in (*lost, *self._steps()):
                     target = self._peer_set.name_of(self._group, subject)
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
-            answered_ns = asked_ns if answer else answered_ns
+            if answer:
+                answered_ns = asked_ns
             self._stopping.wait(max(0.0, WATCH_INTERVAL_S - (now_ns - asked_ns) / 1e9))
 
     def _steps(self) -> Iterator[tuple[str, str]]:
@@ -160,7 +161,8 @@ class ElectionWatcher:
         leader_id, count = Counter(self._votes.values()).most_common(1)[0]
         leader = self._peers.get(leader_id or "") if 2 * count > len(self._votes) else None
         if leader != self._leader:
-            self._leader, self._missing = leader, {SERVING, REGISTERED}
+            self._leader = leader
+            self._missing = {SERVING, REGISTERED}
             if leader is not None:
                 yield ELECTED, leader.id
         if leader is None:
@@ -353,10 +355,9 @@ def inject(
         stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, _name(cluster, peer))))
         stack.enter_context(_out_of_service(cluster, fault, targets))
         watched = leaders if watch or failover else []
-        watchers = [
-            stack.enter_context(ElectionWatcher(cluster, leader=leader, on_event=injection.record))
-            for leader in watched
-        ]
+        watchers = [ElectionWatcher(cluster, leader=leader, on_event=injection.record) for leader in watched]
+        for watcher in watchers:
+            stack.enter_context(watcher)
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
             injection.apply(cluster, interceptor)
             if failover:
@@ -366,8 +367,9 @@ def inject(
                     _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s)
             yield injection
             injection.wait_before_revert(cluster)
-        for group in groups if wait else []:
-            cluster.wait_caught_up(group, timeout_s=timeout_s)
+        if wait:
+            for group in groups:
+                cluster.wait_caught_up(group, timeout_s=timeout_s)
     if wait and groups:
         injection.record(CAUGHT_UP)
 
@@ -392,7 +394,8 @@ def _check_injectable(
         if not cluster.services:
             cluster.require_control()
         raise FaultError(f"cannot {fault} here: {reason}")
-    if failover and (reason := cluster.peer_set.replication.no_election_reason):
+    reason = cluster.peer_set.replication.no_election_reason
+    if failover and reason:
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"
         raise FaultError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
     leaders = [wait_healthy(cluster, group) for group in fault.groups(cluster)]
@@ -462,9 +465,8 @@ def _wait_failover(
         successors = {peer.group: peer for peer in elected}
         if not elected or not successors.keys() >= set(groups):
             return Pending(f"no majority of the peers names a new leader: {views}")
-        reached = {peer: _completed_steps(injection, peer.group) for peer in successors.values()}
-        if missing := [(peer, step) for peer in reached for step in (SERVING, REGISTERED) if step not in reached[peer]]:
-            return Pending("{} is elected; waiting for step {} ({})".format(*missing[0], views))
+        if missing := _missing_step(injection, successors.values()):
+            return Pending(f"{missing} ({views})")
         began_ns = time.monotonic_ns()
         answers = [probe_write(cluster.pool, peer, timeout_s=3.0) for peer in successors.values()]
         if failed := [answer for answer in answers if not isinstance(answer, Acknowledged)]:
@@ -497,6 +499,15 @@ def _wait_failover(
             details=[f"reached: {', '.join(_completed_steps(injection))}", f"last seen: {error.last_seen}"],
             hint="`rmqkit status` shows each peer's view; without a majority there can be no new leader",
         ) from error
+
+
+def _missing_step(injection: Injection, successors: Iterable[Peer]) -> str:
+    """Describe the first step that a new leader has not completed; "" if there is none."""
+    for peer in successors:
+        for step in (SERVING, REGISTERED):
+            if step not in _completed_steps(injection, peer.group):
+                return f"{peer} is elected; waiting for step {step}"
+    return ""
 
 
 def _completed_steps(injection: Injection, group: str = "") -> list[str]:

@@ -107,13 +107,16 @@ class MessageFault(Fault):
         )
 
     def describe(self) -> str:
-        limits = {
-            f"in {self.topic}": self.topic,
-            f"for {self.client_group}": self.client_group,
-            plural(self.times, "time"): self.times,
-            f"from number {self.nth} on": self.nth > 1,
-        }
-        return " ".join([f"inject {self.kind}", *(text for text, is_set in limits.items() if is_set)])
+        words = [f"inject {self.kind}"]
+        if self.topic:
+            words.append(f"in {self.topic}")
+        if self.client_group:
+            words.append(f"for {self.client_group}")
+        if self.times:
+            words.append(plural(self.times, "time"))
+        if self.nth > 1:
+            words.append(f"from number {self.nth} on")
+        return " ".join(words)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -125,7 +125,8 @@ def isolation_flows(
 
 def ring_flows(peers: Sequence[PeerSpec], kinds: frozenset[Traffic] = PEER_TRAFFIC) -> tuple[Flow, ...]:
     """Return all requests except those to the next peers in the ring, which give each peer a bare majority."""
-    count, reach = len(peers), len(peers) // 2
+    count = len(peers)
+    reach = len(peers) // 2
     flows: list[Flow] = []
     for at, peer in enumerate(peers):
         neighbours = {(at + step) % count for step in range(reach + 1)}
@@ -410,7 +411,8 @@ class GroupLinksFault(NetworkFault):
         parse_traffic(self.traffic)
 
     def flows(self, cluster: Cluster, targets: Sequence[Peer]) -> tuple[Flow, ...]:
-        spec, flows = spec_of(cluster), list[Flow]()
+        spec = spec_of(cluster)
+        flows = list[Flow]()
         for group in dict.fromkeys(peer.group for peer in targets):
             peers = specs_of(cluster, [peer for peer in targets if peer.group == group])
             flows += isolation_flows(spec, spec.group(group), peers, parse_traffic(self.traffic))

@@ -224,7 +224,8 @@ class NameServerFault(Fault):
         """Check that rmqkit can act on every NameServer of the cluster."""
         if reason := Fault.unsupported_reason(self, cluster):
             return reason
-        reachable, total = len(cluster.nameserver_services), len(cluster.nameservers)
+        reachable = len(cluster.nameserver_services)
+        total = len(cluster.nameservers)
         if reachable < total:
             return (
                 cluster.read_only_reason or f"rmqkit can act on only {reachable} of this cluster's {total} NameServers"

@@ -56,7 +56,8 @@ class Step:
         if isinstance(self.fault, upgrade.Upgrade):
             return f"{before}{self.fault}"
         holds = ["until a new leader serves"] if self.failover else []
-        holds += [f"for {self.hold_s:g} s"] if self.hold_s or not self.failover else []
+        if self.hold_s or not self.failover:
+            holds.append(f"for {self.hold_s:g} s")
         allowed = ", even without a quorum" if self.allow_quorum_loss else ""
         return f"{before}{self.fault}, {' and then '.join(holds)}{allowed}"
 
@@ -77,11 +78,16 @@ class Step:
 
     def narrower(self, groups: Sequence[str]) -> list[Step]:
         """Return variants that hit fewer of a cluster's ``groups``, or the brokers of a host without its NameServer."""
-        if not isinstance(fault := self.fault, PeerFault) or not (fault.group or fault.target.startswith(HOST)):
+        fault = self.fault
+        if not isinstance(fault, PeerFault) or not (fault.group or fault.target.startswith(HOST)):
             return []
         hit = groups if fault.group is None or fault.group == ALL_GROUPS else fault.group.split(",")
-        fewer = [*hit, *(",".join(name for name in hit if name != spared) for spared in hit)] if len(hit) > 1 else []
-        fewer += [] if fault.group else [ALL_GROUPS]
+        fewer: list[str] = []
+        if len(hit) > 1:
+            fewer += hit
+            fewer += [",".join(name for name in hit if name != spared) for spared in hit]
+        if not fault.group:
+            fewer.append(ALL_GROUPS)
         return [replace(self, fault=replace(fault, group=group)) for group in dict.fromkeys(fewer)]
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -201,7 +207,8 @@ class Schedule:
 
     def lines(self) -> list[str]:
         """Return the steps as text, with one line for equal steps in a row."""
-        lines, first = [], 1
+        lines = []
+        first = 1
         for step, repeats in groupby(self.steps):
             last = first + len(list(repeats)) - 1
             lines.append(f"{first}. {step}" if first == last else f"{first}. to {last}., each {step}")
@@ -256,17 +263,21 @@ def random_schedule(
     ``group``, by default a random one.
     A fault that was drawn too short to count is held for its :meth:`Fault.min_duration_s`, beyond ``duration_s``.
     """
-    peer_set, rng = cluster.peer_set, Random(f"{seed}/scope")
+    peer_set = cluster.peer_set
+    rng = Random(f"{seed}/scope")
 
     def place(number: int, step: Step) -> Step:
-        fault, scope = step.fault, scopes[number % len(scopes)]
+        fault = step.fault
+        scope = scopes[number % len(scopes)]
         if isinstance(fault, PeerFault) and scope in fault.scopes:
             if scope == "host":
                 host = f"{HOST}{rng.randrange(len(hosts_of(cluster)))}"
                 return replace(step, fault=replace(fault, target=host, group=group))
             if scope == "groups":
                 return step.in_group(ALL_GROUPS)
-        return step.in_group(group or rng.choice(peer_set.groups)) if len(peer_set.groups) > 1 else step
+        if len(peer_set.groups) == 1:
+            return step
+        return step.in_group(group or rng.choice(peer_set.groups))
 
     schedule = Schedule.random(seed, duration_s=duration_s, faults=faults)
     placed = (place(number, step) for number, step in enumerate(schedule.steps))

@@ -124,7 +124,8 @@ def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False
     cluster.start_process(service)
 
     def alive() -> None:
-        if not (state := cluster.state(service)).running:
+        state = cluster.state(service)
+        if not state.running:
             raise BrokerExitedError(f"it exited with code {state.exit_code}")
 
     def fetch() -> ClusterStatus:

@@ -310,7 +310,8 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     def run(db: DuckDBPyConnection) -> tuple[list[str], list[tuple[Any, ...]]]:
         _publish(db)
         try:
-            if not db.extract_statements(text := escape_surrogates(sql)):
+            text = escape_surrogates(sql)
+            if not db.extract_statements(text):
                 raise UsageError("the query is empty", hint='for example "select * from sends limit 5"')
             rows = db.execute(text).fetchall()
         except duckdb.OutOfMemoryException:
@@ -388,8 +389,11 @@ class _Metadata(NamedTuple):
 
     @classmethod
     def of(cls, history: History) -> Self:
-        ranges, consumers = history.ranges[:], list(history.consumers.values())
-        readers, peers, workloads = dict(history.readers), dict(history.peers), history.workloads[:]
+        ranges = history.ranges[:]
+        consumers = list(history.consumers.values())
+        readers = dict(history.readers)
+        peers = dict(history.peers)
+        workloads = history.workloads[:]
         tables: dict[str, Sequence[Sequence[Any]]] = {
             "ranges": [(*astuple(record), seq) for seq, record in enumerate(ranges)],
             "fault_events": [(*astuple(event), event.broker_groups) for event in history.fault_events],

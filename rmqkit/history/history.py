@@ -18,8 +18,10 @@ from rmqkit.history.table import Storage, Table, connect, reading_files
 FORMAT = 1
 """Version of these records in files."""
 
-HALF, COMMIT, ROLLBACK = "half", "commit", "rollback"
-"""The steps of a transaction in :attr:`SendRecord.transaction`."""
+# The steps of a transaction in SendRecord.transaction.
+HALF = "half"
+COMMIT = "commit"
+ROLLBACK = "rollback"
 
 
 class Outcome(IntEnum):
@@ -279,9 +281,15 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
-INJECTED, EXITED, RESTARTED = "injected", "exited", "restarted"
-UPGRADE, REPLACEMENT_FAILED = "upgrade", "replacement-failed"
-"""The faults :data:`UPGRADE` and :data:`ROLLBACK` replace a process. If that fails, the event's target says why."""
+UPGRADE = "upgrade"
+"""The faults :data:`UPGRADE` and :data:`ROLLBACK` replace a process."""
+
+# The values of Event.step.
+INJECTED = "injected"
+EXITED = "exited"
+RESTARTED = "restarted"
+REPLACEMENT_FAILED = "replacement-failed"
+"""A process does not work with another version. The event's target says why."""
 LOG_CUT = "log-cut"
 """The oldest files of a replica's log are gone, although retention had no reason to delete them."""
 LEADER_LOST = "leader-lost"
@@ -292,8 +300,14 @@ SERVING = "serving"
 """The live configuration of the new leader's broker says that it is the master."""
 REGISTERED = "registered"
 """Every NameServer that answers lists the new leader as broker 0."""
-PROBE_ACKED, NO_EFFECT, FAULT_UNDONE, CAUGHT_UP = "probe-acked", "no-effect", "undone", "caught-up"
-LAST_ACK, FIRST_ACK, SLOWEST, FIRST_CONSUMED = "last-ack", "first-ack", "slowest-client", "first-consumed"
+PROBE_ACKED = "probe-acked"
+NO_EFFECT = "no-effect"
+FAULT_UNDONE = "undone"
+CAUGHT_UP = "caught-up"
+LAST_ACK = "last-ack"
+FIRST_ACK = "first-ack"
+SLOWEST = "slowest-client"
+FIRST_CONSUMED = "first-consumed"
 MEANING = {
     LAST_ACK: "{who}: last acknowledgement before the outage",
     INJECTED: "fault injected{took}",
@@ -457,9 +471,12 @@ class History:
             raise UsageError(f"{consumer_group!r} is a member, not a group", hint="use the part before the slash")
         at_ns = time.monotonic_ns() if at_ns is None else at_ns
         with self.storage.lock:
-            if (before := self.consumers.get(consumer_group)) is not None:
+            before = self.consumers.get(consumer_group)
+            if before is not None:
                 topics = tuple(sorted({*before.topics, *topics})) if before.topics and topics else ()
-                drained, reason, at_ns = before.drained and drained, before.reason or reason, min(before.at_ns, at_ns)
+                drained = before.drained and drained
+                reason = before.reason or reason
+                at_ns = min(before.at_ns, at_ns)
             end = ConsumerEnd(consumer_group, drained, topics, reason, at_ns)
             self.consumers = {**self.consumers, consumer_group: end}
 

@@ -182,7 +182,8 @@ class Table(Generic[Record]):
     def records(self, ids: Collection[str] | None = None) -> Iterator[Record]:
         """Return all records in the order in which they were appended, or only those with the given ids."""
         with self._storage.lock:
-            parts, rows = self.parts[:], self._rows[:]
+            parts = self.parts[:]
+            rows = self._rows[:]
         columns = ", ".join(JOINED_ID if name == "message_id" else f'"{name}"' for name in self._types)
         condition = "" if ids is None else f"WHERE {JOINED_ID} IN (SELECT unnest($1)) ORDER BY file_row_number"
         for part in parts:
@@ -213,7 +214,8 @@ class Table(Generic[Record]):
 
         if not path.exists():
             raise UsageError(f"{path} is part of the history but is missing", hint=DAMAGED)
-        if sha256 not in (found := _checksum(path), None):
+        found = _checksum(path)
+        if sha256 not in (found, None):
             raise UsageError(f"{path} is damaged: its checksum does not match", hint=DAMAGED)
         try:
             with connect() as db:
@@ -251,7 +253,8 @@ class Table(Generic[Record]):
         With ``shared``, the rows in memory are copied to a new table, so that any connection can run the SQL.
         """
         with self._storage.lock:
-            parts, rows = self.parts[:], self._rows[:]
+            parts = self.parts[:]
+            rows = self._rows[:]
         selects = []
         if parts:
             names = ", ".join(f'"{name}"' for name in self.columns)

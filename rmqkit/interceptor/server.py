@@ -63,7 +63,8 @@ class Interceptor(Closing):
         # Tunnels to a dead server must not delay the others.
         self._loop.set_default_executor(ThreadPoolExecutor(256, "rmqkit-tunnel"))
         self._dispatcher = Dispatcher(endpoints, self._loop, history)
-        self._shared, self._groups = self._dispatcher.shared, self._dispatcher.groups
+        self._shared = self._dispatcher.shared
+        self._groups = self._dispatcher.groups
         self._shared.checks_signatures = access_control
         self._listeners = [_Listener(endpoint, self._dispatcher, tunnel) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
@@ -113,7 +114,11 @@ class Interceptor(Closing):
 
     def members(self, consumer_group: str) -> tuple[str, ...]:
         """Return the client ids of the connected members of a consumer group."""
-        return self._call(lambda: sum((group.client_ids for group in self._groups.select(consumer_group)), ()))
+
+        def client_ids() -> tuple[str, ...]:
+            return tuple(client for group in self._groups.select(consumer_group) for client in group.client_ids)
+
+        return self._call(client_ids)
 
     def wait_consuming(self, consumer_group: str | None = None, *, members: int = 1, timeout_s: float = 30.0) -> None:
         """Wait until a consumer group has ``members`` members that read all its queues. Raises WaitTimeoutError.
@@ -122,7 +127,8 @@ class Interceptor(Closing):
         """
 
         def unread() -> Iterator[str]:
-            if not (groups := self._groups.select(consumer_group)):
+            groups = self._groups.select(consumer_group)
+            if not groups:
                 yield "no consumer has connected"
             for group in groups:
                 yield from group.unread(members=members)
@@ -160,7 +166,8 @@ class Interceptor(Closing):
 
     def finish_trigger(self, trigger: Trigger) -> None:
         """Give connected consumers some seconds to get what was sent so far, and what the trigger then owes them."""
-        began, ends = time.monotonic(), self._call(lambda: dict(self._shared.ends))
+        began = time.monotonic()
+        ends = self._call(lambda: dict(self._shared.ends))
 
         def undelivered() -> Iterator[str]:
             if time.monotonic() < began + _QUIET_S:
@@ -189,7 +196,8 @@ class Interceptor(Closing):
             held.append(send)
             arrived.set()
 
-        self.add_trigger(trigger := Trigger(fault="", subject=Send, action=hold, nth=nth, times=1))
+        trigger = Trigger(fault="", subject=Send, action=hold, nth=nth, times=1)
+        self.add_trigger(trigger)
         try:
             yield arrived
         finally:
@@ -199,7 +207,9 @@ class Interceptor(Closing):
 
     def _wait(self, reasons: Callable[[], Iterable[str]], label: str, timeout_s: float, hint: str = "") -> None:
         def probe() -> bool | Pending:
-            return next(map(Pending, reasons()), True)
+            for reason in reasons():
+                return Pending(reason)
+            return True
 
         wait_until(lambda: self._call(probe), label=label, timeout_s=timeout_s, hint=hint)
 
@@ -259,9 +269,11 @@ class _Socket(asyncio.Protocol):
 
     def read_into(self, receive: Callable[[bytes], None], partner: _Socket) -> None:
         """Pass all bytes to ``receive``. ``partner`` is not read while this socket cannot be written."""
-        self._receive, self._partner = receive, partner
+        self._receive = receive
+        self._partner = partner
         self._adjust_reading()
-        if early := self._early:
+        early = self._early
+        if early:
             self._early = b""
             receive(early)
 
@@ -317,13 +329,18 @@ class _Listener:
                 server.reset()
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        self._tasks.add(task := asyncio.create_task(coroutine))
+        task = asyncio.create_task(coroutine)
+        self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _open_ports(self) -> None:
         accept = partial(_Socket, lambda client: self._start(self._serve(client)))
-        host, port = self.endpoint.host, self.endpoint.port
-        for number in (port, port - _VIP_OFFSET) if self.endpoint.group else (port,):
+        host = self.endpoint.host
+        port = self.endpoint.port
+        numbers = [port]
+        if self.endpoint.group:
+            numbers.append(port - _VIP_OFFSET)
+        for number in numbers:
             self._ports.append(await asyncio.get_running_loop().create_server(accept, host, number))
 
     def _close_ports(self) -> None:
@@ -342,8 +359,11 @@ class _Listener:
 
     async def _is_up(self) -> bool:
         async with self._connected() as server:
+            if server is None:
+                return False
             # A forwarded port accepts every connection, and closes it if the server is down.
-            return server is not None and not (await asyncio.wait([server.closed], timeout=_RECONNECT_S))[0]
+            await asyncio.wait([server.closed], timeout=_RECONNECT_S)
+            return not server.closed.done()
 
     @asynccontextmanager
     async def _connected(self) -> AsyncIterator[_Socket | None]:

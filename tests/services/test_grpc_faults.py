@@ -22,9 +22,7 @@ from rmqkit.cluster import interception
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
-from rmqkit.faults.registry import (
-    registered_faults,
-)
+from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.services.sandbox import Sandbox

@@ -15,9 +15,7 @@ import pytest
 
 from rmqkit.cli import main
 from rmqkit.faults import MessageFault
-from rmqkit.faults.registry import (
-    registered_faults,
-)
+from rmqkit.faults.registry import registered_faults
 from rmqkit.resources import start_time
 from rmqkit.services.command import Command, uncached_environment
 from rmqkit.waiting import Pending, wait_until

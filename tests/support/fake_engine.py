@@ -29,6 +29,7 @@ class FakeEngine(Launcher, Containers, ComposeProjects):
 
     def __init__(self) -> None:
         super().__init__()
+        self.sidecar_scripts: list[str] = []
         self.calls: list[str] = []
         self.failing_calls: set[str] = set()
         self.down: set[str] = set()
@@ -70,6 +71,7 @@ class FakeEngine(Launcher, Containers, ComposeProjects):
 
     @override
     def start_sidecar(self, task: SidecarSpec, script: str, *, beside: str, network: str) -> str:
+        self.sidecar_scripts.append(script)
         return f"sidecar: {task.purpose}"
 
     @override

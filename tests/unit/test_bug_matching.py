@@ -34,10 +34,7 @@ from rmqkit.checks.verdict import ADVICE
 from rmqkit.cli.saved_runs import check
 from rmqkit.cluster.peers import from_spec
 from rmqkit.faults import CutLink
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-)
+from rmqkit.faults.registry import UnderTest, all_faults
 from rmqkit.history import (
     Cause,
     History,

@@ -21,11 +21,7 @@ from rmqkit.checks.rules import DOUBT, RULES
 from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.cli.app import app
 from rmqkit.faults import MessageFault
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    registered_faults,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, registered_faults
 from rmqkit.fixtures import plugin
 from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings

@@ -24,11 +24,7 @@ from rmqkit.cluster.backends.supervisor import Supervisor
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.errors import EngineError, MachineError, NotSupportedError
 from rmqkit.faults.network import NetworkFault
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    parse_kind,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.resources import start_time
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool

@@ -18,10 +18,7 @@ from rmqkit.drivers.java import JavaContainer
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import Isolate, NameServerKill, NameServerPause, kill_leader
 from rmqkit.faults.process import ProcessFault
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-)
+from rmqkit.faults.registry import UnderTest, all_faults
 
 FOUND = PeerSet(tuple(replace(peer, service="") for peer in PEER_SET.peers))
 PROJECT = "rocketmq-dledger"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import time
 from collections.abc import Sequence
@@ -32,11 +33,7 @@ from rmqkit.faults import (
     inject,
 )
 from rmqkit.faults.fault import PeerFault, Revert
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    parse_kind,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.history import History, RangeRecord, load_history, record_history
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.signals import Terminated
@@ -56,10 +53,6 @@ def cluster(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return fake_cluster(engine=engine, nameservers=2)
 
 
-def sidecar(what: str) -> tuple[list[str], list[str]]:
-    return [f"run sidecar: {what}"], [f"term sidecar: {what}"]
-
-
 # A fault, the calls to the engine that inject it, and the calls that undo it. n0 leads.
 CALLS = [
     (create_fault("kill"), ["kill n0"], ["start n0"]),
@@ -71,24 +64,28 @@ CALLS = [
     (create_fault("nameserver-kill"), ["kill namesrv0", "kill namesrv1"], ["start namesrv1", "start namesrv0"]),
     (create_fault("nameserver-kill", target="namesrv1"), ["kill namesrv1"], ["start namesrv1"]),
     (create_fault("nameserver-pause"), ["pause namesrv0", "pause namesrv1"], ["unpause namesrv1", "unpause namesrv0"]),
-    (create_fault("isolate"), *sidecar("isolate the leader (raft+copy)")),
-    (create_fault("minority-partition"), *sidecar("separate a minority (raft+copy)")),
-    (create_fault("ring"), *sidecar("form a ring of all peers")),
-    (create_fault("cut-link"), *sidecar("cut the link leader -- follower (raft+copy)")),
-    (create_fault("cut-nameserver"), *sidecar("cut off the leader from every NameServer")),
-    (create_fault("cut-clients"), *sidecar("cut clients off from the leader")),
-    (create_fault("packet-loss"), *sidecar("drop packets of the leader: 10% (raft+copy)")),
-    (create_fault("slow-network"), *sidecar("limit the bandwidth of a follower: 256 kbit/s (raft+copy)")),
-    (create_fault("latency"), *sidecar("delay packets of the leader: 100 ms (raft+copy)")),
     (create_fault("power-cut", target="n1"), ["flush config and stop disk of n1", "kill n1"], ["start n1"]),
-    (create_fault("disk-full"), *sidecar("fill the store of n0 to 96%")),
-    (create_fault("slow-disk"), *sidecar("slow the disk of n0 to 64 KiB/s")),
-    (create_fault("clock-skew", target="n1"), *sidecar("set the clock of n1 +60 s")),
     (
         create_fault("damage", target="n1", restart=True),
         ["kill n1", "run sidecar: damage a bit in the body of a message of n1", "start n1"],
         ["term sidecar: damage a bit in the body of a message of n1", "start n1"],
     ),
+]
+AROUND_N0 = "n0>n1 n0>n2 n1>n0 n2>n0"
+# The requests that the firewall rules of a sidecar match, and a pattern for what its script does.
+SIDECARS = [
+    (create_fault("isolate"), AROUND_N0, "-j DROP"),
+    (create_fault("minority-partition"), "n0>n1 n1>n0 n1>n2 n2>n1", "-j DROP"),
+    (create_fault("ring"), "n0>n1 n1>n2 n2>n0", "-j DROP"),
+    (create_fault("cut-link", to="n2", one_way=True), "n0>n2", "-j DROP"),
+    (create_fault("cut-nameserver"), "n0>namesrv0 n0>namesrv1", "-j DROP"),
+    (create_fault("cut-clients"), "outside>n0", "-j DROP"),
+    (create_fault("packet-loss", probability=0.25), AROUND_N0, r"--probability 0\.250* .* -j DROP"),
+    (create_fault("slow-network", target="n0", kbit=123), AROUND_N0, "rate 123kbit"),
+    (create_fault("latency", ms=321), AROUND_N0, r"' \d+ 321\b"),
+    (create_fault("disk-full", ratio=0.97), "", r"/ 1000 \* 970"),
+    (create_fault("slow-disk", kib_per_s=128), "", '131072" >'),
+    (create_fault("clock-skew", by_s=90), "", r"'\+90\.000' >/store/conf/faketime"),
 ]
 WITHOUT_ENGINE = {"transfer"}  # see test_transfer.py
 KINDS = [kind for kind in all_faults(UnderTest.CLUSTER) if kind not in WITHOUT_ENGINE]
@@ -99,7 +96,33 @@ NEED_TIME = {"pause", "nameserver-pause", "disk-full", "slow-disk", "clock-skew"
 
 
 def test_every_fault_has_a_row() -> None:
-    assert {fault.kind for fault, _, _ in CALLS} == set(KINDS), "add a row to CALLS"
+    assert {fault.kind for fault, _, _ in (*CALLS, *SIDECARS)} == set(KINDS), "add a row to CALLS or SIDECARS"
+
+
+def matched_requests(script: str, spec: ClusterSpec) -> set[str]:
+    """Return the sender and the receiver of the packets that each firewall rule in a script matches."""
+    peers = spec.groups[0].peers
+    senders = {"! -i lo -p tcp": "outside"} | {f"owner --uid-owner {peer.uid}": peer.id for peer in peers}
+    receivers = {port: peer.id for peer in peers for port in (peer.listen_port, peer.vip_port, peer.raft_port)}
+    receivers |= {server.port: server.name for server in spec.nameservers}
+    rules = re.findall(rf"({'|'.join(senders)}) -m tcp --dport (\d+)", script)
+    return {f"{senders[sender]}>{receivers[int(port)]}" for sender, port in rules}
+
+
+@pytest.mark.parametrize(("fault", "requests", "effect"), SIDECARS, ids=[fault.kind for fault, _, _ in SIDECARS])
+def test_a_sidecar_gets_the_commands_of_its_fault_and_ends_with_it(
+    cluster: Cluster, engine: FakeEngine, fault: Fault, requests: str, effect: str
+) -> None:
+    with inject(cluster, fault) as injection:
+        (script,) = engine.sidecar_scripts
+        assert matched_requests(script, cluster.spec) == set(requests.split())
+        assert re.search(effect, script)
+        assert [call.split()[0] for call in engine.calls] == ["run"]
+    assert [call.split()[0] for call in engine.calls] == ["run", "term"]
+    assert not engine.down
+    unnoticed = ["no-effect"] if fault.kind in NEED_TIME else []
+    assert [event.step for event in injection.events] == ["injected", *unnoticed, "undone", "caught-up"]
+    assert injection.events[0].brokers == tuple(peer.id for peer in injection.targets)
 
 
 @pytest.mark.parametrize(("fault", "before", "after"), CALLS, ids=[str(fault) for fault, _, _ in CALLS])

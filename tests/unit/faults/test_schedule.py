@@ -25,12 +25,7 @@ from rmqkit.faults import (
     create_fault,
 )
 from rmqkit.faults.fields import changed_fields
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    parse_faults,
-    registered_faults,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, parse_faults, registered_faults
 from rmqkit.faults.schedule import (
     STEP_KEYS,
     random_schedule,

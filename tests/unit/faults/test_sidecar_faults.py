@@ -32,11 +32,7 @@ from rmqkit.faults import (
 from rmqkit.faults.disk_clock import PARTS
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.network import Latency, NetworkFault, SlowNetwork
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    parse_kind,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 

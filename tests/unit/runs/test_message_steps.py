@@ -6,11 +6,7 @@ import pytest
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, MessageFault, Schedule, Step
-from rmqkit.faults.registry import (
-    UnderTest,
-    all_faults,
-    registered_faults,
-)
+from rmqkit.faults.registry import UnderTest, all_faults, registered_faults
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.start import new_cluster
 

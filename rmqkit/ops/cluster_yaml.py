@@ -111,11 +111,11 @@ def parse_deployment(text: str) -> ParsedDeployment:
         if not result.problems:
             result.plan = place_processes(file.to_deployment())
     except ValidationError as invalid:
-        for details in invalid.errors():
+        # Missing keys come last, because a misspelled key is their usual cause.
+        for details in sorted(invalid.errors(), key=lambda details: details["type"] == "missing"):
             _report_validation_error(details, result)
     except SpecError as error:
         _report_spec_error(error, (), result)
-    result.problems.sort(key=lambda problem: problem.line)
     return result
 
 

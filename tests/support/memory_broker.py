@@ -8,10 +8,11 @@ import zlib
 from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
 
-from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage, encode_properties
 
+NAMESERVER = "127.0.0.1:1"
 HOST = host_bytes("127.0.0.1", 30_911)
 
 # A shortened response of 4.9.8 to request 203.
@@ -105,3 +106,45 @@ class MemoryBroker:
             message = self.arriving.pop(0)
             self.queues[message.queue_id].append(message)
         return Command.answer(command, body=json.dumps({"table": table}).encode())
+
+
+class MemoryReplicas:
+    """A group b whose first replica is the master. Tests may change each replica's ``queues``."""
+
+    def __init__(self, *, replicas: int = 3, queues: int = 2, messages: int = 3) -> None:
+        self.pool = ScriptedPool()
+        self.addresses = [f"127.0.0.1:{10 + number}" for number in range(replicas)]
+        self.brokers = [
+            MemoryBroker(
+                self.pool,
+                address,
+                queues={queue: [stored(queue, offset) for offset in range(messages)] for queue in range(queues)},
+            )
+            for address in self.addresses
+        ]
+        self.committed: dict[int, int] = {}
+        self.pool.on(NAMESERVER, RequestCode.GET_ROUTEINTO_BY_TOPIC, self._route)
+        self.pool.on(self.addresses[0], RequestCode.GET_ALL_CONSUMER_OFFSET, self._offsets)
+        self.pool.on(self.addresses[0], RequestCode.QUERY_CONSUMER_OFFSET, self._offset)
+
+    def messages(self, queue: int) -> list[StoredMessage]:
+        return self.brokers[0].queues[queue]
+
+    def _route(self, command: Command) -> Command:
+        ids = ",".join(f'{number}:"{address}"' for number, address in enumerate(self.addresses))
+        body = (
+            f'{{"brokerDatas":[{{"brokerAddrs":{{{ids}}},"brokerName":"b","cluster":"c"}}],'
+            '"queueDatas":[{"brokerName":"b","perm":6,"readQueueNums":2,"writeQueueNums":2}]}'
+        )
+        return Command.answer(command, body=body.encode())
+
+    def _offset(self, command: Command) -> Command:
+        offset = self.committed.get(int(command.ext["queueId"]))
+        if offset is None:
+            return Command.answer(command, code=ResponseCode.QUERY_NOT_FOUND)
+        return Command.answer(command, ext={"offset": offset})
+
+    def _offsets(self, command: Command) -> Command:
+        offsets = ",".join(f"{queue}:{offset}" for queue, offset in self.committed.items())
+        key = json.dumps("T@g")
+        return Command.answer(command, body=f'{{"offsetTable":{{{key}:{{{offsets}}}}}}}'.encode())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import Self
 
 from single_frame import decode
 
@@ -34,6 +35,12 @@ class ScriptedPool:
         self.security = NO_SECURITY
         self._handlers: dict[tuple[str, int], list[Handler]] = {}
         self.requests: list[RecordedRequest] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def close(self) -> None:
         """There is nothing to close."""

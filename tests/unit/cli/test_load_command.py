@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from fake_runs import raising
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 
 from rmqkit.cli import main
 from rmqkit.cli.load import exit_code, summary_lines
@@ -21,6 +21,7 @@ from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT
 from rmqkit.client.broker import BrokerClient
 from rmqkit.errors import ClusterError
 from rmqkit.load.statistics import ConsumerSummary, Ending, ErrorCount, Statistics, Summary
+from rmqkit.protocol.codes import RequestCode
 
 Result = tuple[int, str, str]
 
@@ -40,8 +41,8 @@ def run_load(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.fixture
-def cluster() -> Iterator[LoopbackCluster]:
-    with LoopbackCluster() as made:
+def cluster() -> Iterator[LoopbackBroker]:
+    with LoopbackBroker() as made:
         yield made
 
 
@@ -81,7 +82,7 @@ def test_an_unreachable_nameserver_is_a_cluster_error(run_load: Callable[..., Re
 
 
 def test_no_consumer_group_is_left_if_attaching_fails(
-    run_load: Callable[..., Result], cluster: LoopbackCluster, monkeypatch: pytest.MonkeyPatch
+    run_load: Callable[..., Result], cluster: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     created: list[str] = []
     cluster.config["autoCreateSubscriptionGroup"] = "false"
@@ -93,7 +94,7 @@ def test_no_consumer_group_is_left_if_attaching_fails(
     assert "it cannot be attached" in err
 
 
-def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
+def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cluster: LoopbackBroker) -> None:
     code, out, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "3")
     assert code == EXIT_OK, err
     assert "sent 30: 30 acknowledged" in out
@@ -101,15 +102,15 @@ def test_the_summary_goes_to_standard_output(run_load: Callable[..., Result], cl
     assert len(cluster.ids) == 30
 
 
-def test_json_output_is_only_the_summary(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
+def test_json_output_is_only_the_summary(run_load: Callable[..., Result], cluster: LoopbackBroker) -> None:
     code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--json", "--size", "100")
     assert code == EXIT_OK
     printed = json.loads(out)
     assert printed["produced"]["acknowledged"] == 30
-    assert {len(body) for body in cluster.bodies} == {100}
+    assert {len(send.body) for send in cluster.received(RequestCode.SEND_MESSAGE_V2)} == {100}
 
 
-def test_unacknowledged_sends_set_the_exit_code(run_load: Callable[..., Result], cluster: LoopbackCluster) -> None:
+def test_unacknowledged_sends_set_the_exit_code(run_load: Callable[..., Result], cluster: LoopbackBroker) -> None:
     cluster.busy = 3
     code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "2")
     assert code == EXIT_FAILED
@@ -119,7 +120,7 @@ def test_unacknowledged_sends_set_the_exit_code(run_load: Callable[..., Result],
 
 
 @pytest.mark.parametrize(("limits", "code"), [((), EXIT_OK), (("--duration", "300"), EXIT_INTERRUPTED)])
-def test_ctrl_c_ends_the_load_with_a_summary(cluster: LoopbackCluster, limits: tuple[str, ...], code: int) -> None:
+def test_ctrl_c_ends_the_load_with_a_summary(cluster: LoopbackBroker, limits: tuple[str, ...], code: int) -> None:
     """Without a limit, Ctrl-C is the normal end of a load."""
     command = [sys.executable, "-m", "rmqkit", "load", "produce", "--namesrv", cluster.address, "--threads", "2"]
     process = subprocess.Popen(

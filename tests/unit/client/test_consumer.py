@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from loopback_group import LoopbackGroup
+from loopback_broker import LoopbackBroker
 from memory_broker import stored
 from stored_bytes import encode_stored
 
@@ -36,14 +33,14 @@ from rmqkit.protocol.messages import StoredMessage
 
 
 @pytest.fixture
-def peer() -> Iterator[LoopbackGroup]:
-    peer = LoopbackGroup()
+def peer() -> Iterator[LoopbackBroker]:
+    peer = LoopbackBroker("T", queues=2)
     yield peer
     peer.close()
     assert not [thread.name for thread in threading.enumerate() if thread.name.startswith("rmqkit-g-")]
 
 
-def consumer(peer: LoopbackGroup, **options: Any) -> GroupConsumer:
+def consumer(peer: LoopbackBroker, **options: Any) -> GroupConsumer:
     return GroupConsumer([peer.address], **{"consumer_group": "g", "topics": {"T": "*"}, "timeout_s": 1, **options})
 
 
@@ -60,7 +57,7 @@ def take(member: GroupConsumer, count: int, *, timeout_s: float = 5.0) -> list[S
     return messages
 
 
-def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: LoopbackGroup) -> None:
+def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: LoopbackBroker) -> None:
     peer.queues.update({0: 40, 1: 3})
     with consumer(peer) as member:
         assert peer.committed == {("T", 0): 0, ("T", 1): 0}, "where the group begins is kept at once"
@@ -75,17 +72,17 @@ def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: Loopba
         member.commit()
         assert peer.committed == {("T", 0): 40, ("T", 1): 4}
         assert {queue.queue_id: offset for queue, offset in member.positions().items()} == {0: 40, 1: 4}
-    assert peer.codes(RequestCode.UNREGISTER_CLIENT)
+    assert peer.received(RequestCode.UNREGISTER_CLIENT)
 
 
-def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
+def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackBroker) -> None:
     def nothing(command: Command) -> Command:
         return Command.answer(command, code=20, remark="", ext={"nextBeginOffset": 0, "minOffset": 0, "maxOffset": 0})
 
     peer.override[RequestCode.PULL_MESSAGE] = nothing
     with consumer(peer) as member:
         assert member.poll(1.0) == ()
-        assert 2 <= len(peer.codes(RequestCode.PULL_MESSAGE)) <= 24
+        assert 2 <= len(peer.received(RequestCode.PULL_MESSAGE)) <= 24
 
 
 @pytest.mark.parametrize(
@@ -101,14 +98,14 @@ def test_empty_answers_do_not_cause_a_busy_loop(peer: LoopbackGroup) -> None:
     ],
 )
 def test_invalid_options_are_refused_without_a_request(
-    peer: LoopbackGroup, options: dict[str, Any], expected: str
+    peer: LoopbackBroker, options: dict[str, Any], expected: str
 ) -> None:
     with pytest.raises(UsageError, match=expected):
         consumer(peer, **options)
     assert peer.requests == []
 
 
-def test_joining_without_a_leader_times_out_with_the_reason(peer: LoopbackGroup) -> None:
+def test_joining_without_a_leader_times_out_with_the_reason(peer: LoopbackBroker) -> None:
     peer.master = False
     began = time.monotonic()
     with pytest.raises(NoLeaderError, match="names no master"):
@@ -118,30 +115,30 @@ def test_joining_without_a_leader_times_out_with_the_reason(peer: LoopbackGroup)
     assert time.monotonic() - began < 5
 
 
-def test_after_a_broken_connection_the_consumer_registers_again(peer: LoopbackGroup) -> None:
+def test_after_a_broken_connection_the_consumer_registers_again(peer: LoopbackBroker) -> None:
     peer.hold_s = 10
     with consumer(peer) as member:
         for number in range(1, 4):
-            beats = len(peer.codes(RequestCode.HEART_BEAT))
+            beats = len(peer.received(RequestCode.HEART_BEAT))
             peer.cut()
-            until(lambda beats=beats: len(peer.codes(RequestCode.HEART_BEAT)) > beats)
+            until(lambda beats=beats: len(peer.received(RequestCode.HEART_BEAT)) > beats)
             peer.queues[0] = number
             assert [m.queue_offset for m in take(member, 1)] == [number - 1]
 
 
-def test_a_new_member_triggers_a_rebalance_at_once(peer: LoopbackGroup) -> None:
+def test_a_new_member_triggers_a_rebalance_at_once(peer: LoopbackBroker) -> None:
     with consumer(peer) as member:
         assert len(member.assignment) == 2
         with consumer(peer) as second:
             notice = Command(code=RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, flag=FLAG_ONEWAY, ext={"consumerGroup": "g"})
             peer.send_request(notice)
             until(lambda: [len(member.assignment), len(second.assignment)] == [1, 1], timeout_s=3)
-        until(lambda: len(peer._clients) == 1)
+        until(lambda: len(peer.clients) == 1)
         peer.send_request(notice)
         until(lambda: len(member.assignment) == 2, timeout_s=3)
 
 
-def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
+def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackBroker) -> None:
     peer.queues[0] = 5
     with consumer(peer) as member:
         take(member, 5)
@@ -151,7 +148,7 @@ def test_a_reset_request_moves_the_assigned_queues(peer: LoopbackGroup) -> None:
         assert [m.queue_offset for m in take(member, 3)] == [2, 3, 4]
 
 
-def test_seek_continues_at_any_offset_of_an_assigned_queue(peer: LoopbackGroup) -> None:
+def test_seek_continues_at_any_offset_of_an_assigned_queue(peer: LoopbackBroker) -> None:
     peer.queues[0] = 5
     with consumer(peer) as member:
         take(member, 5)
@@ -162,7 +159,7 @@ def test_seek_continues_at_any_offset_of_an_assigned_queue(peer: LoopbackGroup) 
     assert caught.value.hint == "assigned queues: T b/0, T b/1"
 
 
-def test_only_a_message_of_the_last_poll_can_be_sent_back(peer: LoopbackGroup) -> None:
+def test_only_a_message_of_the_last_poll_can_be_sent_back(peer: LoopbackBroker) -> None:
     peer.queues[0], peer.committed["T", 0] = 3, 2
     with consumer(peer, max_reconsume_times=5) as member:
         (message,) = take(member, 1)
@@ -170,7 +167,7 @@ def test_only_a_message_of_the_last_poll_can_be_sent_back(peer: LoopbackGroup) -
         member.poll(0)
         with pytest.raises(UsageError, match="was not returned by the last poll"):
             member.send_back(message)
-    (request,) = peer.codes(RequestCode.CONSUMER_SEND_MSG_BACK)
+    (request,) = peer.received(RequestCode.CONSUMER_SEND_MSG_BACK)
     assert [request.ext[key] for key in ("group", "offset", "delayLevel", "maxReconsumeTimes")] == [
         "g",
         "400",
@@ -179,7 +176,7 @@ def test_only_a_message_of_the_last_poll_can_be_sent_back(peer: LoopbackGroup) -
     ]
 
 
-def test_a_filter_that_the_broker_cannot_parse_ends_the_consumer(peer: LoopbackGroup) -> None:
+def test_a_filter_that_the_broker_cannot_parse_ends_the_consumer(peer: LoopbackBroker) -> None:
     """The error is raised at the end of the block if no call has raised it."""
     code = ResponseCode.SUBSCRIPTION_PARSE_FAILED
     peer.override[RequestCode.PULL_MESSAGE] = lambda command: Command.answer(command, code=code, remark="bad filter")
@@ -191,11 +188,11 @@ def moved(command: Command, to: int, *, remark: str) -> Command:
     return Command.answer(command, code=21, remark=remark, ext={"nextBeginOffset": to, "minOffset": to, "maxOffset": 9})
 
 
-def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: LoopbackGroup) -> None:
+def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: LoopbackBroker) -> None:
     def trimmed(command: Command) -> Command | None:
         if command.ext["queueId"] == "0" and int(command.ext["queueOffset"]) < 4:
             return moved(command, 4, remark="OFFSET_TOO_SMALL")
-        return peer._pull(command, next(iter(s for s, name in peer._clients.items() if name)))
+        return peer.answer(command)
 
     peer.queues[0] = 6
     peer.override[RequestCode.PULL_MESSAGE] = trimmed
@@ -206,7 +203,7 @@ def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: Loopback
         assert "from offset 0 to 4" in str(jump)
 
 
-def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackGroup) -> None:
+def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackBroker) -> None:
     def reset(command: Command) -> Command:
         del peer.override[RequestCode.PULL_MESSAGE]
         return moved(command, 1, remark="OFFSET_RESET")
@@ -218,7 +215,7 @@ def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackGroup) 
         assert [(jump.start, jump.to, jump.reason) for jump in member.jumps] == [(3, 1, "OFFSET_RESET")]
 
 
-def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackGroup) -> None:
+def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackBroker) -> None:
     def refuse(command: Command) -> Command:
         return Command.answer(
             command, code=20, remark="FOUND", ext={"nextBeginOffset": 5, "minOffset": 0, "maxOffset": 5}
@@ -232,7 +229,7 @@ def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackGroup) -> 
         assert [m.queue_offset for m in take(member, 5)] == [0, 1, 2, 3, 4]
 
 
-def test_gaps_in_the_offsets_are_reported(peer: LoopbackGroup) -> None:
+def test_gaps_in_the_offsets_are_reported(peer: LoopbackBroker) -> None:
     def with_hole(command: Command) -> Command | None:
         ext = {"nextBeginOffset": 3, "minOffset": 0, "maxOffset": 3}
         body = b"".join(encode_stored(stored(0, offset)) for offset in (0, 2))
@@ -251,7 +248,7 @@ def test_gaps_in_the_offsets_are_reported(peer: LoopbackGroup) -> None:
         ]
 
 
-def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup) -> None:
+def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackBroker) -> None:
     peer.queues[0] = 3
     with consumer(peer, give_up_s=0.5) as member:
         take(member, 3)
@@ -269,17 +266,17 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackGroup
         assert [m.queue_offset for m in take(member, 1)] == [4]
 
 
-def test_flow_control_stops_pulling_until_messages_are_taken(peer: LoopbackGroup) -> None:
+def test_flow_control_stops_pulling_until_messages_are_taken(peer: LoopbackBroker) -> None:
     peer.queues.update({0: 500, 1: 0})
     with consumer(peer, buffer_messages=64) as member:
-        until(lambda: len(peer.codes(RequestCode.PULL_MESSAGE)) >= 3)
+        until(lambda: len(peer.received(RequestCode.PULL_MESSAGE)) >= 3)
         time.sleep(0.3)
-        pulls = [c for c in peer.codes(RequestCode.PULL_MESSAGE) if c.ext["queueId"] == "0"]
+        pulls = [c for c in peer.received(RequestCode.PULL_MESSAGE) if c.ext["queueId"] == "0"]
         assert [int(c.ext["queueOffset"]) for c in pulls] == [0, 32]
         assert len(take(member, 500, timeout_s=20)) == 500
 
 
-def test_a_failed_commit_on_close_is_reported(peer: LoopbackGroup) -> None:
+def test_a_failed_commit_on_close_is_reported(peer: LoopbackBroker) -> None:
     peer.queues[0] = 2
     member = consumer(peer).__enter__()
     take(member, 2)
@@ -291,7 +288,7 @@ def test_a_failed_commit_on_close_is_reported(peer: LoopbackGroup) -> None:
     assert "disk gone" in str(caught.value)
 
 
-def test_undecodable_messages_raise_an_error(peer: LoopbackGroup) -> None:
+def test_undecodable_messages_raise_an_error(peer: LoopbackBroker) -> None:
     def garbage(command: Command) -> Command:
         ext = {"nextBeginOffset": 5, "minOffset": 0, "maxOffset": 5}
         return Command.answer(command, code=0, remark="FOUND", ext=ext, body=b"garbage")
@@ -302,7 +299,7 @@ def test_undecodable_messages_raise_an_error(peer: LoopbackGroup) -> None:
     assert peer.committed == {("T", 0): 0, ("T", 1): 0}
 
 
-def test_a_consumer_must_be_used_as_a_context_manager(peer: LoopbackGroup) -> None:
+def test_a_consumer_must_be_used_as_a_context_manager(peer: LoopbackBroker) -> None:
     member = consumer(peer)
     for call in (lambda: member.poll(0), member.commit, member.lag, lambda: member.seek(MessageQueue("T", "b", 0), 0)):
         with pytest.raises(UsageError, match="is not open"):
@@ -317,14 +314,14 @@ def test_a_consumer_must_be_used_as_a_context_manager(peer: LoopbackGroup) -> No
         member.poll(0)
 
 
-def test_a_refused_heartbeat_prevents_joining(peer: LoopbackGroup) -> None:
+def test_a_refused_heartbeat_prevents_joining(peer: LoopbackBroker) -> None:
     peer.override[RequestCode.HEART_BEAT] = lambda command: Command.answer(command, code=1, remark="go away")
     with pytest.raises(RemoteError, match="go away"):
         consumer(peer, join_timeout_s=0.5).__enter__()
 
 
 def test_errors_before_and_after_a_working_leader_are_not_added_up(
-    peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+    peer: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Errors from before a working leader must not count towards the time limit.
 
@@ -332,8 +329,8 @@ def test_errors_before_and_after_a_working_leader_are_not_added_up(
     rejects pulls. A consumer once gave up two seconds after such a claim.
     """
     monkeypatch.setattr(rmqkit.client.consumer, "ROUTE_INTERVAL_S", 0.05)
-    serving = LoopbackGroup()
-    with contextlib.closing(serving):
+    serving = LoopbackBroker("T", queues=2)
+    with serving:
         serving.hold_s = 60.0
         peer.override[RequestCode.PULL_MESSAGE] = lambda c: Command.answer(c, code=16, remark="no such topic")
         with consumer(peer, give_up_s=1.2) as member:
@@ -350,27 +347,27 @@ def test_errors_before_and_after_a_working_leader_are_not_added_up(
 
 
 @pytest.fixture
-def holding_peer() -> Iterator[LoopbackGroup]:
+def holding_peer() -> Iterator[LoopbackBroker]:
     """A broker that holds pulls for longer than a test waits."""
-    with closing(LoopbackGroup()) as holding_peer:
+    with LoopbackBroker("T", queues=2) as holding_peer:
         holding_peer.hold_s = 10
         yield holding_peer
 
 
-def test_no_message_is_lost_after_a_timeout(holding_peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_message_is_lost_after_a_timeout(holding_peer: LoopbackBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     """A timeout replaces the connection, while the answers to the pulls would arrive on the old one.
 
     The old connection must not close before the new one has had a heartbeat, or the member would briefly leave the
     group.
     """
-    answer, connections = holding_peer._answer, list[int]()
+    answer, connections = holding_peer.answer, list[int]()
 
-    def counted(command: Command, stream: socket.socket) -> Command | None:
+    def counted(command: Command) -> Command | None:
         if command.code == RequestCode.HEART_BEAT:
-            connections.append(len(holding_peer._clients))
-        return answer(command, stream)
+            connections.append(len(holding_peer.clients))
+        return answer(command)
 
-    monkeypatch.setattr(holding_peer, "_answer", counted)
+    monkeypatch.setattr(holding_peer, "answer", counted)
     with consumer(holding_peer, timeout_s=0.3) as member:
         holding_peer.override[RequestCode.GET_CONSUME_STATS] = lambda _command: None
         with pytest.raises(RequestTimeoutError):
@@ -379,21 +376,21 @@ def test_no_message_is_lost_after_a_timeout(holding_peer: LoopbackGroup, monkeyp
         assert connections[1] == 2
         holding_peer.queues[0] = 1
         assert [message.queue_offset for message in take(member, 1)] == [0]
-        until(lambda: len(holding_peer._clients) == 1)
+        until(lambda: len(holding_peer.clients) == 1)
 
 
-def test_every_new_connection_starts_with_a_heartbeat(holding_peer: LoopbackGroup) -> None:
+def test_every_new_connection_starts_with_a_heartbeat(holding_peer: LoopbackBroker) -> None:
     """Otherwise the broker removes the member from the group when the old connection closes."""
     with consumer(holding_peer) as member:
         member._pool._channels[holding_peer.address].retire()
-        until(lambda: len(holding_peer.codes(RequestCode.HEART_BEAT)) > 1)
+        until(lambda: len(holding_peer.received(RequestCode.HEART_BEAT)) > 1)
 
 
 def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rmqkit.client.consumer, "ROUTE_INTERVAL_S", 0.05)
-    with closing(LoopbackGroup()) as peer, closing(LoopbackGroup()) as behind:
+    with LoopbackBroker("T", queues=2) as peer, LoopbackBroker("T", queues=2) as behind:
         behind.leader = "127.0.0.1:1"  # cut off from the brokers, it still lists the old leader
         with GroupConsumer(
             [behind.address, peer.address], consumer_group="g", topics={"T": "*"}, timeout_s=5
@@ -426,7 +423,7 @@ def test_consumed_and_committed_positions_keep_their_order(steps: list[str]) -> 
         acknowledged = state.acknowledged
 
 
-def test_closing_ends_a_poll_in_another_thread(peer: LoopbackGroup) -> None:
+def test_closing_ends_a_poll_in_another_thread(peer: LoopbackBroker) -> None:
     with ThreadPoolExecutor(1) as threads:
         with consumer(peer) as member:
             polled = threads.submit(member.poll, 8)
@@ -448,16 +445,16 @@ def poll_interrupted(member: GroupConsumer, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.fixture
-def one_queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackGroup]:
+def one_queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackBroker]:
     """A broker with five messages in its only queue. The consumer's threads are idle after their first round."""
     monkeypatch.setattr(rmqkit.client.consumer, "_RETRY_DELAY_S", 1.5)
-    with closing(LoopbackGroup(queues=1)) as peer:
+    with LoopbackBroker("T", queues=1) as peer:
         peer.queues[0] = 5
         yield peer
 
 
 def test_messages_of_an_interrupted_poll_are_not_committed(
-    one_queue: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+    one_queue: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with consumer(one_queue, buffer_messages=5) as member:
         poll_interrupted(member, monkeypatch)
@@ -465,7 +462,7 @@ def test_messages_of_an_interrupted_poll_are_not_committed(
 
 
 def test_the_consumer_continues_after_an_interrupted_poll(
-    one_queue: LoopbackGroup, monkeypatch: pytest.MonkeyPatch
+    one_queue: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with consumer(one_queue, buffer_messages=5) as member:
         poll_interrupted(member, monkeypatch)
@@ -473,17 +470,17 @@ def test_the_consumer_continues_after_an_interrupted_poll(
         assert [message.queue_offset for message in take(member, 6)] == [0, 1, 2, 3, 4, 5]
 
 
-def test_an_interrupted_close_still_leaves_the_group(peer: LoopbackGroup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_close_still_leaves_the_group(peer: LoopbackBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker keeps a member, and with it its share of the queues, while the member's connection is open."""
     member = consumer(peer).__enter__()
     monkeypatch.setattr(member._membership_thread, "join", interrupt)
     with pytest.raises(KeyboardInterrupt):
         member.close()
-    until(lambda: not peer._clients and not member._membership_thread.is_alive() and not member._pull_thread.is_alive())
+    until(lambda: not peer.clients and not member._membership_thread.is_alive() and not member._pull_thread.is_alive())
 
 
 def test_poll_gives_up_if_the_broker_died_while_no_pull_was_in_flight() -> None:
-    with closing(LoopbackGroup(queues=1)) as peer:
+    with LoopbackBroker("T", queues=1) as peer:
         peer.queues[0] = 5
         with consumer(peer, buffer_messages=5, give_up_s=0.3, auto_commit=False) as member:
             until(lambda: any(state.pulled for state in member._states.values()))

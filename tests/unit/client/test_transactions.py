@@ -6,7 +6,8 @@ import threading
 from collections.abc import Iterator
 
 import pytest
-from loopback_broker import LoopbackBroker, until
+from loopback_broker import LoopbackBroker
+from loopback_peer import until
 from stored_bytes import encode_stored, host_bytes
 
 from rmqkit.client.message import OutgoingMessage
@@ -23,17 +24,15 @@ SEND, END, BEAT = RequestCode.SEND_MESSAGE_V2, RequestCode.END_TRANSACTION, Requ
 POSITION = 0x1234
 
 
-def half_stored(command: Command, number: int) -> Command | None:
-    """A broker that stores half messages and accepts every decision."""
-    if command.code == SEND:
-        ext = {"msgId": f"7F000001000078BF{POSITION:016X}", "queueId": command.ext["e"], "queueOffset": 42}
-        return Command.answer(command, ext=ext)
-    return Command.answer(command)
+def half_stored(command: Command) -> Command:
+    ext = {"msgId": f"7F000001000078BF{POSITION:016X}", "queueId": command.ext["e"], "queueOffset": 42}
+    return Command.answer(command, ext=ext)
 
 
 @pytest.fixture
 def broker() -> Iterator[LoopbackBroker]:
-    with LoopbackBroker(half_stored) as broker:
+    with LoopbackBroker("T", queues=1) as broker:
+        broker.override[SEND] = half_stored
         yield broker
 
 
@@ -45,14 +44,10 @@ def open_producer(broker: LoopbackBroker, check: object = never) -> TransactionP
     return TransactionProducer([broker.address], producer_group="g", check=check, timeout_s=1.0)  # type: ignore[arg-type]
 
 
-def taken(broker: LoopbackBroker, code: int) -> list[Command]:
-    return [command for command in broker.sends if command.code == code]
-
-
 def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> None:
     with open_producer(broker) as producer:
         result = producer.send(OutgoingMessage("T", b"x", message_id="m"), lambda _message: Decision.COMMIT)
-    half, end = taken(broker, SEND)[0], taken(broker, END)[0]
+    half, end = broker.received(SEND)[0], broker.received(END)[0]
     properties = decode_properties(half.ext["i"])
     assert (properties["TRAN_MSG"], properties["PGROUP"], half.ext["f"], half.ext["a"]) == ("true", "g", "4", "g")
     assert end.ext == {
@@ -89,12 +84,10 @@ def test_a_half_message_and_its_commit_are_linked(broker: LoopbackBroker) -> Non
 def test_only_a_confirmed_commit_or_rollback_is_certain(
     broker: LoopbackBroker, decision: Decision, answer: dict[str, object] | None, kind: type, text: str
 ) -> None:
-    def behave(command: Command, number: int) -> Command | None:
-        if command.code != END:
-            return half_stored(command, number)
+    def behave(command: Command) -> Command | None:
         return None if answer is None else Command.answer(command, **answer)  # type: ignore[arg-type]
 
-    broker.answer = behave
+    broker.override[END] = behave
     with open_producer(broker) as producer:
         result = producer.send(OutgoingMessage("T", b"x", message_id="m"), lambda _message: decision)
     assert isinstance(result.outcome, kind)
@@ -105,20 +98,17 @@ def test_only_a_confirmed_commit_or_rollback_is_certain(
     assert [(send.message_id, send.transaction, send.outcome) for send in history.sends()] == steps
     assert result.decision is decision
     assert text in getattr(result.outcome, "reason", "")
-    assert len(taken(broker, END)) == (decision is not Decision.UNKNOWN)
+    assert len(broker.received(END)) == (decision is not Decision.UNKNOWN)
 
 
 def test_the_local_transaction_needs_an_acknowledged_half_message(broker: LoopbackBroker) -> None:
-    def refuse(command: Command, number: int) -> Command | None:
-        return Command.answer(command, code=14) if command.code == SEND else half_stored(command, number)
-
-    broker.answer = refuse
+    broker.override[SEND] = lambda command: Command.answer(command, code=14)
     begun: list[OutgoingMessage] = []
     with open_producer(broker) as producer:
         result = producer.send(OutgoingMessage("T", b"x"), lambda m: begun.append(m) or Decision.COMMIT)  # type: ignore[func-returns-value]
     assert begun == []
     assert (result.decision, type(result.outcome)) == (None, Refused)
-    assert taken(broker, END) == []
+    assert broker.received(END) == []
 
 
 def test_an_error_in_the_local_transaction_leaves_the_message_pending(broker: LoopbackBroker) -> None:
@@ -127,7 +117,7 @@ def test_an_error_in_the_local_transaction_leaves_the_message_pending(broker: Lo
 
     with open_producer(broker) as producer, pytest.raises(LookupError, match="no such account"):
         producer.send(OutgoingMessage("T", b"x"), local)
-    assert taken(broker, END) == []
+    assert broker.received(END) == []
 
 
 def check_transaction(broker: LoopbackBroker, message_id: str) -> None:
@@ -149,7 +139,7 @@ def check_transaction(broker: LoopbackBroker, message_id: str) -> None:
     )
     ext = {"tranStateTableOffset": 42, "commitLogOffset": POSITION, "msgId": message_id, "transactionId": message_id}
     request = Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=encode_stored(message))
-    broker.send_request(Command(request.code, flag=FLAG_ONEWAY, ext=request.ext, body=request.body), after=BEAT)
+    broker.send_request(Command(request.code, flag=FLAG_ONEWAY, ext=request.ext, body=request.body))
 
 
 def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:
@@ -165,7 +155,7 @@ def test_checks_by_the_broker_are_answered(broker: LoopbackBroker) -> None:
         ("m2", Decision.ROLLBACK, Outcome.ACKNOWLEDGED),
         ("m3", Decision.UNKNOWN, None),
     ]
-    ends = taken(broker, END)
+    ends = broker.received(END)
     assert [(end.ext["msgId"], end.ext["commitOrRollback"], end.ext["fromTransactionCheck"]) for end in ends] == [
         ("m1", "8", "true"),
         ("m2", "12", "true"),
@@ -177,7 +167,7 @@ def test_checks_are_answered_before_the_first_send(broker: LoopbackBroker) -> No
     with TransactionProducer(
         [broker.address], producer_group="g", check=lambda _m: Decision.COMMIT, topics=["T"]
     ) as producer:
-        until(lambda: bool(taken(broker, BEAT)))
+        until(lambda: bool(broker.received(BEAT)))
         check_transaction(broker, "of one that died")
         until(lambda: bool(producer.checks))
     assert producer.checks[0].message_id == "of one that died"
@@ -224,4 +214,4 @@ def test_without_a_master_the_local_transaction_does_not_run(broker: LoopbackBro
         result = producer.send(OutgoingMessage("T", b"x"), lambda _message: pytest.fail("it ran"))
     assert isinstance(result.outcome, Refused)
     assert "no broker has a master" in result.outcome.reason
-    assert (result.decision, broker.sends) == (None, [])
+    assert (result.decision, broker.received(SEND)) == (None, [])

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 
 from rmqkit.cluster import consumer_groups
 from rmqkit.cluster.consumer_groups import ConsumerGroupStatus, Inspector
@@ -23,7 +23,7 @@ def by_queue(items: dict[int, Any]) -> str:
     return "{" + ",".join(f"{key.format(queue)}:{json.dumps(item)}" for queue, item in items.items()) + "}"
 
 
-class Shop(LoopbackCluster):
+class Shop(LoopbackBroker):
     """A healthy group "shop". Its two members hold one queue each, and have read 10 of its 12 messages."""
 
     def __init__(self) -> None:
@@ -34,14 +34,16 @@ class Shop(LoopbackCluster):
         self.consume_type = "CONSUME_PASSIVELY"
         self.settings: dict[str, int] = {}
         self.start = 0
-        self.queues = {"readQueueNums": 2, "writeQueueNums": 2, "perm": 6}
+        self.topic_config = {"readQueueNums": 2, "writeQueueNums": 2, "perm": 6}
         self.offsets = {0: 10, 1: 10}
         self.pull_code = 19  # no new message
         self.groups_code = 0
         self.failing = False
 
     def answer(self, command: Command) -> Command | None:
-        ranges = {queue: {"minOffset": self.start, "maxOffset": 12} for queue in range(self.queues["writeQueueNums"])}
+        ranges = {
+            queue: {"minOffset": self.start, "maxOffset": 12} for queue in range(self.topic_config["writeQueueNums"])
+        }
         body: object
         match command.code:
             case RequestCode.GET_CONSUMER_CONNECTION_LIST if not self.held:
@@ -63,7 +65,7 @@ class Shop(LoopbackCluster):
             case RequestCode.GET_ALL_CONSUMER_OFFSET:
                 body = {"offsetTable": {"TopicTest@shop": self.offsets}}
             case RequestCode.GET_ALL_TOPIC_CONFIG:
-                body = {"topicConfigTable": dict.fromkeys(self.topics, self.queues)}
+                body = {"topicConfigTable": dict.fromkeys(self.topics, self.topic_config)}
             case RequestCode.GET_MIN_OFFSET | RequestCode.GET_MAX_OFFSET | RequestCode.PULL_MESSAGE:
                 return self._read_queue(command)
             case RequestCode.GET_TOPIC_STATS_INFO:
@@ -101,7 +103,7 @@ def inspect(name: str = "shop", **changes: object) -> ConsumerGroupStatus:
         return Inspector(pool, [shop.address]).consumer_group(name)
 
 
-ONE_QUEUE = {"queues": {"readQueueNums": 1, "writeQueueNums": 1, "perm": 4}, "held": {"a": [0]}}
+ONE_QUEUE = {"topic_config": {"readQueueNums": 1, "writeQueueNums": 1, "perm": 4}, "held": {"a": [0]}}
 BROADCAST = {"held": {"a": [0, 1], "b": [0, 1]}, "models": dict.fromkeys("ab", "BROADCASTING")}
 
 
@@ -128,7 +130,7 @@ BROADCAST = {"held": {"a": [0, 1], "b": [0, 1]}, "models": dict.fromkeys("ab", "
         ({"config": {"brokerPermission": "2"}}, {"topic-not-readable": "error"}),
         ({"held": {}}, {"no-member": "error"}),
         ({"held": {}, "topics": {"TopicTest", "DefaultHeartBeatSyncerTopic"}}, {"no-member": "warning"}),
-        ({"broker_id": "1"}, {"not-checked": "error"}),
+        ({"master": False}, {"not-checked": "error"}),
     ],
 )
 def test_each_problem_is_found_alone(
@@ -149,7 +151,7 @@ def test_a_mistyped_group_is_not_called_healthy() -> None:
 
 
 def test_the_lag_includes_queues_that_are_only_read() -> None:
-    assert inspect(queues={"readQueueNums": 2, "writeQueueNums": 1, "perm": 6}).lag == 4
+    assert inspect(topic_config={"readQueueNums": 2, "writeQueueNums": 1, "perm": 6}).lag == 4
 
 
 def test_the_remedy_for_hidden_messages_changes_only_the_read_queues_of_one_broker() -> None:
@@ -190,7 +192,7 @@ def inspect_topics(**changes: object) -> dict[str, consumer_groups.Problem]:
 )
 def test_the_retries_of_all_groups(read: int, changes: dict[str, Any], expected: dict[str, str]) -> None:
     queues = {"readQueueNums": read, "writeQueueNums": 2, "perm": 6}
-    found = inspect_topics(topics={"TopicTest", "%RETRY%shop"}, queues=queues, **changes)
+    found = inspect_topics(topics={"TopicTest", "%RETRY%shop"}, topic_config=queues, **changes)
     assert {kind: problem.severity for kind, problem in found.items()} == expected
 
 

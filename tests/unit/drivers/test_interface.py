@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from loopback_group import LoopbackGroup
+from loopback_broker import LoopbackBroker
 from memory_broker import ONLINE
 
 from rmqkit.drivers import DRIVERS, Target, check_driver, open_consumer, open_producer
@@ -68,9 +68,9 @@ CLASSES = {"java": "rmqkit.drivers.java.JavaConsumer", "native": "rmqkit.drivers
 
 
 @pytest.fixture
-def cluster() -> Iterator[LoopbackGroup]:
+def cluster() -> Iterator[LoopbackBroker]:
     """A broker whose group g is online and subscribes to tag A of topic T."""
-    cluster = LoopbackGroup()
+    cluster = LoopbackBroker("T", queues=2)
     cluster.override[RequestCode.GET_CONSUMER_CONNECTION_LIST] = lambda asked: Command.answer(asked, body=ONLINE)
     yield cluster
     cluster.close()
@@ -88,12 +88,12 @@ def opened(driver: str, address: str, **options: Any) -> Any:
     return open_consumer(driver, Target(nameservers=(address,)), **{"topic": "T", "consumer_group": "g", **options})
 
 
-def test_joining_a_group_with_a_different_subscription_is_refused(cluster: LoopbackGroup, driver: str) -> None:
+def test_joining_a_group_with_a_different_subscription_is_refused(cluster: LoopbackBroker, driver: str) -> None:
     with pytest.raises(OtherSubscriptionError, match="T: they have A, this consumer B"):
         opened(driver, cluster.address, expression="B")
 
 
-def test_joining_with_the_same_or_an_unknown_subscription_is_allowed(cluster: LoopbackGroup, driver: str) -> None:
+def test_joining_with_the_same_or_an_unknown_subscription_is_allowed(cluster: LoopbackBroker, driver: str) -> None:
     assert opened(driver, cluster.address, expression="A")["expression"] == "A"
     assert opened(driver, cluster.address, topic="not there yet")["topic"] == "not there yet"
     assert opened(driver, "127.0.0.1:1")["expression"] == "*"

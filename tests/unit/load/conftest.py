@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 
 
 @pytest.fixture
-def loopback_cluster() -> Iterator[LoopbackCluster]:
+def loopback_broker() -> Iterator[LoopbackBroker]:
     """A NameServer and a broker on one loopback port."""
-    with LoopbackCluster() as cluster:
+    with LoopbackBroker() as cluster:
         yield cluster

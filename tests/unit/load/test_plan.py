@@ -6,7 +6,7 @@ import socket
 import threading
 
 import pytest
-from loopback_cluster import QUEUES, LoopbackCluster
+from loopback_broker import QUEUES, LoopbackBroker
 
 from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.load.plan import Pacer, ReceivePlan, SendPlan
@@ -109,7 +109,7 @@ def test_a_fixed_schedule_catches_up_after_a_pause() -> None:
     assert sent == [10.0, 19.0, 19.5, 19.5, 19.5, 20.0]
 
 
-def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> int:
+def run_survey(cluster: LoopbackBroker, plan: SendPlan | None = None, *, topic: str = "TopicTest") -> int:
     with ChannelPool() as pool:
         return prepare_load(pool, [cluster.address], topic=topic, plan=plan)
 
@@ -118,25 +118,25 @@ def run_survey(cluster: LoopbackCluster, plan: SendPlan | None = None, *, topic:
     ("version", "dledger", "works"), [("V4_5_1", "true", False), ("V4_5_1", "false", True), ("V4_8_0", "true", True)]
 )
 def test_batches_are_refused_if_the_broker_does_not_support_them(
-    loopback_cluster: LoopbackCluster, version: str, dledger: str, works: bool
+    loopback_broker: LoopbackBroker, version: str, dledger: str, works: bool
 ) -> None:
-    loopback_cluster.version, loopback_cluster.config["enableDLegerCommitLog"] = version, dledger
+    loopback_broker.version, loopback_broker.config["enableDLegerCommitLog"] = version, dledger
     if works:
-        assert run_survey(loopback_cluster, SendPlan(batch=2))
+        assert run_survey(loopback_broker, SendPlan(batch=2))
         return
     with pytest.raises(NotSupportedError, match=r"runs RocketMQ 4\.5\.1, whose DLedger mode has no batches"):
-        run_survey(loopback_cluster, SendPlan(batch=2))
-    assert run_survey(loopback_cluster, SendPlan(batch=1))
+        run_survey(loopback_broker, SendPlan(batch=2))
+    assert run_survey(loopback_broker, SendPlan(batch=1))
 
 
-def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_cluster: LoopbackCluster) -> None:
-    run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
-    assert "New" in loopback_cluster.topics
+def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_broker: LoopbackBroker) -> None:
+    run_survey(loopback_broker, SendPlan(topic="New"), topic="New")
+    assert "New" in loopback_broker.topics
 
 
-def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cluster: LoopbackCluster) -> None:
+def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_broker: LoopbackBroker) -> None:
     """Creating it again would replace its number of queues with the default (rocketmq #3381)."""
-    answer, asked = loopback_cluster.answer, list[int]()
+    answer, asked = loopback_broker.answer, list[int]()
 
     def registered_late(command: Command) -> Command | None:
         asked.append(command.code)
@@ -144,35 +144,35 @@ def test_a_topic_missing_only_at_the_nameserver_is_not_created_again(loopback_cl
             return Command.answer(command, code=17, remark="no route")
         return answer(command)
 
-    loopback_cluster.answer = registered_late  # type: ignore[method-assign]
-    queues = run_survey(loopback_cluster, SendPlan())
+    loopback_broker.answer = registered_late  # type: ignore[method-assign]
+    queues = run_survey(loopback_broker, SendPlan())
     assert queues == QUEUES
     assert RequestCode.UPDATE_AND_CREATE_TOPIC not in asked
 
 
-def test_a_missing_topic_is_an_error_if_brokers_do_not_create_topics(loopback_cluster: LoopbackCluster) -> None:
-    loopback_cluster.config["autoCreateTopicEnable"] = "false"
+def test_a_missing_topic_is_an_error_if_brokers_do_not_create_topics(loopback_broker: LoopbackBroker) -> None:
+    loopback_broker.config["autoCreateTopicEnable"] = "false"
     with pytest.raises(
         NotFoundError, match=r"no topic 'New', and b at .* does not create topics automatically"
     ) as caught:
-        run_survey(loopback_cluster, SendPlan(topic="New"), topic="New")
+        run_survey(loopback_broker, SendPlan(topic="New"), topic="New")
     assert "rmqkit create-topic New" in caught.value.hint
-    assert "New" not in loopback_cluster.topics
+    assert "New" not in loopback_broker.topics
 
 
-def test_a_consumer_creates_no_topic(loopback_cluster: LoopbackCluster) -> None:
+def test_a_consumer_creates_no_topic(loopback_broker: LoopbackBroker) -> None:
     with pytest.raises(NotFoundError, match="no topic 'New'"):
-        run_survey(loopback_cluster, None, topic="New")
-    assert "New" not in loopback_cluster.topics
+        run_survey(loopback_broker, None, topic="New")
+    assert "New" not in loopback_broker.topics
 
 
-def test_a_nameserver_that_does_not_answer_is_named(loopback_cluster: LoopbackCluster) -> None:
+def test_a_nameserver_that_does_not_answer_is_named(loopback_broker: LoopbackBroker) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         dead = f"127.0.0.1:{listener.getsockname()[1]}"
     with ChannelPool() as pool:
         with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
             prepare_load(pool, [dead], topic="T", plan=SendPlan())
-        queues = prepare_load(pool, [dead, loopback_cluster.address], topic="TopicTest", plan=SendPlan())
+        queues = prepare_load(pool, [dead, loopback_broker.address], topic="TopicTest", plan=SendPlan())
         assert queues == QUEUES
         with pytest.raises(UsageError, match="not an address: 'nonsense'"):
             prepare_load(pool, ["nonsense"], topic="T", plan=SendPlan())
@@ -196,7 +196,7 @@ def test_a_nameserver_that_closes_the_connection_may_need_tls() -> None:
     assert "tls.enable=true" in caught.value.hint
 
 
-def test_a_load_does_not_start_without_a_master(loopback_cluster: LoopbackCluster) -> None:
-    loopback_cluster.broker_id = "2"
+def test_a_load_does_not_start_without_a_master(loopback_broker: LoopbackBroker) -> None:
+    loopback_broker.master = False
     with pytest.raises(NoLeaderError, match="no master is registered"):
-        run_survey(loopback_cluster, SendPlan())
+        run_survey(loopback_broker, SendPlan())

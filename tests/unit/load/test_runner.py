@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from fake_group import QUEUES, FakeGroup
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 
 import rmqkit.load.clients
 import rmqkit.load.runner
@@ -39,7 +39,7 @@ def group() -> FakeGroup:
 
 
 @pytest.fixture
-def make_load(loopback_cluster: LoopbackCluster, group: FakeGroup) -> MakeLoad:
+def make_load(loopback_broker: LoopbackBroker, group: FakeGroup) -> MakeLoad:
     """Create a load whose consumers are members of ``group``, which gets every message that the broker accepts."""
 
     class Delivering(list[str]):
@@ -47,19 +47,19 @@ def make_load(loopback_cluster: LoopbackCluster, group: FakeGroup) -> MakeLoad:
             group.put(message_id, queue=len(self) % QUEUES)
             super().append(message_id)
 
-    loopback_cluster.ids = Delivering()
-    return partial(Load, Target(nameservers=(loopback_cluster.address,)), open_consumer=group.open)
+    loopback_broker.ids = Delivering()
+    return partial(Load, Target(nameservers=(loopback_broker.address,)), open_consumer=group.open)
 
 
-def test_a_given_number_of_messages_is_sent(make_load: MakeLoad, loopback_cluster: LoopbackCluster) -> None:
+def test_a_given_number_of_messages_is_sent(make_load: MakeLoad, loopback_broker: LoopbackBroker) -> None:
     summary = make_load(send=SendPlan(threads=4, count=200)).run()
     assert (summary.ended_by, summary.consumed) == ("count", None)
     assert summary.produced.sent == summary.produced.acknowledged == summary.produced.latency.count == 200
-    assert len(set(loopback_cluster.ids)) == 200
+    assert len(set(loopback_broker.ids)) == 200
 
 
-def test_flow_control_slows_down_the_load(make_load: MakeLoad, loopback_cluster: LoopbackCluster) -> None:
-    loopback_cluster.busy = 5
+def test_flow_control_slows_down_the_load(make_load: MakeLoad, loopback_broker: LoopbackBroker) -> None:
+    loopback_broker.busy = 5
     produced = make_load(send=SendPlan(threads=1, count=20)).run().produced
     assert (produced.flow_control, produced.refused, produced.acknowledged) == (5, 5, 15)
     assert produced.backed_off_s > 0.05
@@ -120,13 +120,13 @@ def test_a_missing_topic_ends_the_load(make_load: MakeLoad) -> None:
 
 
 def test_sending_starts_after_all_queues_are_assigned(
-    make_load: MakeLoad, loopback_cluster: LoopbackCluster, monkeypatch: pytest.MonkeyPatch
+    make_load: MakeLoad, loopback_broker: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rmqkit.load.runner, "ASSIGNMENT_TIMEOUT_S", 0.2)
     load = make_load(send=SendPlan(count=10), receive=ReceivePlan(), open_consumer=FakeGroup(members=2).open)
     with pytest.raises(WaitTimeoutError, match="2 of 4 queues"):
         load.run()
-    assert loopback_cluster.ids == []
+    assert loopback_broker.ids == []
 
 
 @pytest.mark.parametrize(("plan", "why"), [({"count": 6}, "count"), ({"duration_s": 0.2}, "duration")])
@@ -142,31 +142,31 @@ def test_a_consumer_ends_after_its_count_or_duration(make_load: MakeLoad, plan: 
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_the_load_cleanly(make_load: MakeLoad, loopback_cluster: LoopbackCluster, number: int) -> None:
+def test_a_signal_ends_the_load_cleanly(make_load: MakeLoad, loopback_broker: LoopbackBroker, number: int) -> None:
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
     load = make_load(send=SendPlan(threads=4))
 
     def soon() -> None:
-        while not loopback_cluster.ids:
+        while not loopback_broker.ids:
             time.sleep(0.01)
         os.kill(os.getpid(), number)
 
     threading.Thread(target=soon, daemon=True).start()  # a daemon, so that a failed run does not hang
     summary = load.run()
     assert summary.ended_by == "interrupt"
-    assert summary.produced.sent == len(loopback_cluster.ids)
+    assert summary.produced.sent == len(loopback_broker.ids)
     assert (signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)) == before
     assert not [thread for thread in threading.enumerate() if thread.name.startswith("rmqkit-load")]
 
 
 def test_ctrl_c_before_the_start_sends_nothing(
-    make_load: MakeLoad, loopback_cluster: LoopbackCluster, group: FakeGroup
+    make_load: MakeLoad, loopback_broker: LoopbackBroker, group: FakeGroup
 ) -> None:
     load = make_load(send=SendPlan(count=10), receive=ReceivePlan())
     load.stop()
     with pytest.raises(KeyboardInterrupt):
         load.run()
-    assert loopback_cluster.ids == []
+    assert loopback_broker.ids == []
     assert group.opened == group.closed
 
 

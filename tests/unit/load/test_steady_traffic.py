@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 from fake_group import QUEUES, FakeGroup
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
@@ -189,14 +189,14 @@ def test_without_a_cluster_every_send_is_refused() -> None:
     assert {send.outcome for send in history.sends()} == {Outcome.REFUSED}
 
 
-def test_new_clients_notice_a_missing_route(loopback_cluster: LoopbackCluster) -> None:
+def test_new_clients_notice_a_missing_route(loopback_broker: LoopbackBroker) -> None:
     """A client that is served keeps its route, so it would not notice rocketmq #1464 and #5374."""
-    history, address = History(), loopback_cluster.address
+    history, address = History(), loopback_broker.address
     options = {"topic": "TopicTest", "history": history, "rate": 200.0, "threads": 1}
     with SteadyTraffic([address], **options) as settled, SteadyTraffic([address], **options, always_new=True) as new:
         settled.wait_acknowledged(5, timeout_s=20)
         new.wait_acknowledged(5, timeout_s=20)
-        loopback_cluster.topics.clear()
+        loopback_broker.topics.clear()
 
         def lost() -> set[tuple[str, Outcome]] | Pending:
             failed = {
@@ -207,7 +207,7 @@ def test_new_clients_notice_a_missing_route(loopback_cluster: LoopbackCluster) -
         wait_until(lost, label="a send failed", timeout_s=20, interval_s=0.01)
         settled.wait_acknowledged(20, timeout_s=20)
         assert lost() == {("newcomer/1-0", Outcome.REFUSED)}
-        loopback_cluster.topics.add("TopicTest")
+        loopback_broker.topics.add("TopicTest")
         new.wait_acknowledged(5, timeout_s=20)
     assert {send.sender for send in history.sends()} == {"built-in/0", "newcomer/1-0"}, "two clients"
 

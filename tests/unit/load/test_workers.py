@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from loopback_cluster import LoopbackCluster
+from loopback_broker import LoopbackBroker
 from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 
 from rmqkit.client.message import OutgoingMessage
@@ -134,20 +134,20 @@ def take_until_done(pool: WorkerPool) -> list[SendRow]:
     return batches
 
 
-def test_every_message_is_reported_once(loopback_cluster: LoopbackCluster) -> None:
-    with WorkerPool("ab12", SendPlan(threads=3, count=300), [loopback_cluster.address]) as pool:
+def test_every_message_is_reported_once(loopback_broker: LoopbackBroker) -> None:
+    with WorkerPool("ab12", SendPlan(threads=3, count=300), [loopback_broker.address]) as pool:
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
         pool.finish()
     assert pool.failure is None
-    assert sorted(rows) == sorted(loopback_cluster.ids)
+    assert sorted(rows) == sorted(loopback_broker.ids)
     assert len(set(rows)) == 300
     assert pool.cpu_s > 0
 
 
-def test_batches_also_report_every_message(loopback_cluster: LoopbackCluster) -> None:
+def test_batches_also_report_every_message(loopback_broker: LoopbackBroker) -> None:
     plan = SendPlan(threads=2, batch=5, count=200)
-    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+    with WorkerPool("ab12", plan, [loopback_broker.address]) as pool:
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
         pool.finish()
@@ -155,9 +155,9 @@ def test_batches_also_report_every_message(loopback_cluster: LoopbackCluster) ->
     assert sorted(rows) == sorted(f"ab12-{worker}-{number}" for worker in range(2) for number in range(100))
 
 
-def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster) -> None:
+def test_stopping_waits_for_messages_in_flight(loopback_broker: LoopbackBroker) -> None:
     plan = SendPlan(threads=4)
-    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+    with WorkerPool("ab12", plan, [loopback_broker.address]) as pool:
         pool.start(time.monotonic_ns())
         batches: list[SendRow] = []
 
@@ -169,12 +169,12 @@ def test_stopping_waits_for_messages_in_flight(loopback_cluster: LoopbackCluster
         pool.stop()
         rows = rows_of(batches + take_until_done(pool))
         pool.finish()
-    assert sorted(rows) == sorted(loopback_cluster.ids)
+    assert sorted(rows) == sorted(loopback_broker.ids)
 
 
-def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCluster) -> None:
+def test_messages_sent_before_an_error_are_reported(loopback_broker: LoopbackBroker) -> None:
     """These messages are stored. If the history lacked them, they would be judged as phantoms."""
-    answer, requests = loopback_cluster.answer, itertools.count(1)
+    answer, requests = loopback_broker.answer, itertools.count(1)
     sent = 0
 
     def replaced(command: Command) -> Command | None:
@@ -182,12 +182,12 @@ def test_messages_sent_before_an_error_are_reported(loopback_cluster: LoopbackCl
         if command.code == RequestCode.SEND_BATCH_MESSAGE:
             sent = next(requests)
             if sent == 50:
-                loopback_cluster.version = "V4_5_1"  # the next leader does not support batches
+                loopback_broker.version = "V4_5_1"  # the next leader does not support batches
         return answer(command)
 
-    loopback_cluster.answer = replaced  # type: ignore[method-assign]
+    loopback_broker.answer = replaced  # type: ignore[method-assign]
     plan = SendPlan(threads=2, batch=2)
-    with WorkerPool("ab12", plan, [loopback_cluster.address]) as pool:
+    with WorkerPool("ab12", plan, [loopback_broker.address]) as pool:
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
     assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)

@@ -13,7 +13,7 @@ import pytest
 from fake_engine import fake_cluster
 from interrupts import interrupt_before
 from logged import each_message
-from loopback_group import LoopbackGroup
+from loopback_broker import LoopbackBroker
 from memory_broker import stored
 from scripted_group import GROUP, N2, ControlledGroup, ScriptedGroup
 from stored_bytes import encode_stored
@@ -24,7 +24,6 @@ from rmqkit.checks import judge, longest_gap_s
 from rmqkit.errors import MachineError, NotReadyError
 from rmqkit.faults import ClockSkew, DiskFull, Fault, Injection, Kill, Schedule, Step
 from rmqkit.history import History, Outcome, SendRecord, load_history
-from rmqkit.load.statistics import SecondStats, Summary
 from rmqkit.load.workloads import QUEUES
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -62,7 +61,7 @@ def test_an_offset_that_moves_back_in_a_failover_is_reported_but_does_not_fail_t
     assert "offset-moved-back" in {note.kind for note in verdict.notes}
 
 
-class Brokers(LoopbackGroup):
+class Brokers(LoopbackBroker):
     """The topics and the log of a scripted group. Clients reach them over loopback, the cluster through its pool.
 
     The readers in ``blind``, which are peers or "consumer", do not get the first message of a queue.
@@ -80,7 +79,7 @@ class Brokers(LoopbackGroup):
             RequestCode.SEND_MESSAGE_V2: self._store,
             RequestCode.PULL_MESSAGE: self._reader("consumer"),
             RequestCode.GET_BROKER_CONFIG: lambda command: Command.answer(command, body=MASTER),
-            RequestCode.GET_ALL_CONSUMER_OFFSET: self._offsets,
+            RequestCode.GET_ALL_CONSUMER_OFFSET: self._all_offsets,
             RequestCode.GET_CONSUME_STATS: self._stats,
         }
         group.serve_table(self.address)
@@ -90,10 +89,10 @@ class Brokers(LoopbackGroup):
                 RequestCode.UPDATE_AND_CREATE_TOPIC: self._change(self.topics.add, "topic"),
                 RequestCode.DELETE_TOPIC_IN_BROKER: self._change(self.topics.discard, "topic"),
                 RequestCode.DELETE_SUBSCRIPTIONGROUP: self._change(self.deleted_groups.add, "groupName"),
-                RequestCode.GET_ALL_TOPIC_CONFIG: self._topic_configs,
+                RequestCode.GET_ALL_TOPIC_CONFIG: self.answer,
                 RequestCode.GET_TOPIC_STATS_INFO: self._stats,
                 RequestCode.GET_MIN_OFFSET: lambda command: Command.answer(command, ext={"offset": 0}),
-                RequestCode.GET_MAX_OFFSET: lambda command: self._answer(command, None),
+                RequestCode.GET_MAX_OFFSET: self.answer,
                 RequestCode.PULL_MESSAGE: self._reader(peer.id),
             }.items():
                 group.pool.on(peer.address, code, handler)
@@ -110,12 +109,7 @@ class Brokers(LoopbackGroup):
         brokers = [{"brokerName": GROUP, "cluster": "C", "brokerAddrs": {"0": self.address}}]
         return Command.answer(command, body=json.dumps({"queueDatas": queues, "brokerDatas": brokers}).encode())
 
-    def _topic_configs(self, command: Command) -> Command:
-        config = {"readQueueNums": QUEUES, "writeQueueNums": QUEUES, "perm": 6}
-        table = {name: {"topicName": name, **config} for name in self.topics}
-        return Command.answer(command, body=json.dumps({"topicConfigTable": table}).encode())
-
-    def _offsets(self, command: Command) -> Command:
+    def _all_offsets(self, command: Command) -> Command:
         table = {f"{topic}@{topic}_group": {"0": self.committed.get((topic, 0), 0)} for topic in self.topics}
         return Command.answer(command, body=json.dumps({"offsetTable": table}).encode())
 
@@ -354,11 +348,3 @@ def test_an_outage_limit_can_fail_a_drill(bound_s: float | None, status: str) ->
     verdict = judge(load_history(recorded), plan.thresholds(3))
     assert str(verdict.status) == status, str(verdict)
     assert {violation.kind for violation in verdict.violations} == (set() if status == "PASSED" else {"outage"})
-
-
-def summary(ended_by: str, *acknowledged: int) -> Summary:
-    windows = tuple(SecondStats(second=second, acknowledged=send) for second, send in enumerate(acknowledged))
-    return Summary(
-        command="produce", run_id="r", seed=0, started_at="", start_ns=0, duration_s=5.0, ended_by=ended_by, topic="T",
-        per_second=windows,
-    )  # fmt: skip

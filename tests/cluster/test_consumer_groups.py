@@ -16,7 +16,7 @@ from rmqkit.client.group import heartbeat_command
 from rmqkit.client.pull import pull_once
 from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import Backend
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.consumer_groups import ConsumerGroupStatus
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer
@@ -39,7 +39,7 @@ MakeConsumer = Callable[..., RmqConsumer]
 
 @pytest.fixture(scope="module")
 def rmq_cluster(
-    pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Backend
+    pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
 ) -> Iterator[Cluster]:
     spec = rmq_spec.replace(config={**rmq_spec.config, "autoCreateSubscriptionGroup": "false"})
     with clusters.start(pytestconfig, spec, rmq_backend, rmq_settings, notes=[], fresh=True) as cluster:

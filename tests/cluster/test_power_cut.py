@@ -6,7 +6,7 @@ import pytest
 
 from rmqkit.checks import Thresholds, judge, lost_ids
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import Backend
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import ROLE_DISKS, DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
@@ -41,7 +41,7 @@ def acknowledged(cluster: Cluster, history: History) -> set[str]:
 
 
 def test_messages_that_were_not_flushed_are_lost_and_flushed_ones_are_not(
-    rmq_version: str, rmq_backend: Backend
+    rmq_version: str, rmq_backend: Launcher
 ) -> None:
     with reserve_block(local_ports_needed(peers=1)) as block:
         spec = ClusterSpec.local(

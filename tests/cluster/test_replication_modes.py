@@ -7,7 +7,7 @@ import pytest
 from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import Backend
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import FaultError
@@ -21,7 +21,7 @@ from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 
-def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_backend: Backend) -> None:
+def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_backend: Launcher) -> None:
     with reserve_block(local_ports_needed(peers=2)) as block:
         spec = ClusterSpec.local(
             base_port=block.base, mode="master-slave", version=rmq_version, image=image_name(rmq_version)

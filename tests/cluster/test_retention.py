@@ -11,7 +11,7 @@ import pytest
 from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.backend import Backend
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.peers import Peer
@@ -38,7 +38,7 @@ SMALL_FILES = {
 
 
 @pytest.fixture
-def cluster(rmq_version: str, rmq_backend: Backend) -> Iterator[Cluster]:
+def cluster(rmq_version: str, rmq_backend: Launcher) -> Iterator[Cluster]:
     """A cluster with stock timing, so that a busy machine does not cause an election.
 
     A broker that is elected resets the first offset of a damaged queue to 0 (ConsumeQueue.correctMinOffset). The loss

@@ -138,7 +138,6 @@ def status_line(status: Mapping[str, object]) -> str:
 
 
 SPEC, SCHEDULE, STATUS, LOGS = "spec.json", "schedule.json", "status.jsonl", "logs"
-LOGS_LEFT_OUT = "The logs were left out, because the run could not be saved with them"
 
 
 @dataclass(slots=True)

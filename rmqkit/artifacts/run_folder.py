@@ -6,11 +6,11 @@ import hashlib
 import json
 import os
 import platform
-import reprlib
 import shlex
 import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,10 +20,11 @@ from rmqkit import __version__
 from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
-from rmqkit.errors import MachineError, UsageError, printable
+from rmqkit.errors import MachineError, RmqkitError, UsageError, printable
 from rmqkit.history import History, load_history, save_history
 from rmqkit.resources import refuse_links, replacing
 from rmqkit.spec.security import hide_secrets
+from rmqkit.validation import read_arguments
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _GAPS_SHOWN = 10
@@ -107,8 +108,8 @@ FORMAT = 1
 MANIFEST, SUMMARY, HISTORY = "report.json", "summary.json", "history"
 VERDICT, VERDICT_TEXT = "verdict.json", "verdict.md"
 CHECKSUMS = "SHA256SUMS"
-TRIALS = "trials.json"
-"""The result of ``rmqkit run``, whose folder has no manifest."""
+TRIALS = "trial_results"
+"""The part of the summary that only ``rmqkit run`` writes. Its histories are in a subfolder for each attempt."""
 _RESERVED_NAMES = (MANIFEST, SUMMARY, HISTORY, CHECKSUMS, VERDICT, VERDICT_TEXT, "index.html", "plots")
 _COPY_HINT = "copy the whole folder again from where it was written"
 
@@ -145,6 +146,26 @@ class SavedRun:
         return str(cluster.get(key) or "") if isinstance(cluster, Mapping) else ""
 
 
+@dataclass(frozen=True, slots=True)
+class RenderedVerdict:
+    """The verdict of a run or of trials, as it is saved."""
+
+    status: str
+    data: Mapping[str, Any]
+    markdown: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Manifest:
+    format: int
+    title: str
+    command: tuple[str, ...]
+    written_at: str
+    environment: dict[str, str]
+    thresholds: dict[str, Any] | None
+    verdict: str | None
+
+
 def environment() -> dict[str, str]:
     """Describe this machine, without names of users, hosts or folders."""
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") if hasattr(os, "sysconf") else 0
@@ -162,7 +183,7 @@ def build_saved_run(
     summary: Mapping[str, Any],
     *,
     thresholds: Thresholds | None,
-    verdict: Verdict | None,
+    verdict: Verdict | RenderedVerdict | None,
     title: str,
     command: Sequence[str],
 ) -> SavedRun:
@@ -174,14 +195,11 @@ def build_saved_run(
         summary=data,
         thresholds=thresholds,
         recorded=str(verdict.status) if verdict is not None else None,
-        title=title or ", ".join([_TITLES.get(data["command"], data["command"]), *fault_kinds]),
+        title=title or ", ".join([data["command"], *fault_kinds]),
         command=tuple(map(hide_secrets, command)),
         written_at=datetime.fromtimestamp(int(time.time()), tz=UTC).isoformat(),
         environment=environment(),
     )
-
-
-_TITLES = {"drill": "Drill", "produce": "Load: produce", "consume": "Load: consume", "run": "Load: produce and consume"}
 
 
 def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
@@ -209,10 +227,10 @@ def check_format(
         raise UsageError(f"{where} uses format {found!r}; this version reads format {expected}", hint=hint)
 
 
-def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, beside: Path | None = None) -> None:
+def save(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None = None, beside: Path | None = None) -> None:
     """Write the data of a run into a new or empty folder. If that fails, everything is removed again.
 
-    * ``history/``: all operations
+    * ``history/``: all operations, unless each attempt of ``rmqkit run`` has its own
     * ``summary.json``: what was run
     * ``verdict.json`` and ``verdict.md``: the verdict
     * ``SHA256SUMS``: the checksums of the summary and the manifest; the history has its own
@@ -229,16 +247,16 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
         with unfinished.open("x", encoding="utf-8", errors="backslashreplace") as manifest:
             try:
                 _save_files(saved, folder, verdict=verdict, beside=beside)
-                values = {
-                    "format": FORMAT,
-                    "title": saved.title,
-                    "command": saved.command,
-                    "written_at": saved.written_at,
-                    "environment": dict(saved.environment),
-                    "thresholds": asdict(saved.thresholds) if saved.thresholds else None,
-                    "verdict": saved.recorded,
-                }
-                json.dump(values, manifest, indent=2, ensure_ascii=False)
+                values = _Manifest(
+                    format=FORMAT,
+                    title=saved.title,
+                    command=saved.command,
+                    written_at=saved.written_at,
+                    environment=dict(saved.environment),
+                    thresholds=asdict(saved.thresholds) if saved.thresholds else None,
+                    verdict=saved.recorded,
+                )
+                json.dump(asdict(values), manifest, indent=2, ensure_ascii=False)
                 manifest.flush()
                 (folder / CHECKSUMS).write_bytes(_checksums(unfinished, folder / SUMMARY))
             except BaseException:
@@ -256,8 +274,9 @@ def save(saved: SavedRun, folder: Path, *, verdict: Verdict | None = None, besid
         ) from error
 
 
-def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, beside: Path | None) -> None:
-    save_history(saved.history, folder / HISTORY)  # first, in case the process is killed
+def _save_files(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None, beside: Path | None) -> None:
+    if TRIALS not in saved.summary:
+        save_history(saved.history, folder / HISTORY)  # first, in case the process is killed
     if beside is not None:
         for source in beside.iterdir():
             if source.name in _RESERVED_NAMES:
@@ -265,18 +284,27 @@ def _save_files(saved: SavedRun, folder: Path, *, verdict: Verdict | None, besid
         shutil.copytree(beside, folder, dirs_exist_ok=True)
     _write_json(folder / SUMMARY, saved.summary)
     if verdict is not None:
-        _write_json(folder / VERDICT, verdict.as_dict())
-        (folder / VERDICT_TEXT).write_text(render_markdown(verdict, saved), "utf-8", "backslashreplace")
+        _write_json(folder / VERDICT, verdict.data)
+        (folder / VERDICT_TEXT).write_text(verdict.markdown, "utf-8", "backslashreplace")
+
+
+def has_trials(folder: Path) -> bool:
+    """Return whether ``rmqkit run`` wrote a folder. Never raises: :func:`load` reports what is wrong with it."""
+    with suppress(RmqkitError, OSError):
+        if (folder / MANIFEST).is_file() and (folder / SUMMARY).is_file():
+            refuse_links(folder, SUMMARY)
+            return TRIALS in validate_summary(read_json(folder / SUMMARY), where=SUMMARY)
+    return False
 
 
 def refuse_trials(path: Path) -> None:
-    """Raise UsageError for the folder of ``rmqkit run`` or a part of it, which only ``rmqkit sql`` reads."""
+    """Raise UsageError for the folder of ``rmqkit run`` or a part of it, where a run with one history is needed."""
     for folder in (path, *path.absolute().parents[:2]):
-        if os.path.isfile(folder / TRIALS) and (folder / "none").is_dir():  # noqa: PTH113 - never raises
+        if has_trials(folder):
             raise UsageError(
-                f"{folder} is a result of `rmqkit run`, with a folder for each fault",
-                hint=f"{VERDICT_TEXT} there has the verdict, and the command that repeats each failure. To query a "
-                f'history: rmqkit sql {shlex.quote(str(folder / "none"))} "from client_events"',
+                f"{folder} is a result of `rmqkit run`, with a history for each attempt",
+                hint=f"for the verdict, and how to repeat a failure: rmqkit check {shlex.quote(str(folder))}. "
+                f'To query a history: rmqkit sql {shlex.quote(str(folder / "none"))} "from client_events"',
             )
 
 
@@ -286,9 +314,10 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
     Raises UsageError if a file is missing, damaged or a link. For ``incomplete_ok`` see
     :func:`~rmqkit.history.load_history`.
     """
-    refuse_trials(directory)
     if (directory / MANIFEST).exists():  # any other folder may be huge, and gets a better error below
         refuse_links(directory)
+    else:
+        refuse_trials(directory)
     try:
         values = _read_manifest(directory / MANIFEST)
         summary = validate_summary(read_json(directory / SUMMARY), where=str(directory / SUMMARY))
@@ -297,7 +326,7 @@ def load(directory: Path, *, history: History | None = None, incomplete_ok: bool
         raise
     if history is None:
         _verify_checksums(directory)
-        history = load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
+        history = History() if TRIALS in summary else load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
     return SavedRun(history=history, summary=summary, **values)
 
 
@@ -364,31 +393,20 @@ def _read_manifest(path: Path) -> dict[str, Any]:
     data = read_json(path)
     check_format(data, FORMAT, where=str(path))
     try:
-        thresholds, recorded = data["thresholds"], data["verdict"]
-        environment = _typed("environment", data["environment"], dict)
-        return {
-            "title": _typed("title", data["title"], str),
-            "command": tuple(_typed("command", word, str) for word in _typed("command", data["command"], list)),
-            "written_at": _typed("written_at", data["written_at"], str),
-            "environment": {name: _typed("environment", value, str) for name, value in environment.items()},
-            "thresholds": None if thresholds is None else _parse_thresholds(_typed("thresholds", thresholds, dict)),
-            "recorded": None if recorded is None else _typed("verdict", recorded, str),
-        }
-    except (KeyError, TypeError, ValueError) as error:
-        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error!r}", hint=_COPY_HINT) from error
+        values = read_arguments(_Manifest, data)
+        if values["thresholds"] is not None:
+            values["thresholds"] = _parse_thresholds(values["thresholds"])
+    except ValueError as error:
+        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error}", hint=_COPY_HINT) from error
+    del values["format"]
+    values["recorded"] = values.pop("verdict")
+    return values
 
 
-def _parse_thresholds(values: Mapping[str, Any]) -> Thresholds:
+def _parse_thresholds(saved: Mapping[str, Any]) -> Thresholds:
     """Check the type and range of each value, because thresholds become part of SQL queries."""
-    for name, default in asdict(Thresholds()).items():
-        kinds = (int, float) if isinstance(default, float) else (type(default),)
-        value = _typed(name, values.get(name, default), *kinds)
-        if isinstance(value, int | float) and not 0 <= value <= 10**9:
-            raise ValueError(f"{name} cannot be {reprlib.repr(value)}")
+    values = read_arguments(Thresholds, saved)
+    for name, value in values.items():
+        if not 0 <= value <= 10**9:
+            raise ValueError(f"{name!r} cannot have the value {value}")
     return Thresholds(**values)
-
-
-def _typed(name: str, value: Any, *kinds: type) -> Any:
-    if type(value) not in kinds:
-        raise TypeError(f"{name} cannot be {reprlib.repr(value)}")
-    return value

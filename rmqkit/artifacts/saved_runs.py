@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import SavedRun, build_saved_run, check_target
+from rmqkit.artifacts.run_folder import RenderedVerdict, SavedRun, build_saved_run, check_target
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import (
     LENIENT_THRESHOLDS,
@@ -149,7 +149,7 @@ def _check_is_saved_run(path: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class RunFolder:
-    """The saved data of a run and its current verdict, which is None if the run was only measured."""
+    """The saved data of a run and its current verdict, which is None for a run without thresholds."""
 
     directory: Path
     saved: SavedRun
@@ -163,7 +163,7 @@ class RunFolder:
     @property
     def verdict_remark(self) -> str:
         """A remark if the current verdict differs from the recorded one, else ""."""
-        if self.saved.recorded == (str(self.verdict.status) if self.verdict else None):
+        if self.verdict is None or self.saved.recorded == self.verdict.status:
             return ""
         recorded = self.saved.recorded or "not judged"
         return f"the run was {recorded} when the report was written: this version of rmqkit judges differently"
@@ -176,6 +176,7 @@ def write_artifacts(
     summary: Mapping[str, Any],
     thresholds: Thresholds | None = None,
     verdict: Verdict | None = None,
+    rendered: RenderedVerdict | None = None,
     title: str = "",
     command: Sequence[str] = (),
     beside: Path | None = None,
@@ -185,6 +186,7 @@ def write_artifacts(
     ``summary``: what was run, in format 1 (docs/lost-messages.md).
     ``thresholds``: the limits of the verdict; None if the run was only measured.
     ``verdict``: the verdict over ``history`` with these thresholds, if it is known already.
+    ``rendered``: a verdict that is not about ``history``, such as that of trials.
     ``command``: the command line.
     ``beside``: a folder with more files to save, such as logs and status samples.
 
@@ -201,6 +203,10 @@ def write_artifacts(
         except Exception as error:  # noqa: BLE001 - the data must be saved, and `rmqkit check` raises the same again
             note = f"The run could not be judged when it was saved: {error_summary(error)}"
             summary = {**summary, "notes": [*(summary.get("notes") or ()), note]}
-    saved = build_saved_run(history, summary, thresholds=thresholds, verdict=verdict, title=title, command=command)
-    run_folder.save(saved, directory, verdict=verdict, beside=beside)
+    saved = build_saved_run(
+        history, summary, thresholds=thresholds, verdict=verdict or rendered, title=title, command=command
+    )
+    if verdict is not None:
+        rendered = RenderedVerdict(verdict.status, verdict.as_dict(), run_folder.render_markdown(verdict, saved))
+    run_folder.save(saved, directory, verdict=rendered, beside=beside)
     return RunFolder(directory, saved, verdict)

@@ -69,6 +69,11 @@ class VerdictStatus(StrEnum):
     FAILED = "FAILED"
     INCONCLUSIVE = "INCONCLUSIVE"
 
+    @property
+    def exit_code(self) -> int:
+        """0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
+        return {VerdictStatus.PASSED: 0, VerdictStatus.FAILED: 1, VerdictStatus.INCONCLUSIVE: 3}[self]
+
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
@@ -97,7 +102,7 @@ class Verdict:
     @property
     def exit_code(self) -> int:
         """0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
-        return {VerdictStatus.PASSED: 0, VerdictStatus.FAILED: 1, VerdictStatus.INCONCLUSIVE: 3}[self.status]
+        return self.status.exit_code
 
     @property
     def caveat(self) -> str:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,25 +11,12 @@ import typer
 
 from rmqkit.api import serve_api
 from rmqkit.artifacts.collect import artifact_folder
-from rmqkit.artifacts.run_folder import TRIALS, VERDICT_TEXT, write_files
 from rmqkit.cli.options import AsJson
-from rmqkit.cli.output import (
-    EXIT_FAILED,
-    EXIT_INCONCLUSIVE,
-    EXIT_OK,
-    say,
-    show,
-    show_json,
-    show_unwrapped,
-    table,
-)
 from rmqkit.cli.progress import showing_details
-from rmqkit.cli.verdict_output import append_markdown, check_markdown_file
-from rmqkit.errors import MachineError, marked_breaks
-from rmqkit.report import prepare_report, require_report_libraries
-from rmqkit.report.trials import COLUMNS, details, heading, notes, render_markdown, render_page, row, tail
-from rmqkit.runs.recorder import timestamped_name, unused_folder, write_with_fallback
-from rmqkit.services.results import FAILED, PASSED, TrialResults
+from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_trials
+from rmqkit.report import prepare_report
+from rmqkit.report.trials import save_results
+from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, start_sandbox
 from rmqkit.signals import signals_deferred, sigterm_as_exception
@@ -43,6 +27,7 @@ def run(
         list[str], typer.Argument(metavar="COMMAND...", help="your tests, after two dashes: -- mvn -q test")
     ],
     *,
+    context: typer.Context,
     plan: TrialPlan,
     sandbox_plan: SandboxPlan,
     report: Annotated[Path | None, typer.Option(help="write an HTML report and all data to this new folder")] = None,
@@ -79,48 +64,13 @@ def run(
         finally:
             if results.build:  # a cluster has started
                 with signals_deferred():
-                    if as_json:
-                        show_json(results.as_dict(traces=False))
-                    else:
-                        _show(results, tails=not shows_output)
-                    if markdown is not None:
-                        append_markdown(markdown, render_markdown(results))
+                    show_trials(results, as_json=as_json, markdown=markdown, tails=not shows_output)
                     if report is not None or results.status is not PASSED:
-                        _save(results, files.folder, report)
-    return {PASSED: EXIT_OK, FAILED: EXIT_FAILED}.get(results.status, EXIT_INCONCLUSIVE)
+                        draw_page(save_results(results, files.folder, preferred=report, argv=context.obj))
+    return results.status.exit_code
 
 
 @contextmanager
 def _serve(sandbox: Sandbox) -> Iterator[Mapping[str, str]]:
     with serve_api(sandbox) as api:
         yield api.environment()
-
-
-def _show(results: TrialResults, *, tails: bool) -> None:
-    rows = [(fault, hits.rjust(4), tests) for fault, hits, tests in map(row, results.trials)]
-    show([marked_breaks(f"{results.status}: {results.reason}"), "", *table([COLUMNS, *rows])])
-    for trial in results.trials:
-        if details(trial):
-            show(["", heading(trial), *(f"  {marked_breaks(line)}" for line in details(trial))])
-        if trial.new_failures:
-            show_unwrapped([*(f"  | {line}" for line in tail(trial) if tails), f"to repeat: {trial.repeat}"])
-    show(["", *notes(results)])
-
-
-def _save(results: TrialResults, attempts: Path, preferred: Path | None) -> None:
-    texts = {TRIALS: json.dumps(results.as_dict(), indent=2) + "\n", VERDICT_TEXT: render_markdown(results)}
-    try:
-        require_report_libraries()
-        texts["index.html"] = render_page(results)
-    except MachineError as error:
-        say(f"for a page that shows what happened to each message: {error.hint}")
-
-    def write(folder: Path) -> Path:
-        folder = unused_folder(folder)
-        write_files(folder, {name: text.encode(errors="backslashreplace") for name, text in texts.items()})
-        for attempt in attempts.iterdir():
-            shutil.copytree(attempt, folder / attempt.name)
-        return folder / list(texts)[-1]
-
-    if written := write_with_fallback(write, preferred, name=timestamped_name(f"run-{os.getpid()}")):
-        say(f"report: {written[1]}")

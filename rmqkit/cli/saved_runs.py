@@ -14,17 +14,26 @@ import typer
 
 from rmqkit.artifacts.locate import LocationReport, MessageState
 from rmqkit.artifacts.locate import locate as locate_messages
-from rmqkit.artifacts.run_folder import HISTORY, TRIALS, SavedRun, refuse_trials, render_markdown
+from rmqkit.artifacts.run_folder import HISTORY, TRIALS, SavedRun, has_trials, load, refuse_trials, render_markdown
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Verdict, lost_ids
 from rmqkit.cli.attach import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
-from rmqkit.cli.verdict_output import append_markdown, bug_lines, check_markdown_file, detail_lines, result_lines
+from rmqkit.cli.verdict_output import (
+    append_markdown,
+    bug_lines,
+    check_markdown_file,
+    detail_lines,
+    result_lines,
+    show_marked,
+    show_trials,
+)
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, render_report
+from rmqkit.report.trials import saved_results
 from rmqkit.resources import refuse_links
 from rmqkit.signals import sigterm_as_exception
 
@@ -53,6 +62,12 @@ def check(
 ) -> int:
     """Needs no cluster. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
     check_markdown_file(markdown)
+    if has_trials(path):
+        if max_outage is not None:
+            raise UsageError("--max-outage does not apply to a result of `rmqkit run`", hint="leave it out")
+        results = saved_results(load(path))
+        show_trials(results, as_json=as_json, markdown=markdown, is_saved=True)
+        return results.status.exit_code
     checked = recheck_run(path, max_outage_s=max_outage)
     if as_json:
         show_json(checked.as_dict())
@@ -63,7 +78,7 @@ def check(
             locations = _recorded_locations(checked.saved)
             lines += ["", checked.saved.title, *checked.saved.notes]
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
-        show([*map(marked_breaks, lines)])
+        show_marked(lines)
     for remark in checked.remarks:
         say(f"rmqkit: {marked_breaks(remark)}")
     if markdown is not None:
@@ -80,7 +95,7 @@ def sql(
     """Runs an SQL query with DuckDB. See docs/verdict.md for the tables."""
     if path.is_dir():
         refuse_links(path, HISTORY)
-        if (path / TRIALS).exists():
+        if has_trials(path):
             refuse_trials(path)
     history = load_history(path / HISTORY if (path / HISTORY).is_dir() else path, incomplete_ok=True)
     names, rows = query(history, statement)
@@ -120,12 +135,24 @@ def report(
     if saved_report.verdict_remark:
         say(f"rmqkit: {marked_breaks(saved_report.verdict_remark)}")
     render_report(saved_report)
-    verdict, title, page = saved_report.verdict, saved_report.saved.title, saved_report.page
+    saved = saved_report.saved
+    data = None
+    headline = "measured, without a verdict"
+    code = EXIT_OK
+    if TRIALS in saved.summary:
+        results = saved_results(saved)
+        data = results.as_dict(traces=False)
+        headline = f"{results.status}: {results.reason}"
+        code = results.status.exit_code
+    elif saved_report.verdict is not None:
+        data = saved_report.verdict.as_dict()
+        headline = _headline(saved_report.verdict)
+        code = saved_report.verdict.exit_code
     if as_json:
-        show_json({"title": title, "verdict": verdict.as_dict() if verdict else None, "page": str(page)})
+        show_json({"title": saved.title, "verdict": data, "page": str(saved_report.page)})
     else:
-        show([_headline(verdict) if verdict else "measured, without a verdict", f"report: {page}"])
-    return verdict.exit_code if verdict else EXIT_OK
+        show_marked([headline, f"report: {saved_report.page}"])
+    return code
 
 
 def _headline(verdict: Verdict) -> str:
@@ -195,7 +222,7 @@ def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
     if as_json:
         show_json(locations.as_dict())
     else:
-        show([*map(marked_breaks, locations.lines())] or ["no message of this history is lost"])
+        show_marked(locations.lines() or ["no message of this history is lost"])
 
 
 def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:

@@ -9,11 +9,12 @@ from rmqkit.artifacts.locate import LocationReport
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Outage, Timeline, Verdict
-from rmqkit.cli.output import say, table
-from rmqkit.errors import UsageError, plural
-from rmqkit.report import render_report
+from rmqkit.cli.output import say, show, show_json, show_unwrapped, table
+from rmqkit.errors import UsageError, marked_breaks, plural
+from rmqkit.report import render_report, trials
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
 from rmqkit.runs.options import command_line
+from rmqkit.services.results import TrialResults
 
 
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
@@ -69,6 +70,34 @@ def _describe_outage(outage: Outage) -> str:
         return f"{fault}: too few messages were sent, so the length of the outage is unknown"
     sends = f"{plural(outage.refused, 'send')} refused in between, {outage.unknown} with unknown outcome"
     return f"{fault}: the service was unavailable for {outage.lower_s:.2f} to {outage.upper_s:.2f} s ({sends})"
+
+
+def show_trials(
+    results: TrialResults, *, as_json: bool, markdown: Path | None, tails: bool = True, is_saved: bool = False
+) -> None:
+    """Print the result of ``rmqkit run``. ``tails`` adds the end of the command's output to unexplained failures."""
+    if markdown is not None:
+        append_markdown(markdown, trials.render_markdown(results))
+    if as_json:
+        show_json(results.as_dict(traces=False))
+        return
+    rows = [(fault, hits.rjust(4), tests) for fault, hits, tests in map(trials.row, results.trials)]
+    show_marked([f"{results.status}: {results.reason}", "", *table([trials.COLUMNS, *rows])])
+    for trial in results.trials:
+        details = trials.details(trial)
+        if details:
+            show_marked(["", trials.heading(trial), *(f"  {line}" for line in details)])
+        if trial.new_failures:
+            tail = trials.tail(trial) if tails else ()
+            # A command of several lines can be copied as it is, but a saved one could fake a line of the result.
+            repeat = marked_breaks(trial.repeat) if is_saved else trial.repeat
+            show_unwrapped([*(f"  | {marked_breaks(line)}" for line in tail), f"to repeat: {repeat}"])
+    show_marked(["", *trials.notes(results)])
+
+
+def show_marked(lines: Sequence[str]) -> None:
+    """Print lines with text from elsewhere, which must not begin a line of its own."""
+    show([marked_breaks(line) for line in lines])
 
 
 def check_markdown_file(markdown: Path | None) -> None:

@@ -13,18 +13,14 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-import reprlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
-from enum import EnumType
-from functools import cache, partial
 from io import BytesIO
 from itertools import chain
 from pathlib import Path
 from shlex import quote
-from types import NoneType, UnionType
-from typing import Any, get_args, get_type_hints
+from typing import Any
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.history import (
@@ -162,7 +158,9 @@ def _write_index(
         ) from error
 
 
-def _load_part(history: History, folder: Path, *, table: str, file: str, rows: int, sha256: str | None = None) -> None:
+def _load_part(
+    history: History, folder: Path, /, *, table: str, file: str, rows: int, sha256: str | None = None
+) -> None:
     tables = {candidate.name: candidate for candidate in history.tables}
     if table not in tables or Path(file).name != file or file == ".." or not is_plain_path(file):
         raise UsageError(f"{folder / INDEX} names an invalid part: {file} of {table}")
@@ -212,7 +210,6 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
 
 def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) -> None:
     """Add the lines of a file to an empty history. With ``incomplete_ok`` its last line may be missing."""
-    loaders = _loaders(history, path)
     count, has_end, is_truncated = 0, False, False
     with BytesIO(_read_verified(path)) as lines:
         for line in lines:
@@ -228,8 +225,7 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
                 if has_end := kind == "end":
                     _check_end(record, line, count=count)
                 else:
-                    _check_types(kind, record)
-                    loaders[kind](**record)
+                    _load_line(history, path, kind, record)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
                 reason = f"{error.args[0]!r} is unknown or missing" if isinstance(error, KeyError) else str(error)
                 raise UsageError(
@@ -261,77 +257,53 @@ def _read_verified(path: Path) -> bytes:
     return content
 
 
-@cache
-def _field_types() -> dict[str, Mapping[str, Any]]:
-    """Return the types of the fields for each type of line."""
-    declared: dict[str, Any] = {
-        "fault": Event,
-        "workload": WorkloadRecord,
-        "read": ReadRecord,
-        "receive": ReceiveRecord,
-        "offset": OffsetRecord,
-        "client_event": ClientEvent,
-        "range": RangeRecord,
-        "peer": History.add_peer,
-        "reader": History.add_read_end,
-        "consumer": History.add_consumer_end,
-        "part": _load_part,
-    }
-    return {
-        "run": {"wall_start": float, "start_ns": int, "incomplete": str, "id_prefixes": Sequence[str]},
-        "send": get_type_hints(SendRecord) | {"outcome": str},
-        **{kind: get_type_hints(source) for kind, source in declared.items()},
-    }
+def _load_run(
+    history: History, /, *, wall_start: float, start_ns: int, id_prefixes: Sequence[str], incomplete: str = ""
+) -> None:
+    history.wall_start = wall_start
+    history.start_ns = start_ns
+    history.incomplete = incomplete
+    for prefix in id_prefixes:
+        history.add_run_prefix(prefix)
 
 
-def _check_types(kind: str, record: Mapping[str, Any]) -> None:
-    types = _field_types()[kind]
-    for name, value in record.items():
-        if name in types and not _has_type(value, types[name]):
-            raise ValueError(f"{name!r} cannot have the value {reprlib.repr(value)}")
+_RECORDS: Mapping[str, tuple[type, Callable[[History, Any], None]]] = {
+    "fault": (Event, lambda history, event: history.fault_events.append(event)),
+    "workload": (WorkloadRecord, lambda history, workload: history.workloads.append(workload)),
+    "send": (SendRecord, History.add_send),
+    "read": (ReadRecord, History.add_read),
+    "receive": (ReceiveRecord, History.add_receive),
+    "offset": (OffsetRecord, History.add_offset),
+    "client_event": (ClientEvent, History.add_client_event),
+    "range": (RangeRecord, History.add_range),
+}
+"""The types of lines that have the fields of a record, and how it is added."""
+_CALLS: Mapping[str, Callable[..., None]] = {
+    "run": _load_run,
+    "peer": History.add_peer,
+    "reader": History.add_read_end,
+    "consumer": History.add_consumer_end,
+}
+"""The types of lines that have the arguments of a function."""
 
 
-def _has_type(value: Any, kind: Any) -> bool:
-    if kind in (str, bool, NoneType):
-        return type(value) is kind
-    if kind in (int, float):
-        return type(value) in (int, kind) and -(1 << 63) <= value < 1 << 63
-    if isinstance(kind, EnumType):
-        return value in list(kind)
-    if isinstance(kind, UnionType):
-        return any(_has_type(value, option) for option in get_args(kind))
-    return isinstance(value, list) and all(_has_type(item, get_args(kind)[0]) for item in value)
+def _load_line(history: History, path: Path, kind: str, values: dict[str, Any]) -> None:
+    from rmqkit.validation import read_arguments  # noqa: PLC0415 - pydantic takes 0.1 s, and most commands read no history
 
-
-def _loaders(history: History, path: Path) -> dict[str, Callable[..., None]]:
-    """Return a function for each type of line."""
-
-    def run(**record: Any) -> None:
-        if (number := record["format"]) != FORMAT:
+    if kind == "run":
+        number = values.pop("format")
+        if number != FORMAT:
             raise UsageError(
                 f"{path} uses format {number!r}; this version reads format {FORMAT}",
                 hint="read it with the version of rmqkit that wrote it",
             )
-        history.wall_start, history.start_ns = record["wall_start"], record["start_ns"]
-        history.incomplete = record.get("incomplete", "")
-        for prefix in record["id_prefixes"]:
-            history.add_run_prefix(prefix)
-
-    def send(*, outcome: str, **record: Any) -> None:
-        history.add_send(SendRecord(outcome=Outcome[outcome], **record))
-
-    return {
-        "run": run,
-        "fault": lambda **record: history.fault_events.append(Event(**record)),
-        "workload": lambda **record: history.workloads.append(WorkloadRecord(**record)),
-        "send": send,
-        "read": lambda **record: history.add_read(ReadRecord(**record)),
-        "receive": lambda **record: history.add_receive(ReceiveRecord(**record)),
-        "offset": lambda **record: history.add_offset(OffsetRecord(**record)),
-        "client_event": lambda **record: history.add_client_event(ClientEvent(**record)),
-        "range": lambda **record: history.add_range(RangeRecord(**record)),
-        "peer": history.add_peer,
-        "reader": history.add_read_end,
-        "consumer": history.add_consumer_end,
-        "part": partial(_load_part, history, path.parent),
-    }
+    if kind == "send":
+        values["outcome"] = Outcome[values["outcome"]]
+    if kind == "part":
+        _load_part(history, path.parent, **read_arguments(_load_part, values))
+    elif kind in _CALLS:
+        function = _CALLS[kind]
+        function(history, **read_arguments(function, values))
+    else:
+        record_type, add = _RECORDS[kind]
+        add(history, record_type(**read_arguments(record_type, values)))

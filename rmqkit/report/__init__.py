@@ -10,6 +10,7 @@ from rmqkit.artifacts import run_folder
 from rmqkit.artifacts.run_folder import check_target, write_files
 from rmqkit.artifacts.saved_runs import RunFolder, judge_run, write_artifacts
 from rmqkit.errors import MachineError
+from rmqkit.report import trials
 from rmqkit.resources import ignoring_matplotlibrc
 
 
@@ -58,4 +59,9 @@ def render_report(report: RunFolder) -> None:
     require_report_libraries()
     from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
 
-    write_files(report.directory, render_files(report.saved, report.verdict, report.verdict_remark))
+    if run_folder.TRIALS in report.saved.summary:
+        page = trials.render_page(trials.saved_results(report.saved))
+        files = {report.page.name: page.encode(errors="backslashreplace")}
+    else:
+        files = render_files(report.saved, report.verdict, report.verdict_remark)
+    write_files(report.directory, files)

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
-from rmqkit.artifacts.run_folder import escape_markdown
+from rmqkit.artifacts.run_folder import FORMAT, TRIALS, RenderedVerdict, SavedRun, escape_markdown
+from rmqkit.artifacts.saved_runs import RunFolder
+from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.errors import printable
+from rmqkit.history import History
 from rmqkit.services.results import EXIT_CODE, FAILED, NO_FAULT, PASSED, TIME_LIMIT, Trial, TrialResults, explain
 from rmqkit.services.runner import MAX_TRACES, OUTPUT
 
@@ -98,6 +102,27 @@ def _bullets(texts: Sequence[str]) -> list[str]:
 
 def _code(texts: Sequence[str]) -> list[str]:
     return [f"    {printable(line)}" for text in texts for line in text.split("\n")]
+
+
+def save_results(
+    results: TrialResults, attempts: Path, *, preferred: Path | None, argv: Sequence[str]
+) -> RunFolder | None:
+    """Save results like any other run, with the folders below ``attempts``."""
+    return save_run(
+        timestamped_name("run"),
+        preferred=preferred,
+        argv=argv,
+        summary={"format": FORMAT, "command": "run", "cluster": {"build": results.build}, TRIALS: results.as_dict()},
+        beside=attempts,
+        history=History(),
+        rendered=RenderedVerdict(results.status, results.as_dict(traces=False), render_markdown(results)),
+        title=results.command,
+    )
+
+
+def saved_results(saved: SavedRun) -> TrialResults:
+    """Return the results that :func:`save_results` wrote. Raises UsageError if they are invalid."""
+    return TrialResults.from_dict(saved.summary[TRIALS])
 
 
 def render_page(results: TrialResults) -> str:

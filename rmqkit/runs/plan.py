@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import cycle
-from typing import Annotated, Any, Final, Self, get_args, get_origin
+from typing import Annotated, Any, Final, Self
 
 from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
@@ -32,6 +32,7 @@ from rmqkit.runs.options import (
 )
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
+from rmqkit.validation import read_arguments
 
 logger = logging.getLogger(__name__)
 
@@ -108,14 +109,12 @@ class RunPlan:
         """
         if not isinstance(saved, Mapping):
             raise UsageError("the options are not a JSON object")
-        options = declared_options(cls)
-        saved = {name: value for name, value in saved.items() if name not in declared_options(RandomFaults)}
-        for name, value in saved.items():
-            if name not in options:
-                raise UsageError(f"there is no option {name!r}")
-            if not _has_type(value, options[name][0]):
-                raise UsageError(f"the option {name!r} cannot have the value {value!r}")
-        return cls(**saved)
+        values = {name: value for name, value in saved.items() if name not in declared_options(RandomFaults)}
+        try:
+            arguments = read_arguments(cls, values)
+        except ValueError as error:
+            raise UsageError(f"the option {error}") from error
+        return cls(**arguments)
 
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""
@@ -180,15 +179,6 @@ class RunPlan:
 
     def _settings(self) -> dict[str, Any]:
         return {name: value for name, value in self.changed().items() if hasattr(_DEFAULTS, name)}
-
-
-def _has_type(value: object, hint: Any) -> bool:
-    kinds = get_args(hint) or (hint,)
-    if get_origin(hint) is tuple:
-        return isinstance(value, list) and all(_has_type(item, kinds[0]) for item in value)
-    if isinstance(value, int | float) and not abs(value) < 2**63:
-        return False
-    return type(value) in kinds or (type(value) is int and float in kinds)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

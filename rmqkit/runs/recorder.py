@@ -1,27 +1,26 @@
-"""Record a run and save it, in another folder if the first one cannot be written."""
+"""Record a run and save it."""
 
 from __future__ import annotations
 
 import logging
 import secrets
 import shutil
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
-from itertools import chain, count
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any
 
-from rmqkit.artifacts.collect import LOGS, LOGS_LEFT_OUT, ArtifactCollector, artifact_folder, collecting_artifacts
-from rmqkit.artifacts.run_folder import check_target
-from rmqkit.artifacts.saved_runs import RunFolder, write_artifacts
+from rmqkit.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
+from rmqkit.artifacts.run_folder import HISTORY, check_target
+from rmqkit.artifacts.saved_runs import RunFolder
+from rmqkit.artifacts.saving import save_run, timestamped_name, write_with_fallback
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import MachineError, RmqkitError, error_summary
+from rmqkit.errors import MachineError, error_summary
 from rmqkit.history import History, record_history, save_history
 from rmqkit.runs.execution import RunResult, drill_schedule, run_schedule
 from rmqkit.runs.options import command_line
@@ -32,10 +31,6 @@ from rmqkit.spec.security import hide_secrets
 logger = logging.getLogger(__name__)
 
 
-T = TypeVar("T")
-
-RUNS_FOLDER: Final = Path("rmqkit-runs")
-"""The default folder for results."""
 OnResult = Callable[[Cluster, RunResult], object]
 Watch = Callable[["RunRecorder"], AbstractContextManager[OnResult | None]]
 """Wraps a run. The function that it yields gets the result before the cluster is closed, which is slow and may fail."""
@@ -46,8 +41,8 @@ class RunRecorder:
     """Executes one run and saves it. Raises UsageError if ``folder`` is neither new nor empty.
 
     A run is saved even after an error or a signal, unless nothing was sent. Without a ``folder``, only a run that did
-    not pass is kept, below :data:`RUNS_FOLDER`. Once the replicas are read, nothing changes the verdict.
-    ``title`` says what is done to the cluster. ``run_plan`` describes the other arguments.
+    not pass is kept, below ``rmqkit-runs``. Once the replicas are read, nothing changes the verdict.
+    ``run_plan`` describes the other arguments.
     """
 
     plan: RunPlan
@@ -58,7 +53,6 @@ class RunRecorder:
     argv: Sequence[str] = ()
     watch: Watch | None = None
     command: str = ""
-    title: str = ""
 
     def __post_init__(self) -> None:
         if isinstance(self.faults, RandomFaults) and self.faults.seed is None:
@@ -66,7 +60,7 @@ class RunRecorder:
         self.command = self.command or ("drill" if self.faults is None else "chaos")
         self.folder = self.folder and check_target(self.folder)
         titles = {"drill": "Leader kill", "rehearse": "Rehearsal of an upgrade"}
-        self.title = self.title or titles.get(self.command, "Scheduled faults")
+        self.title = titles.get(self.command, "Scheduled faults")
         self.saved: RunFolder | None = None
         self._history = History()
         self._is_recorded = False
@@ -127,7 +121,7 @@ class RunRecorder:
             logger.info("  %s", line)
         with ExitStack() as stack:
             if self.history_folder is not None:
-                self._history = stack.enter_context(recording_history(self.history_folder, needs_sends=True))
+                self._history = stack.enter_context(recording_history(self.history_folder))
             stack.enter_context(collecting_artifacts(cluster, collector, schedule=schedule, logs_wanted=self._is_kept))
             try:
                 self.result = run_schedule(
@@ -180,8 +174,8 @@ class RunRecorder:
             **facts,
         }
         self.saved = save_run(
-            self.folder,
-            name=timestamped_name(self._cluster["name"] or self.command, began),
+            timestamped_name(self._cluster["name"] or self.command, began),
+            preferred=self.folder,
             argv=self.argv,
             history=self._history,
             summary=summary,
@@ -190,6 +184,9 @@ class RunRecorder:
             title=self.title,
             beside=collector.folder,
         )
+        if self.saved is not None and self.folder is None:
+            kept = self.saved.directory
+            logger.warning("the run is kept in %s; for details: %s", kept, command_line("check", "-v", kept))
 
 
 def unfinished(command: str, error: BaseException) -> str:
@@ -199,7 +196,7 @@ def unfinished(command: str, error: BaseException) -> str:
 
 
 @contextmanager
-def recording_history(folder: Path, *, needs_sends: bool = False) -> Iterator[History]:
+def recording_history(folder: Path) -> Iterator[History]:
     """Record a history in ``folder`` during the block. If that disk is full, save it elsewhere at the end."""
     with ExitStack() as stack:
         history = stack.enter_context(record_history(folder))
@@ -209,77 +206,15 @@ def recording_history(folder: Path, *, needs_sends: bool = False) -> Iterator[Hi
             with signals_deferred():
                 try:
                     stack.close()
-                    if needs_sends and not history.send_count:
+                    if not history.send_count:
                         shutil.rmtree(folder, ignore_errors=True)
                     else:
                         logger.warning("history saved to %s", folder)
                 except MachineError as error:
                     logger.warning("rmqkit: %s", error.what)
-                    name = timestamped_name("history")
-                    if other := write_with_fallback(lambda to: save_history(history, to), None, name=name):
-                        logger.warning("history saved to %s", other[0])
+                    write_with_fallback(partial(_save_history, history), timestamped_name("history"))
 
 
-def save_run(preferred: Path | None, *, name: str, argv: Sequence[str], **artifacts: Any) -> RunFolder | None:
-    """Save a run as :func:`write_with_fallback` does. ``artifacts`` are passed to ``write_artifacts``."""
-    command = argv or [Path(sys.argv[0]).name]  # the arguments of another program may contain secrets
-    written = write_with_fallback(
-        lambda to: write_artifacts(unused_folder(to), command=command, **artifacts), preferred, name=name
-    )
-    if written is None:
-        if (beside := artifacts.get("beside")) is None or not (beside / LOGS).exists():
-            return None
-        logger.warning("rmqkit: trying again without the logs, which take the most space")
-        shutil.rmtree(beside / LOGS, ignore_errors=True)
-        summary = artifacts["summary"]
-        artifacts["summary"] = {**summary, "notes": [*summary.get("notes", ()), LOGS_LEFT_OUT]}
-        return None if (beside / LOGS).exists() else save_run(preferred, name=name, argv=argv, **artifacts)
-    if preferred is None:
-        kept = written[1].directory
-        logger.warning("the run is kept in %s; for details: %s", kept, command_line("check", "-v", kept))
-    return written[1]
-
-
-def write_with_fallback(write: Callable[[Path], T], preferred: Path | None, *, name: str) -> tuple[Path, T] | None:
-    """Call ``write`` with ``preferred``, else with ``name`` in :data:`RUNS_FOLDER`, else in a temporary folder.
-
-    Returns the path and the result of the first call that succeeds, None if none does. Never raises: the exit code of a
-    run is its verdict, even if the disk is full.
-    """
-
-    def in_runs() -> Path:
-        RUNS_FOLDER.mkdir(exist_ok=True)
-        return RUNS_FOLDER / name
-
-    def in_temporary_folder() -> Path:
-        return Path(tempfile.mkdtemp(prefix="rmqkit-artifacts-")) / name
-
-    failed = False
-    for place in (*([] if preferred is None else [lambda: preferred]), in_runs, in_temporary_folder):
-        path = None
-        try:
-            path = place()
-            written = write(path)
-        except (RmqkitError, OSError) as error:
-            failed = True
-            if path is not None and path != preferred:
-                with suppress(OSError):  # it is not empty
-                    path.parent.rmdir()
-            logger.warning("rmqkit: %s", error.what if isinstance(error, RmqkitError) else error)
-        else:
-            if failed:
-                logger.warning("rmqkit: kept in %s instead", path)
-            return path, written
-    logger.warning("rmqkit: the run could not be written anywhere")
-    return None
-
-
-def timestamped_name(name: str, began: float | None = None) -> str:
-    """Return ``name`` with the time ``began`` (seconds since the epoch, by default now) as a prefix."""
-    return f"{datetime.fromtimestamp(began or time.time(), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
-
-
-def unused_folder(folder: Path) -> Path:
-    """Return ``folder``, or ``folder-2`` and so on if another run has written to it meanwhile."""
-    numbered = (folder.with_name(f"{folder.name}-{number}") for number in count(2))
-    return next(path for path in chain([folder], numbered) if not path.exists() or not any(path.iterdir()))
+def _save_history(history: History, folder: Path) -> None:
+    save_history(history, folder / HISTORY)
+    logger.warning("history saved to %s", folder / HISTORY)

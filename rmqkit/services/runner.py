@@ -15,6 +15,7 @@ from typing import Annotated, Final
 from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.artifacts.collect import ArtifactCollector, save_logs
 from rmqkit.artifacts.run_folder import HISTORY
+from rmqkit.artifacts.saving import create_folder
 from rmqkit.bugs.matching import match_bugs
 from rmqkit.checks import traces
 from rmqkit.errors import UsageError
@@ -22,7 +23,7 @@ from rmqkit.faults import Fault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import save_history
 from rmqkit.runs.options import Option, changed_options, check_duration, command_line
-from rmqkit.runs.recorder import unfinished, unused_folder
+from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_failures, read_accepted
 from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
@@ -133,8 +134,7 @@ class CommandRunner:
     def _make_attempt(self, trial: Trial, planned: PlannedFault | None) -> None:
         trial.repeat = repeat_command(self.argv, self.plan, self.sandbox_plan, fault=trial.fault)
         fault = planned.fault if planned else None
-        folder = unused_folder(self.folder / (fault.kind if fault else NO_FAULT))
-        folder.mkdir(exist_ok=True)
+        folder = create_folder(self.folder / (fault.kind if fault else NO_FAULT))
         with self.start_sandbox(self.sandbox_plan, fault) as sandbox:
             self.results.build = sandbox.cluster.describe_build()
             self.results.addressing = sandbox.addressing

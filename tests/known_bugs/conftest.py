@@ -11,9 +11,10 @@ from known_bug import BugFinding, BugStatus, Check, assert_recognized
 
 from rmqkit import start_cluster
 from rmqkit.artifacts.collect import copy_logs
+from rmqkit.artifacts.saving import create_folder
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.fixtures.failure import artifacts_root, create_folder
+from rmqkit.fixtures.failure import artifacts_root, folder_name
 from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.timing import STOCK
@@ -75,7 +76,7 @@ def new_cluster(
                 yield cluster
             except Exception as error:
                 if root := artifacts_root(request.config, rmq_settings.artifacts):
-                    folder = create_folder(root, request.node.nodeid)
+                    folder = create_folder(root / folder_name(request.node.nodeid))
                     error.add_note("\n".join([f"the logs are in {folder}", *copy_logs(cluster, folder)]))
                 raise
 

@@ -53,9 +53,9 @@ def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.Captur
 
     assert main(["sql", "out/duplicate-send", "select count(*) n from client_events where kind = 'deliver'"]) == 0
     assert capsys.readouterr().out.split() == ["n", "5"]
-    for refused in ("check out", "check out/none/history", "report out", "replay out/none", "sql out x"):
-        assert main(refused.split()) == 2
-        assert "is a result of `rmqkit run`" in capsys.readouterr().err
+    Path("out/index.html").unlink()
+    assert main(["report", "out"]) == 1
+    assert Path("out/index.html").read_text() == page
 
 
 def test_a_correct_service_passes_a_kill_between_its_sends(capsys: pytest.CaptureFixture[str]) -> None:
@@ -108,7 +108,7 @@ def test_a_signal_reaches_the_command_and_nothing_is_left(number: int, seen: str
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", port))
     if number == signal.SIGINT:
-        (saved,) = Path("rmqkit-runs").glob("*/trials.json")
+        (saved,) = Path("rmqkit-runs").glob("*/verdict.json")
         assert (process.returncode, json.loads(saved.read_text())["status"]) == (130, "INCONCLUSIVE")
 
 

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 from fake_runs import FakeRuns
 
+from rmqkit.artifacts import saving
 from rmqkit.cli import main
-from rmqkit.runs import recorder
 
 
 @pytest.fixture(autouse=True)
 def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Keep runs that do not pass in a temporary folder, not in the current one."""
     folder = tmp_path_factory.mktemp("kept") / "rmqkit-runs"
-    monkeypatch.setattr(recorder, "RUNS_FOLDER", folder)
+    monkeypatch.setattr(saving, "RUNS_FOLDER", folder)
     return folder
 
 

@@ -254,7 +254,7 @@ def test_a_replay_takes_other_limits_builds_nothing_and_warns_of_another_build(
         ("spec.json", "{}", "spec.json is not the specification of a cluster"),
         ("summary.json", {"command": "produce"}, "is from `produce`, which cannot be replayed"),
         ("summary.json", {"options": None}, "summary.json cannot be replayed: the options are not a JSON object"),
-        ("summary.json", {"options": {"speed": 3}}, "there is no option 'speed'"),
+        ("summary.json", {"options": {"speed": 3}}, "the option 'speed' is unknown"),
         ("summary.json", {"options": {"rate": "fast"}}, "the option 'rate' cannot have the value 'fast'"),
         ("summary.json", {"options": {"threads": True}}, "the option 'threads' cannot have the value True"),
         ("summary.json", {"options": {"config": [1]}}, "the option 'config' cannot have the value [1]"),

@@ -11,11 +11,11 @@ from fake_runs import FAILED, INCONCLUSIVE, PASSED, FakeRun, FakeRuns
 from interrupts import interrupt_before
 
 from rmqkit import cli
+from rmqkit.artifacts import saving
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.errors import ImpossibleScheduleError, NotReadyError
 from rmqkit.faults import Kill, Pause, Restart, Schedule, Step
-from rmqkit.runs import recorder
 from rmqkit.runs.shrink import Shrinker, Steps
 from rmqkit.runs.start import run_plan
 
@@ -80,7 +80,7 @@ def failed(fake: FakeRuns, tmp_path: Path) -> str:
 
 def kept(number: int) -> Path:
     """The folder of a run that did not pass."""
-    (folder,) = recorder.RUNS_FOLDER.glob(f"*-run-{number}")
+    (folder,) = saving.RUNS_FOLDER.glob(f"*-run-{number}")
     return folder
 
 

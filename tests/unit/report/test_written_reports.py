@@ -173,7 +173,7 @@ def test_missing_files_are_named(copied: Path, name: str) -> None:
         ("{", "not valid JSON"),
         ("[]", "format None"),
         ('{"format": 99}', "format 99"),
-        ('{"format": 1}', "'thresholds'"),
+        ('{"format": 1}', "'title' is missing"),
     ],
 )
 def test_an_invalid_manifest_is_refused(copied: Path, text: str, expected: str) -> None:
@@ -187,8 +187,8 @@ def test_an_invalid_manifest_is_refused(copied: Path, text: str, expected: str) 
     ("name", "value", "expected"),
     [
         ("thresholds", {"min_sleep": 1}, "min_sleep"),
-        ("environment", 7, "environment cannot be 7"),
-        ("command", None, "command cannot be None"),
+        ("environment", 7, "'environment' cannot have the value 7"),
+        ("command", None, "'command' cannot have the value None"),
     ],
 )
 def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value: Any, expected: str) -> None:

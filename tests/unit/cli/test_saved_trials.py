@@ -1,0 +1,64 @@
+"""The commands for saved runs on the folder of ``rmqkit run``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from rmqkit.checks import Verdict, VerdictStatus
+from rmqkit.history import History, save_history
+from rmqkit.report.trials import save_results
+from rmqkit.services.results import Attempt, Trial, TrialResults
+
+RunRmqkit = Callable[..., tuple[int, str, str]]
+HOSTILE = "<script>\nPASSED: x"
+
+
+@pytest.fixture(autouse=True)
+def saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("attempts/none").mkdir(parents=True)
+    save_history(History(), Path("attempts/none/history"))
+    clean = Verdict(VerdictStatus.PASSED, (), (), (), {})
+    failed = Attempt(clients=clean, hits=1, failed_tests={HOSTILE: ""}, tail=[HOSTILE])
+    trials = [Trial("none", [Attempt(clients=clean)]), Trial("busy", [failed], advice=HOSTILE, repeat=HOSTILE)]
+    save_results(TrialResults(trials=trials, build=HOSTILE), Path("attempts"), preferred=Path("out"), argv=["rmqkit"])
+
+
+@pytest.mark.parametrize("command", ["check", "report"])
+def test_the_verdict_is_read_back(run_rmqkit: RunRmqkit, command: str) -> None:
+    code, out, _ = run_rmqkit(command, "out")
+    assert (code, out.splitlines()[0]) == (1, "FAILED: your tests fail under 1 of 1 fault")
+    assert "\nPASSED" not in out
+
+
+def test_check_gives_the_saved_json_and_markdown(run_rmqkit: RunRmqkit) -> None:
+    out = run_rmqkit("check", "out", "--json", "--markdown", "again.md")[1]
+    assert json.loads(out) == json.loads(Path("out/verdict.json").read_text())
+    assert Path("again.md").read_text() == Path("out/verdict.md").read_text()
+
+
+def test_report_draws_the_page(run_rmqkit: RunRmqkit) -> None:
+    run_rmqkit("report", "out")
+    page = Path("out/index.html").read_text()
+    assert "your tests fail" in page
+    assert "<script>" not in page
+
+
+def test_a_changed_result_is_refused(run_rmqkit: RunRmqkit) -> None:
+    summary = Path("out/summary.json")
+    summary.write_text(summary.read_text().replace("busy", "kill"))
+    code, _, err = run_rmqkit("check", "out")
+    assert (code, "SHA256SUMS" in err) == (2, True)
+
+
+@pytest.mark.parametrize(
+    "command", ["check out/none/history", "report out/none", "replay out", "shrink out", "sql out x"]
+)
+def test_other_commands_say_what_to_do_instead(run_rmqkit: RunRmqkit, command: str) -> None:
+    code, _, err = run_rmqkit(*command.split())
+    assert code == 2
+    assert "is a result of `rmqkit run`" in " ".join(err.split())

@@ -26,7 +26,7 @@ from rmqkit.runs.start import run_plan
 Run = dict[str, Any]
 
 DOCS = Path(__file__).parent.parent / "docs"
-DATA = DOCS / "measurements" / "hunt.json"
+DATA = DOCS / "guarantees.json"
 CLUSTERS = (("4.9.8", "dledger"), ("5.3.2", "dledger"), ("5.5.1", "controller"))
 MODES = {"dledger": "DLedger", "controller": "Controller"}
 FAULTS_S = 20 * 60
@@ -141,7 +141,7 @@ def with_table(page: Path, rows: Iterable[Sequence[object]]) -> str:
 
 
 def pages(runs: Sequence[Run]) -> dict[Path, str]:
-    tables = {DOCS / "guarantees.md": result_rows(runs), DATA.with_suffix(".md"): run_rows(runs)}
+    tables = {DOCS / "guarantees.md": result_rows(runs), DOCS / "measurements.md": run_rows(runs)}
     return {page: with_table(page, rows) for page, rows in tables.items()}
 
 

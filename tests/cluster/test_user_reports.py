@@ -1,4 +1,4 @@
-"""Trouble that users have reported on running clusters (docs/measurements/user-reports.md)."""
+"""Trouble that users have reported on running clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reproduces the findings of docs/measurements/published-software.md, with the projects in ``published/``."""
+"""Reproduces the findings of docs/published-software.md, with the projects in ``published/``."""
 
 from __future__ import annotations
 

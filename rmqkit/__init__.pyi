@@ -1,24 +1,23 @@
 # The public API for type checkers and editors. __init__.py imports these names on first use.
-from rmqkit.artifacts.locate import locate
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.artifacts.store import read_store
-from rmqkit.checks import Thresholds, VerdictStatus, judge, judge_clients, lost_ids, traces
+from rmqkit.checks import Thresholds, VerdictStatus, judge, judge_clients, traces
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
-from rmqkit.client.pull import FIRST, LAST, StartPosition, read_queue, read_topic_from
+from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.history import History, OffsetRecord, load_history, query, record_history
+from rmqkit.history import History, load_history, query, record_history
 from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
-from rmqkit.report import load_report, write_report
+from rmqkit.report import write_report
 from rmqkit.runs.execution import replica_addresses, run_schedule
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.replay import replay_run
@@ -40,7 +39,6 @@ __all__ = [
     "DockerBackend",
     "GroupConsumer",
     "History",
-    "OffsetRecord",
     "OutcomeUnknown",
     "OutgoingMessage",
     "Producer",
@@ -63,16 +61,11 @@ __all__ = [
     "judge",
     "judge_clients",
     "load_history",
-    "load_report",
-    "locate",
-    "lost_ids",
     "open_sandbox",
     "query",
     "read_back",
     "read_client_config",
-    "read_queue",
     "read_store",
-    "read_topic_from",
     "recheck_run",
     "record_check_backs",
     "record_history",

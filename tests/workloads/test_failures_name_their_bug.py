@@ -43,7 +43,9 @@ SEND_BACK_BUG = "matches a known bug: The Go and C++ clients drop a message afte
 def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = "--version 4.9.8 --backend docker --mode single --config flushIntervalCommitLog=60000"
     schedule = tmp_path / "power-cut.json"
-    schedule.write_text('{"steps": [{"fault": "power-cut", "target": "all", "gap_s": 5, "hold_s": 1}]}')
+    schedule.write_text(
+        '{"steps": [{"fault": "power-cut", "target": "all", "gap_s": 5, "hold_s": 1, "allow_quorum_loss": true}]}'
+    )
     traffic = f"--schedule {schedule} --rate 50 --acked 20 --no-consume"
     assert main(["chaos", *cluster.split(), *traffic.split(), "--report", str(tmp_path / "run")]) == 1
     out = capsys.readouterr().out

@@ -226,7 +226,7 @@ def test_the_page_has_command_verdict_and_check_command(drill: dict[str, str]) -
     for expected in (
         "✓ PASSED", "1 send with an unknown outcome", "rmqkit drill --rate '10 000'", "n1 elected as leader",
         "+5.200 s", "no route: no broker has a master (broker id 0)", "80.0 % of 300 sends; 59 refused, 1 unknown",
-        "6.10 s", "rmqkit report .", "load_report", "Python CPython",
+        "6.10 s", "rmqkit report .", "Python CPython",
     ):  # fmt: skip
         assert expected in text, expected
 

@@ -59,7 +59,8 @@ def read_circumstances(
 
 
 def _version_and_config(cluster: Cluster) -> tuple[str, dict[str, str]]:
-    version, config = "", {}
+    version = ""
+    config = {}
     for peer in cluster.peers:
         with suppress(RmqkitError):
             config = dict(cluster.broker(peer).config())
@@ -70,7 +71,9 @@ def _version_and_config(cluster: Cluster) -> tuple[str, dict[str, str]]:
     if cluster.spec is not None:
         config |= broker_config(cluster.spec, *cluster.spec.all_peers()[0])
     with suppress(RmqkitError):
-        version = info.rocketmq_version if (info := cluster.build_info()) else version
+        info = cluster.build_info()
+        if info:
+            version = info.rocketmq_version
     return version, config
 
 
@@ -86,7 +89,8 @@ def group_losses(
     for place in locations.places:
         searched = {view.peer.rpartition("/")[0] for view in place.views}
         loss = Loss(str(place.kind), place.peers, group=searched.pop() if len(searched) == 1 else "")
-        if ack := acks.get(place.message_id):
+        ack = acks.get(place.message_id)
+        if ack:
             during = {fault.kind for fault in faults if _is_during(ack.end_ns, fault) and may_affect(fault, loss.group)}
             loss = replace(loss, during=tuple(sorted(during)), delayed=ack.delay_ms != 0)
             if place.kind is MessageState.DATA_LOSS:
@@ -111,7 +115,8 @@ def _allowed(
     group: str,
 ) -> str:
     """Return why the configuration allows ``group`` to lose a message in one of these faults; "" if it does not."""
-    mode, members = peers.replication, peers.named(group)
+    mode = peers.replication
+    members = peers.named(group)
     # Some clients do not report the broker that answered.
     leaders = {name for name, peer in members.items() if peer.address == ack.address} or set(members)
     copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(members))  # slaves give nothing back

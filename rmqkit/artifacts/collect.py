@@ -137,7 +137,10 @@ def status_line(status: Mapping[str, object]) -> str:
     return json.dumps({**at, **status}) + "\n"
 
 
-SPEC, SCHEDULE, STATUS, LOGS = "spec.json", "schedule.json", "status.jsonl", "logs"
+SPEC = "spec.json"
+SCHEDULE = "schedule.json"
+STATUS = "status.jsonl"
+LOGS = "logs"
 
 
 @dataclass(slots=True)

@@ -168,7 +168,8 @@ def classify(
     if kind is MessageState.DATA_LOSS and was_received:
         why += "; a consumer received it"
     elif kind is MessageState.PRESENT and was_received is False:
-        kind, why = MessageState.CONSUMER_MISSED, "every replica can deliver it, but no consumer received it"
+        kind = MessageState.CONSUMER_MISSED
+        why = "every replica can deliver it, but no consumer received it"
     elif kind is MessageState.PRESENT and (unindexed := [view.peer for view in views if view.found_by_key is False]):
         why += f"; but it is not found by its key on {', '.join(unindexed)}"
     return MessageLocation(message_id, kind, peers, why, send, tuple(views))
@@ -410,7 +411,11 @@ def read_files(
                     return StoreFiles(extent="it has no store")
             store = stack.enter_context(read_store(store_folder))
             extent = "; ".join((str(store), *(f"DAMAGED: {damage}" for damage in store.damage)))
-            gap = "they are damaged" if store.is_truncated else "the oldest were deleted" if store.is_trimmed else ""
+            gap = ""
+            if store.is_truncated:
+                gap = "they are damaged"
+            elif store.is_trimmed:
+                gap = "the oldest were deleted"
             return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=gap)
     except RmqkitError as error:
         return StoreFiles(read_error=": ".join((error.what, *error.details[-1:])))
@@ -563,7 +568,8 @@ class ReplicaQuery:
         An entry with the same id in another normal topic belongs to a different message.
         """
         for match in self._files.matches.get(message_id, ()):
-            entry, message = match.entry, match.message
+            entry = match.entry
+            message = match.message
             is_internal = topic not in ("", message.topic)
             if is_internal and not message.topic.startswith(_INTERNAL_TOPICS):
                 continue
@@ -640,7 +646,8 @@ def locate(
         view = next(view for view in of_group.peers if view.peer.id == peer.id)
         leads = view.peer == of_group.reported_leader
         replicas[name] = ReplicaQuery(cluster.pool, view, files[name], id_of=id_of, leads=leads)
-    places, mode = [], cluster.peer_set.replication
+    places = []
+    mode = cluster.peer_set.replication
     for number, message_id in enumerate(searched):
         if number == limit:
             for replica in replicas.values():
@@ -683,4 +690,6 @@ def _place_to_query(
                 return SendInfo("", message.topic, message.queue_id, message.queue_offset)
     if received is not None and received.offset >= 0:
         return received
-    return send if send is not None else SendInfo("", topic) if topic else None
+    if send is not None:
+        return send
+    return SendInfo("", topic) if topic else None

@@ -47,10 +47,12 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
                 lines.append(f"  - for example {', '.join(map(escape_markdown, finding.examples))}")
             if finding.kind in ADVICE and heading != "Notes":
                 lines.append(f"  - {escape_markdown(ADVICE[finding.kind])}")
-    if bugs := saved.known_bugs(verdict).lines():
+    bugs = saved.known_bugs(verdict).lines()
+    if bugs:
         lines += ["", "### Known bugs", ""]
         lines += [f"{'  ' if line.startswith(' ') else ''}- {escape_markdown(line)}" for line in bugs]
-    if notes := [*saved.notes, *remarks]:
+    notes = [*saved.notes, *remarks]
+    if notes:
         lines += ["", "### About the run", "", *(f"- {escape_markdown(note)}" for note in notes)]
     return "\n".join(lines) + "\n"
 
@@ -69,7 +71,8 @@ def _table_rows(verdict: Verdict, saved: SavedRun) -> Iterator[tuple[str, str]]:
     if len(verdict.ack_gaps) > _GAPS_SHOWN:
         yield "", f"and {len(verdict.ack_gaps) - _GAPS_SHOWN} more"
     yield "cluster", saved.about_cluster("build")
-    if (seed := saved.summary.get("seed")) is not None:
+    seed = saved.summary.get("seed")
+    if seed is not None:
         yield "seed", str(seed)
     yield "command", shlex.join(saved.command)
     yield "recorded (UTC)", saved.written_at
@@ -105,8 +108,11 @@ def check_target(directory: Path) -> Path:
 
 
 FORMAT = 1
-MANIFEST, SUMMARY, HISTORY = "report.json", "summary.json", "history"
-VERDICT, VERDICT_TEXT = "verdict.json", "verdict.md"
+MANIFEST = "report.json"
+SUMMARY = "summary.json"
+HISTORY = "history"
+VERDICT = "verdict.json"
+VERDICT_TEXT = "verdict.md"
 CHECKSUMS = "SHA256SUMS"
 TRIALS = "trial_results"
 """The part of the summary that only ``rmqkit run`` writes. Its histories are in a subfolder for each attempt."""

@@ -131,7 +131,8 @@ def _check_is_saved_run(path: Path) -> None:
     """Raise UsageError, which describes what was found instead, if a folder has no manifest."""
     if (path / run_folder.MANIFEST).is_file():
         return
-    if inside := sorted(path.glob(f"*/{run_folder.MANIFEST}")):
+    inside = sorted(path.glob(f"*/{run_folder.MANIFEST}"))
+    if inside:
         raise UsageError(
             f"{path} is not a saved run, but contains saved runs", hint=f"name one, such as {inside[0].parent}"
         )

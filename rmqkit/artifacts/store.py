@@ -90,7 +90,8 @@ def _map_file(path: Path) -> bytes | mmap.mmap:
 def _first_written(content: bytes | mmap.mmap) -> int | None:
     """Return the offset of the first byte that is not zero; None if there is none."""
     for at in range(0, len(content), _SCAN_BYTES):
-        if rest := content[at : at + _SCAN_BYTES].lstrip(b"\0"):
+        rest = content[at : at + _SCAN_BYTES].lstrip(b"\0")
+        if rest:
             return min(at + _SCAN_BYTES, len(content)) - len(rest)
     return None
 
@@ -209,7 +210,8 @@ class Store(Closing):
         self._plain = log.name == PLAIN_LOG
         self._data = self._open.enter_context(SegmentFiles(log if self._plain else log / "data"))
         self._log = Log(self._data, plain=self._plain)
-        self.end_index, self.ended = self._log.end, self._log.ended
+        self.end_index = self._log.end
+        self.ended = self._log.ended
         self._queues = {(path.parent.name, path.name): path for path in folder.glob("consumequeue/*/*")}
         self._open_queues: dict[tuple[str, str], SegmentFiles] = {}
         self.damage = [f"{path} is not a log file" for path in self._data.foreign_files]
@@ -240,7 +242,8 @@ class Store(Closing):
             return f"an empty log ({self.ended})"
         if self._plain:
             return f"{self.end_index + 1} messages; {self.ended}"
-        terms, first = [], self._log.begin
+        terms = []
+        first = self._log.begin
         for term, last in self._log.terms.items():
             terms.append(f"{first} to {last} of term {term}")
             first = last + 1
@@ -272,7 +275,8 @@ class Store(Closing):
         if mismatches > missing:
             total = len(self._log.positions)
             self.damage.append(f"{mismatches} of {total} index units contradict the data files")
-        last, last_term = self.end_index, next(reversed(self._log.terms))
+        last = self.end_index
+        last_term = next(reversed(self._log.terms))
         while unit(last + 1)[::2] == (MAGIC, last + 1) and unit(last + 1)[3] >= last_term:
             last += 1
         if last > self.end_index:
@@ -293,7 +297,8 @@ class Store(Closing):
             return
         try:
             checkpoint = parse_properties(path.read_text(encoding="utf-8"))
-            end, committed = int(checkpoint["endIndex"]), int(checkpoint["committedIndex"])
+            end = int(checkpoint["endIndex"])
+            committed = int(checkpoint["committedIndex"])
         except (KeyError, ValueError, WireError) as error:
             self.damage.append(f"{path.name} is damaged: {error!r}")
             return
@@ -324,11 +329,13 @@ class Store(Closing):
         """Return an entry and its message, or None if that is damaged."""
         position = self._log.positions[number]
         if self._plain:
-            entry, start = Entry(number, None, position), position
+            entry = Entry(number, None, position)
+            start = position
             size = int.from_bytes(self._data.read(position, 4))
         else:
             _, size, index, term, *_ = ENTRY_HEADER.unpack(self._data.read(position, ENTRY_HEADER.size))
-            entry, start = Entry(index, term, position), position + ENTRY_HEADER.size
+            entry = Entry(index, term, position)
+            start = position + ENTRY_HEADER.size
             size -= ENTRY_HEADER.size
         try:
             (message,) = decode_messages(self._data.read(start, size))

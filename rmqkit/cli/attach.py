@@ -100,8 +100,9 @@ def attach_own_cluster(
 
     running = choose_cluster(cluster_name, settings, question=question)
     with attach_cluster(running.name, settings=settings) as cluster:
-        for fault in revert_orphaned(cluster) if revert_faults else ():
-            say(f"reverted a fault that a killed run had left: {fault}")
+        if revert_faults:
+            for fault in revert_orphaned(cluster):
+                say(f"reverted a fault that a killed run had left: {fault}")
         yield cluster
 
 

@@ -111,8 +111,11 @@ def _unique(names: Sequence[str]) -> list[str]:
     """Number the columns whose name is taken, as DuckDB does in a subquery: ``queue``, ``queue_1``."""
     unique: list[str] = []
     for name in names:
-        free = (other for number in count(1) if (other := f"{name}_{number}") not in (*names, *unique))
-        unique.append(next(free) if name in unique else name)
+        if name in unique:
+            numbered = (f"{name}_{number}" for number in count(1))
+            unique.append(next(other for other in numbered if other not in (*names, *unique)))
+        else:
+            unique.append(name)
     return unique
 
 
@@ -195,7 +198,8 @@ def locate(
             _show_locations(LocationReport(()), as_json=as_json)
             say(f"rmqkit: {_headline(checked.verdict)}")
             return checked.verdict.exit_code
-    settings, saved = cluster.settings(timeout_s=timeout), checked.saved if checked else None
+    settings = cluster.settings(timeout_s=timeout)
+    saved = checked.saved if checked else None
     recorded_name = saved.about_cluster("name") if saved else ""
     with sigterm_as_exception(), ExitStack() as stack:
         try:
@@ -227,7 +231,8 @@ def _show_locations(locations: LocationReport, *, as_json: bool) -> None:
 
 def _check_store_names(cluster: Cluster, group: str | None, stores: Mapping[str, Path]) -> None:
     peer_ids = sorted(cluster.peer_set.named(group))
-    if unknown := stores.keys() - set(peer_ids):  # it would be ignored
+    unknown = stores.keys() - set(peer_ids)
+    if unknown:  # it would be ignored
         raise UsageError(
             f"--store names {', '.join(unknown)}, which does not exist", hint=f"brokers: {', '.join(peer_ids)}"
         )
@@ -241,7 +246,8 @@ def _recorded_locations_of(
     Raises NotFoundError if the run recorded none, or ``error`` if no engine answers, because the cluster may be up.
     """
     recorded = _recorded_locations(saved) if not stores else None
-    ids, name = set(message_ids), saved.about_cluster("name")
+    ids = set(message_ids)
+    name = saved.about_cluster("name")
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
         say(f"rmqkit: cluster {name} is no longer running; showing the locations that the run recorded")

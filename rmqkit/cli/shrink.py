@@ -48,7 +48,8 @@ def shrink(
         if result.folder is not None:
             lines.append(f"to repeat it: {command_line('replay', result.folder, trust=trust or None)}")
             again = command_line("shrink", result.folder, repeat=repeat, backend=backend, trust=trust or None)
-            lines += [] if result.finished else [f"not finished; to continue: {again}"]
+            if not result.finished:
+                lines.append(f"not finished; to continue: {again}")
         show(lines)
 
     results: list[ShrinkResult] = []

@@ -34,7 +34,8 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
 
 def bug_lines(bugs: BugMatches) -> list[str]:
     """Return the paragraph about known bugs, if there is anything to say."""
-    return ["", *lines] if (lines := bugs.lines()) else []
+    lines = bugs.lines()
+    return ["", *lines] if lines else []
 
 
 def detail_lines(

@@ -50,7 +50,8 @@ def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
     Raises :class:`UsageError` if it is damaged, or incomplete because the run was killed. With ``incomplete_ok``, loads
     the existing part of an incomplete folder and sets :attr:`History.incomplete`, so that it is judged as INCONCLUSIVE.
     """
-    history, hint = History(), "name a file or a folder that a history was saved to"
+    history = History()
+    hint = "name a file or a folder that a history was saved to"
     try:
         if path.is_file():
             if path.suffix in (".yaml", ".yml"):
@@ -107,7 +108,8 @@ def record_history(folder: Path) -> Iterator[History]:
             _write_index(history, folder, {table.name: table.parts for table in history.tables}, complete=complete)
 
     _make_folder(folder)
-    history.storage.folder, history.storage.write_index = folder, write_index
+    history.storage.folder = folder
+    history.storage.write_index = write_index
     with suppress(MachineError):
         write_index()
     with sigterm_as_exception():
@@ -143,7 +145,8 @@ def _write_index(
         for table, table_parts in parts.items()
         for part in table_parts
     ]
-    count, checksum = 0, hashlib.sha256()
+    count = 0
+    checksum = hashlib.sha256()
     try:
         with replacing(folder / INDEX) as unfinished, unfinished.open("wb") as file:
             for kind, record in chain(list(_metadata(history)), files, operations):
@@ -191,17 +194,14 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
     for address, group in history.peers.items():
         yield "peer", {"address": address, "group": group}
     for replica, reached_end in history.readers.items():
-        reason, address = history.unread.get(replica, ""), history.read_from.get(replica, "")
-        yield (
-            "reader",
-            {
-                "replica": replica,
-                "reached_end": reached_end,
-                "reason": reason,
-                "address": address,
-                "cause": history.unread_causes.get(replica, ""),
-            },
-        )
+        reader = {
+            "replica": replica,
+            "reached_end": reached_end,
+            "reason": history.unread.get(replica, ""),
+            "address": history.read_from.get(replica, ""),
+            "cause": history.unread_causes.get(replica, ""),
+        }
+        yield "reader", reader
     for offsets in history.ranges:
         yield "range", asdict(offsets)
     for end in history.consumers.values():
@@ -210,10 +210,13 @@ def _metadata(history: History) -> Iterator[tuple[str, dict[str, Any]]]:
 
 def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) -> None:
     """Add the lines of a file to an empty history. With ``incomplete_ok`` its last line may be missing."""
-    count, has_end, is_truncated = 0, False, False
+    count = 0
+    has_end = False
+    is_truncated = False
     with BytesIO(_read_verified(path)) as lines:
         for line in lines:
-            if is_truncated := not line.endswith(b"\n"):
+            is_truncated = not line.endswith(b"\n")
+            if is_truncated:
                 break
             try:
                 if has_end:
@@ -222,7 +225,8 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
                 kind = record.pop("type")
                 if (count == 0) != (kind == "run"):
                     raise ValueError("the first line, and no other, must be the run line")
-                if has_end := kind == "end":
+                has_end = kind == "end"
+                if has_end:
                     _check_end(record, line, count=count)
                 else:
                     _load_line(history, path, kind, record)

@@ -112,7 +112,8 @@ POLL_TIMEOUT_S = 0.2
 LAG_INTERVAL_S = 1.0
 _RETRY_DELAY_S = 0.2
 _JOIN_TIMEOUT_S = 30.0
-_AWAY_S, _STAY_S = (1.0, 6.0), (4.0, 15.0)
+_AWAY_S = (1.0, 6.0)
+_STAY_S = (4.0, 15.0)
 
 
 class Member(Protocol):
@@ -159,7 +160,8 @@ class Consumers:
         seed: str = "",
     ) -> None:
         self.plan = plan
-        self._handle, self._seed = handle, seed
+        self._handle = handle
+        self._seed = seed
         self._open_consumer = open_consumer or partial(
             GroupConsumer, nameservers, plan.consumer_group, topics={plan.topic: plan.expression}, security=security
         )
@@ -400,7 +402,8 @@ class Worker:
         return not is_stopped and at_s < self._end_s - END_TOLERANCE_S
 
     def _send_next(self, sender: Sender) -> None:
-        first, plan = self._sequence, self._plan
+        first = self._sequence
+        plan = self._plan
         self._sequence += plan.batch if self._limit is None else min(plan.batch, self._limit - first)
         messages = [
             OutgoingMessage(plan.topic, self._body, tags=plan.tag, message_id=f"{self._run}-{self._number}-{number}")
@@ -455,7 +458,8 @@ class WorkerPool(Closing):
 
     def start(self, start_ns: int) -> None:
         """Begin at ``start_ns`` on the monotonic clock."""
-        body, record = self.plan.body, self._sends.append
+        body = self.plan.body
+        record = self._sends.append
         self._workers = [
             Worker(self._run, self.plan, number, start_ns=start_ns, body=body, record=record)
             for number in range(self.plan.threads)
@@ -684,7 +688,8 @@ class SteadyConsumer(Consumers):
         Call it once every replica has caught up: a message enters its queue shortly after its acknowledgement.
         ``since_s`` is that moment on the monotonic clock; by default, now.
         """
-        since, reason = since_s or time.monotonic(), ""
+        since = since_s or time.monotonic()
+        reason = ""
 
         def probe() -> bool | Pending:
             return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")

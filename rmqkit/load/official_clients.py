@@ -139,7 +139,8 @@ class _Member(GroupProgress):
     def __init__(self, workload: Workload, consumer: DriverConsumer, has_received: dict[str, bool]) -> None:
         clients = workload.clients
         super().__init__(clients.nameservers, workload.consumer_group, topic=workload.topic, security=clients.security)
-        self._consumer, self._has_received = consumer, has_received
+        self._consumer = consumer
+        self._has_received = has_received
         self._handling: dict[str, Received] = {}
 
     def close(self) -> None:

@@ -166,7 +166,8 @@ def sample_offsets(
     """
     asked_ns = time.monotonic_ns()
     committed = BrokerClient(pool, leader).consumer_offsets().get((topic, consumer_group), {})
-    answered_ns, group = time.monotonic_ns(), group or history.peers.get(leader, "")
+    answered_ns = time.monotonic_ns()
+    group = group or history.peers.get(leader, "")
     for queue, offset in committed.items():
         history.add_offset(
             OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns, broker_group=group)
@@ -246,7 +247,8 @@ class CommittedOffsets(Sampler):
         try:
             brokers = Routes(pool, self._nameservers, timeout_s=_SAMPLE_TIMEOUT_S).refresh(self._topic).brokers
         except RmqkitError as error:
-            brokers, self._last_error = (), error.what
+            brokers = ()
+            self._last_error = error.what
         record = partial(sample_offsets, pool, topic=self._topic, history=self._history)
         for broker in brokers:
             try:
@@ -325,7 +327,8 @@ def read_back(
                 if gap.damage:
                     history.add_read(ReadRecord(name, "", topic, gap.queue_id, gap.start, intact=False))
             _record_deleted(ranges, broker, topic, history)
-            if with_gaps := ranges.keys() & {gap.queue_id for gap in missing}:
+            with_gaps = ranges.keys() & {gap.queue_id for gap in missing}
+            if with_gaps:
                 _record_still_listed([ranges[queue] for queue in sorted(with_gaps)], broker, read, history)
         except RmqkitError as error:
             errors[name] = error_summary(error)
@@ -367,18 +370,21 @@ def _record_ranges(
     the others. If no further message arrives, followers show the last one a second later than their leader
     (DLedgerEntryPusher.doCommit).
     """
-    asked_ns, ranges = 0, dict[int, QueueRange]()
+    asked_ns = 0
+    ranges = dict[int, QueueRange]()
 
     def caught_up() -> bool | Pending:
         nonlocal asked_ns, ranges
-        asked_ns, ranges = time.monotonic_ns(), dict(retry_until_copied(lambda: broker.topic_stats(topic)))
+        asked_ns = time.monotonic_ns()
+        ranges = dict(retry_until_copied(lambda: broker.topic_stats(topic)))
         lagging = [queue for queue, end in end_offsets.items() if queue not in ranges or ranges[queue].max_offset < end]
         return Pending(f"queues {lagging}") if lagging else True
 
     wait_s = CATCH_UP_TIMEOUT_S if deadline is None else min(CATCH_UP_TIMEOUT_S, deadline.left_s)
     with suppress(WaitTimeoutError):  # the verdict judges any missing messages
         wait_until(caught_up, label=f"{replica} has caught up with the other replicas", timeout_s=wait_s)
-    records, empty = {}, RangeRecord(replica, topic, 0, 0, 0, asked_ns, _log_start(broker, ranges), history.read_count)
+    records = {}
+    empty = RangeRecord(replica, topic, 0, 0, 0, asked_ns, _log_start(broker, ranges), history.read_count)
     for queue, offsets in ranges.items():
         first = max(offsets.min_offset, 0)
         records[queue] = replace(empty, queue=queue, first=first, end=max(offsets.max_offset, first))
@@ -421,5 +427,6 @@ def _record_still_listed(
         return
     for listed in ranges:
         oldest = next(read(queue_id=listed.queue, end=listed.end, on_gap=lambda _gap: None), None)
-        if (first := listed.end if oldest is None else min(oldest.queue_offset, listed.end)) > listed.first:
+        first = listed.end if oldest is None else min(oldest.queue_offset, listed.end)
+        if first > listed.first:
             history.add_range(replace(listed, first=first, log_start=broker.runtime_info().min_position))

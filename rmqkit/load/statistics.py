@@ -200,7 +200,8 @@ class Statistics:
         )
 
 
-_ACKNOWLEDGED, _RECEIVED = 1, 2
+_ACKNOWLEDGED = 1
+_RECEIVED = 2
 _INITIAL_FLAGS = 4096
 
 

@@ -116,7 +116,9 @@ class Workload:
     def __init__(self, prefix: str, *, clients: Clients, history: History, broker_config: Mapping[str, str]) -> None:
         self.topic = f"{prefix}_{self.name}"
         self.consumer_group = f"{self.topic}_group"
-        self.clients, self.history, self.broker_config = clients, history, broker_config
+        self.clients = clients
+        self.history = history
+        self.broker_config = broker_config
         self._promised: set[str] = set()
         self._finished: set[str] = set()
         self.finished_s = -math.inf
@@ -329,11 +331,14 @@ class Transaction(Workload):
     def decisions_of(message_id: str) -> tuple[Decision, Decision]:
         """Return what a message's local transaction reports at first, and its final result."""
         final = Decision.ROLLBACK if _number(message_id) % 4 == 3 else Decision.COMMIT
-        return Decision.UNKNOWN if _number(message_id) % 5 == 1 else final, final
+        first = Decision.UNKNOWN if _number(message_id) % 5 == 1 else final
+        return first, final
 
     def _decide(self, message: OutgoingMessage) -> Decision:
-        key, (first, final) = message.message_id, self.decisions_of(message.message_id)
-        decision, is_withheld = self._decisions.setdefault(key, final), first is Decision.UNKNOWN
+        key = message.message_id
+        first, final = self.decisions_of(message.message_id)
+        decision = self._decisions.setdefault(key, final)
+        is_withheld = first is Decision.UNKNOWN
         if decision is Decision.COMMIT or is_withheld:
             self._promised.add(key)
         if decision is Decision.COMMIT and is_withheld:
@@ -352,7 +357,8 @@ class Transaction(Workload):
         return decision
 
     def _record(self, key: str, outcome: Outcome, reason: str, at_ns: int = 0, cause: Cause = Cause.OTHER) -> None:
-        now_ns, step = at_ns or time.monotonic_ns(), self._decisions[key].name.lower()
+        now_ns = at_ns or time.monotonic_ns()
+        step = self._decisions[key].name.lower()
         self.history.add_send(
             SendRecord(key, self.topic, now_ns, now_ns, outcome, -1, -1, "", reason, transaction=step, cause=cause)
         )
@@ -388,7 +394,8 @@ class Retry(Workload):
 
     def handle(self, message: StoredMessage, row: ReceivedRow, /) -> ReceivedRow:
         row = row._replace(retries=message.reconsume_times)
-        if row.retries >= (0, 1, 0, math.inf)[_number(row.message_id) % 4]:
+        planned_failures = (0, 1, 0, math.inf)[_number(row.message_id) % 4]
+        if row.retries >= planned_failures:
             return super().handle(message, row)
         self._promised.add(row.message_id)
         return row._replace(failed=True)
@@ -440,12 +447,14 @@ def supported_workloads(
     driver: str = BUILT_IN,
 ) -> list[type[Workload]]:
     """Return the workloads for such a broker. ``all`` leaves out unsupported ones; a named one is an error."""
-    if driver == GRPC and (needs := Pop.unsupported_reason(version, config)):
+    needs = Pop.unsupported_reason(version, config)
+    if driver == GRPC and needs:
         raise NotSupportedError(f"the grpc driver needs {needs}")
     supported = []
     for kind in parse_workloads(names):
         other_driver = "" if driver in kind.drivers else f"--driver {' or '.join(kind.drivers)}"
-        if not (needs := other_driver or kind.unsupported_reason(version, config)):
+        needs = other_driver or kind.unsupported_reason(version, config)
+        if not needs:
             supported.append(kind)
         elif names == ALL:
             logger.warning("the workload %s is left out: it needs %s", kind.name, needs)
@@ -458,7 +467,8 @@ class Workloads:
     """The clients of several workloads. ``timeout_s`` limits each wait."""
 
     def __init__(self, workloads: Sequence[Workload], *, timeout_s: float) -> None:
-        self.workloads, self.clients = workloads, workloads[0].clients
+        self.workloads = workloads
+        self.clients = workloads[0].clients
         self.topics = [topic for workload in workloads for topic in workload.topics]
         self._timeout_s = timeout_s
         self._senders: list[SteadyTraffic] = []
@@ -534,7 +544,8 @@ class Workloads:
         """
         if len(groups) < 2:
             return
-        since_ms, missing = time.time() * 1000, {(item.topic, group) for item in self.workloads for group in groups}
+        since_ms = time.time() * 1000
+        missing = {(item.topic, group) for item in self.workloads for group in groups}
 
         def has_new_message(topic: str, group: str) -> bool:
             with suppress(RmqkitError):
@@ -565,12 +576,14 @@ class Workloads:
         """Wait for delays, retries and the checks of transactions. The verdict reports what is still missing then."""
 
         def probe() -> bool | Pending:
-            counts = [f"{item.name} {len(ids)}" for item in self.workloads if (ids := item.outstanding)]
+            outstanding = {workload.name: workload.outstanding for workload in self.workloads}
+            counts = [f"{name} {len(ids)}" for name, ids in outstanding.items() if ids]
             has_failed = any(consumer.failure for consumer in self._consumers)  # drain raises it
             return not counts or has_failed or Pending(", ".join(counts))
 
         for _ in range(2):
-            if not (waiting := [workload for workload in self.workloads if self._consumers and workload.outstanding]):
+            waiting = [workload for workload in self.workloads if self._consumers and workload.outstanding]
+            if not waiting:
                 return
             limit_s = min(max(workload.wait_s for workload in waiting), _MAX_DUE_S) + self._timeout_s
             logger.info("waiting up to %g s for the messages that the brokers hold back", limit_s)
@@ -584,7 +597,8 @@ class Workloads:
 
     def drain(self) -> None:
         """Wait until the consumer groups have received every message that is now in their queues."""
-        since_s, deadline = time.monotonic(), Deadline.after(self._timeout_s)
+        since_s = time.monotonic()
+        deadline = Deadline.after(self._timeout_s)
         for consumer in self._consumers:
             if not consumer.drain(timeout_s=max(deadline.left_s, 1), since_s=since_s):
                 logger.info("%s did not receive everything in time", consumer.consumer_group)

@@ -59,7 +59,8 @@ class Curve:
 
 def curve(edges_s: Floats, values: Floats) -> Curve:
     """Return the values of steps as a curve with at most :data:`MAX_POINTS` points."""
-    thin, widths = merge_steps(edges_s), np.diff(edges_s)
+    thin = merge_steps(edges_s)
+    widths = np.diff(edges_s)
     firsts = np.searchsorted(edges_s, thin[:-1])
     mean = np.add.reduceat(values * widths, firsts) / np.diff(thin)
     return Curve(thin, mean, np.minimum.reduceat(values, firsts), np.maximum.reduceat(values, firsts))
@@ -231,10 +232,11 @@ class Analysis:
             errors = db.execute(_ERRORS, {"origin": self.origin_ns}).fetchall()
             self.errors = [(outcome, reason, np.array(ended_s)) for outcome, reason, ended_s in errors]
             self.lag: dict[str, Curve] = {}
-            for name in _names(db, "SELECT DISTINCT consumer_group AS name FROM receives") if self.drivers else ():
-                acked_s, received_s = _arrays(db, _DELIVERIES, origin=self.origin_ns, consumers=name)
-                change = np.histogram(acked_s, self.edges_s)[0] - np.histogram(received_s, self.edges_s)[0]
-                self.lag[name or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
+            if self.drivers:
+                for name in _names(db, "SELECT DISTINCT consumer_group AS name FROM receives"):
+                    acked_s, received_s = _arrays(db, _DELIVERIES, origin=self.origin_ns, consumers=name)
+                    change = np.histogram(acked_s, self.edges_s)[0] - np.histogram(received_s, self.edges_s)[0]
+                    self.lag[name or UNNAMED] = curve(self.edges_s, np.cumsum(change).astype(np.float64))
         self.events = number_events(self.timelines, self.origin_ns)
         self.faults = [
             FaultSpan(
@@ -260,7 +262,9 @@ class Analysis:
 
     def latency_over_time(self) -> tuple[Floats, dict[str, Floats]]:
         """Return the edges of the time steps, and each percentile in milliseconds."""
-        edges_s, ended_s, latency_ms = merge_steps(self.edges_s), self.ended_s[self.acked], self.latency_ms[self.acked]
+        edges_s = merge_steps(self.edges_s)
+        ended_s = self.ended_s[self.acked]
+        latency_ms = self.latency_ms[self.acked]
         rows = {
             name: quantile_over_time(edges_s, ended_s, latency_ms, share)
             for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
@@ -273,26 +277,31 @@ class Analysis:
             following = min((later.start_s for later in self.faults[number:]), default=self.lasted_s)
             steps = (event.at_s for event in self.events if event.fault == number - 1 and event.at_s < following)
             last_s = max(steps, default=fault.start_s)
-            begin_s, end_s = max(0.0, fault.start_s - 5), min(self.lasted_s, last_s + 5, fault.start_s + 120)
+            begin_s = max(0.0, fault.start_s - 5)
+            end_s = min(self.lasted_s, last_s + 5, fault.start_s + 120)
             if end_s - begin_s < self.lasted_s / 3:
                 yield number, begin_s, end_s
 
     def parts(self) -> Iterator[RunPart]:
         """Return the whole run and, if there were faults, its parts. A send belongs to the part in which it ended."""
-        ended_s, received_s = self.ended_s, self.received_s
+        ended_s = self.ended_s
+        received_s = self.received_s
         yield RunPart("whole run", self.lasted_s, ended_s >= 0, received_s >= 0)
         if not self.faults:
             return
         first_s = max(0.0, self.faults[0].start_s)
-        in_faults_s, reached_s = 0.0, 0.0
+        in_faults_s = 0.0
+        reached_s = 0.0
         for fault in self.faults:  # they may overlap
             end_s = min(fault.end_s, self.lasted_s)
             in_faults_s += max(0.0, end_s - max(reached_s, fault.start_s))
             reached_s = max(reached_s, end_s)
-        inside, received_inside = self._in_faults(ended_s), self._in_faults(received_s)
+        inside = self._in_faults(ended_s)
+        received_inside = self._in_faults(received_s)
         yield RunPart("before", first_s, ended_s < first_s, received_s < first_s)
         yield RunPart("fault", in_faults_s, inside, received_inside)
-        after, received_after = (ended_s >= first_s) & ~inside, (received_s >= first_s) & ~received_inside
+        after = (ended_s >= first_s) & ~inside
+        received_after = (received_s >= first_s) & ~received_inside
         yield RunPart("after", self.lasted_s - first_s - in_faults_s, after, received_after)
 
     def _in_faults(self, times_s: Floats) -> Bools:

@@ -125,7 +125,8 @@ def fixed_settings() -> Iterator[None]:
 
 def save_figure(name: str, figure: Figure) -> dict[str, bytes]:
     """Return a figure as ``NAME.svg`` and ``NAME.png``, without metadata. Call it within :func:`fixed_settings`."""
-    svg, png = io.BytesIO(), io.BytesIO()
+    svg = io.BytesIO()
+    png = io.BytesIO()
     mpl.rcParams["svg.hashsalt"] = name  # no two drawings of a page may have the same ids
     figure.savefig(svg, format="svg", metadata={"Date": None, "Creator": None, "Format": None, "Type": None})
     figure.set_layout_engine("none")  # it was laid out for the first file, which takes as long as drawing it
@@ -164,13 +165,21 @@ def over_time(run: Analysis, title: str, *, begin_s: float = 0.0, end_s: float |
     figure, axes = panel(title)
     end_s = run.lasted_s if end_s is None else end_s
     length_s = end_s - begin_s
-    unit_s, unit = (1, "seconds") if length_s <= 180 else (60, "minutes") if length_s <= 7200 else (3600, "hours")
+    unit_s, unit = _time_unit(length_s)
     ticks = np.array(MaxNLocator(10, steps=[1, 2, 5, 10]).tick_values(begin_s / unit_s, end_s / unit_s))
     axes.set_xticks(ticks * unit_s, [f"{tick:g}" for tick in ticks])
     axes.set_xlabel(f"{unit} since the first send")
     axes.set_xlim(begin_s, end_s)
     mark_faults(axes, run)
     return figure, axes
+
+
+def _time_unit(length_s: float) -> tuple[int, str]:
+    if length_s <= 180:
+        return 1, "seconds"
+    if length_s <= 7200:
+        return 60, "minutes"
+    return 3600, "hours"
 
 
 def mark_faults(axes: Axes, run: Analysis) -> None:
@@ -205,8 +214,10 @@ def labels(events: Sequence[NumberedEvent], unit_s: float) -> list[tuple[float, 
     """
     groups: list[tuple[NumberedEvent, NumberedEvent]] = []
     for event in events:
-        is_close = groups and event.at_s - groups[-1][1].at_s < 24 * unit_s
-        groups.append((groups.pop()[0] if is_close else event, event))
+        if groups and event.at_s - groups[-1][1].at_s < 24 * unit_s:
+            groups[-1] = (groups[-1][0], event)
+        else:
+            groups.append((event, event))
     return [
         ((first.at_s + last.at_s) / 2, str(first.number) if first is last else f"{first.number}–{last.number}")
         for first, last in groups
@@ -251,7 +262,8 @@ def _phases(run: Analysis) -> Iterator[FigureBlock]:
             continue
         names = [f"{step.number}  {sanitize_text(f'{step.event.step} {step.event.target}', 26)}" for _, step in events]
         figure, axes = row_panel("When each phase was observed", names, unit="seconds since the fault")
-        places, at_s = range(len(events)), [at_s for at_s, _ in events]
+        places = range(len(events))
+        at_s = [at_s for at_s, _ in events]
         earliest_s = [at_s - step.event.within_ns / 1e9 for at_s, step in events]
         axes.hlines(places, earliest_s, at_s, color=series_colour(0), alpha=0.35, linewidth=10)
         axes.plot(at_s, places, marker="o", markersize=4.5, color=series_colour(0), linestyle="none", clip_on=False)
@@ -378,11 +390,12 @@ def _distributions(latencies: Mapping[str, Floats]) -> TextTable:
 
 def _latency_cdf(run: Analysis) -> FigureBlock:
     """Draw the cumulative distribution of latencies with logarithmic axes."""
-    latencies = {
-        sanitize_text(driver) if driver != UNNAMED or len(run.drivers) > 1 else "all sends": values
-        for place, driver in enumerate(run.drivers)
-        if len(values := run.latency_ms[run.acked & (run.driver == place)])
-    }
+    latencies = {}
+    for place, driver in enumerate(run.drivers):
+        values = run.latency_ms[run.acked & (run.driver == place)]
+        name = "all sends" if run.drivers == [UNNAMED] else sanitize_text(driver)
+        if len(values):
+            latencies[name] = values
     figure, axes = panel("Share of acknowledged sends within each latency")
     for place, (name, values) in enumerate(latencies.items()):
         # The slowest send has no slower ones, and no logarithm: it is drawn half a rank lower.
@@ -435,7 +448,8 @@ def _unbounded_reason(outage: Outage) -> str:
 def _errors(run: Analysis) -> FigureBlock:
     """Draw sends that were not acknowledged as stacked areas: the most frequent kinds, and all others together."""
     kinds = run.errors[:KINDS_SHOWN]
-    if others := run.errors[KINDS_SHOWN:]:
+    others = run.errors[KINDS_SHOWN:]
+    if others:
         kinds.append(("others", f"{len(others)} more reasons", np.concatenate([ended_s for *_, ended_s in others])))
     figure, axes = over_time(run, "Unacknowledged sends per second")
     table = []

@@ -80,7 +80,8 @@ def fault_row(timeline: Timeline) -> list[str]:
     """
     first = {event.step: timeline.since_s(event) for event in reversed(timeline.events)}
     gaps = [event.took_ns / 1e9 for event in timeline.events if event.step == FIRST_ACK]
-    caught_up, undone = first.get(CAUGHT_UP), first.get(FAULT_UNDONE)
+    caught_up = first.get(CAUGHT_UP)
+    undone = first.get(FAULT_UNDONE)
     recovery = caught_up - (undone or 0.0) if caught_up is not None else None
     times_s = (max(gaps, default=None), first.get(ELECTED), recovery)
     outage, *others = ("-" if time_s is None else f"{time_s:.1f} s" for time_s in times_s)

@@ -38,7 +38,8 @@ from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reaso
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
     """Return the key figures at the top of the page, each as label, value and note."""
     latencies = run.latency_ms[run.acked]
-    sent, acked = len(run.acked), len(latencies)
+    sent = len(run.acked)
+    acked = len(latencies)
     at_s, gap_s = run.longest_gap or (0.0, 0.0)
     if gap_s >= MIN_OUTAGE_S:
         yield "longest gap", format_seconds(gap_s), f"between two acknowledgements, at {format_seconds(at_s, 1)}"

@@ -119,7 +119,7 @@ class RunResult:
         facts = {
             "seed": self.schedule.seed,
             "chaos": self.faults_dict(),
-            "circumstances": self.circumstances and asdict(self.circumstances),
+            "circumstances": asdict(self.circumstances) if self.circumstances else None,
             "timelines": [timeline.as_dict() for timeline in self.timelines],
             "lost": self.locations.as_dict() if self.locations is not None else None,
         }
@@ -171,7 +171,8 @@ def run_schedule(
     last read until the verdict.
     """
     history = history if history is not None else History()
-    peers, name = cluster.peer_set.named(plan.group), plan.group
+    peers = cluster.peer_set.named(plan.group)
+    name = plan.group
     groups = (name,) if name else cluster.peer_set.groups
     plan.check_faults(step.fault for step in schedule.steps)
     schedule.check(cluster)
@@ -191,9 +192,10 @@ def run_schedule(
         ExitStack() as consuming,
     ):
         log_starts = _log_starts(cluster, peers)
-        for workload in traffic.workloads if plan.consume else ():
-            options: dict[str, Any] = {"topic": workload.topic, "history": history, "security": cluster.security}
-            consuming.enter_context(CommittedOffsets(cluster.nameservers, workload.consumer_group, **options))
+        if plan.consume:
+            for workload in traffic.workloads:
+                options: dict[str, Any] = {"topic": workload.topic, "history": history, "security": cluster.security}
+                consuming.enter_context(CommittedOffsets(cluster.nameservers, workload.consumer_group, **options))
         consuming.enter_context(traffic.running(members=plan.consumers if plan.consume else 0, seed=schedule.seed or 0))
         with traffic.sending(rate=plan.rate, threads=plan.threads):
             traffic.wait_acknowledged(plan.acked, timeout_s=cluster.timeout_s)
@@ -306,7 +308,8 @@ def _workloads(
     # A broker that has just started refuses this request, or takes seconds for it.
     label = f"{leader.address} reports its version"
     runtime = wait_until(leader.runtime_info, label=label, timeout_s=cluster.timeout_s, tolerate=(RmqkitError,))
-    config, version = leader.config(), tuple(map(int, re.findall(r"\d+", runtime.version)))
+    config = leader.config()
+    version = tuple(map(int, re.findall(r"\d+", runtime.version)))
     has_followers = len(cluster.peers) > len(cluster.peer_set.groups)
     if cluster.spec is None and version >= (5,) and has_followers and config.get("slaveReadEnable") == "false":
         what = "a verdict needs to read every replica, but the followers of this cluster refuse reads"
@@ -325,7 +328,8 @@ def _workloads(
                 stack.callback(delete_consumer_group, cluster, name, group=group)
                 if version >= (5,):
                     stack.callback(delete_topic, cluster, pop_retry_topic(name, workload.topic), group=group)
-                if settings := clients.group_settings(workload):
+                settings = clients.group_settings(workload)
+                if settings:
                     create_consumer_group(cluster, name, group=group, settings=settings, wait=False)
                 prepare_consumer_group(cluster, name, topic=workload.topic)
         traffic = Workloads(workloads, timeout_s=cluster.timeout_s)
@@ -390,8 +394,10 @@ def _retention_is_possible(
     hours += max([0, *(fault.by_s for fault in faults if isinstance(fault, ClockSkew))]) / 3600
     with suppress(RmqkitError, KeyError, ValueError):
         broker = cluster.broker(peer)
-        runtime, config = broker.runtime_info(), broker.config()
-        used, limit = runtime.fullest_disk_ratio or 0, FORCED_DELETION_RATIO
+        runtime = broker.runtime_info()
+        config = broker.config()
+        used = runtime.fullest_disk_ratio or 0
+        limit = FORCED_DELETION_RATIO
         if log_start is not None and runtime.disk_bytes:  # the deletion has made room
             used += (runtime.min_position - log_start) / runtime.disk_bytes
         if not cluster.peer_set.replication.has_raft:  # 5.x can lower the limit, but DLedger ignores that

@@ -131,7 +131,8 @@ class RunPlan:
         """
         query_memory()  # an invalid value is refused now, not after the run
         settings = self.settings()
-        if (needed_s := self.acked / self.rate) > settings.timeout_s / 2:
+        needed_s = self.acked / self.rate
+        if needed_s > settings.timeout_s / 2:
             raise UsageError(
                 f"{self.acked} messages at --rate {self.rate:g} take {needed_s:.0f} s, but the timeout is "
                 f"{settings.timeout_s:g} s",
@@ -224,7 +225,8 @@ class RandomFaults:
         assert self.seed is not None
         if not self.choices():
             return self, Schedule((), self.seed, quiet_s=self.duration_s)
-        group, messages = plan.group, plan.rate * self.duration_s
+        group = plan.group
+        messages = plan.rate * self.duration_s
         supported, left_out = split_supported(cluster, self.choices(), self.seed, group=group, messages=messages)
         for line in left_out:
             logger.info(line)

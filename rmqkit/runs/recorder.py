@@ -58,7 +58,8 @@ class RunRecorder:
         if isinstance(self.faults, RandomFaults) and self.faults.seed is None:
             self.faults = replace(self.faults, seed=secrets.randbelow(2**31))
         self.command = self.command or ("drill" if self.faults is None else "chaos")
-        self.folder = self.folder and check_target(self.folder)
+        if self.folder is not None:
+            self.folder = check_target(self.folder)
         titles = {"drill": "Leader kill", "rehearse": "Rehearsal of an upgrade"}
         self.title = titles.get(self.command, "Scheduled faults")
         self.saved: RunFolder | None = None
@@ -71,7 +72,8 @@ class RunRecorder:
 
     def run(self, opening: AbstractContextManager[Cluster]) -> RunResult:
         """Open a cluster, inject the faults under traffic, judge the run, close the cluster, and save the run."""
-        began, began_s = time.time(), time.monotonic()
+        began = time.time()
+        began_s = time.monotonic()
         watching = self.watch(self) if self.watch else nullcontext()
         with sigterm_as_exception(), watching as on_result, artifact_folder() as collector:
             try:
@@ -89,7 +91,8 @@ class RunRecorder:
         return replace(result, folder=self.saved.directory if self.saved else None)
 
     def _run_on(self, cluster: Cluster, collector: ArtifactCollector) -> RunResult:
-        peers, info = cluster.peer_set.named(self.plan.group), cluster.build_info()
+        peers = cluster.peer_set.named(self.plan.group)
+        info = cluster.build_info()
         groups = dict.fromkeys(peer.group for peer in peers.values())
         for group in groups:
             logger.info("%s (%s)", cluster.status().group(group).summary, cluster.describe_build())
@@ -117,8 +120,9 @@ class RunRecorder:
         else:
             schedule = self.faults or drill_schedule(cluster, self.plan.group)
         self._has_faults = bool(schedule.steps)
-        for line in schedule.lines() if self.command == "chaos" else ():
-            logger.info("  %s", line)
+        if self.command == "chaos":
+            for line in schedule.lines():
+                logger.info("  %s", line)
         with ExitStack() as stack:
             if self.history_folder is not None:
                 self._history = stack.enter_context(recording_history(self.history_folder))

@@ -115,13 +115,15 @@ def with_own_settings(plan: RunPlan, own: Mapping[str, Any]) -> tuple[RunPlan, d
     ``own`` has arguments of ``ClusterSpec.local`` from a user's file. Of its keys, only those that a replay trusts are
     used, so the cluster gets none of the user's addresses, paths or classes.
     """
-    options, left_out = dict(own), set[str]()
+    options = dict(own)
+    left_out = set[str]()
     for name in ("config", "nameserver_config"):
         options[name] = {key: value for key, value in own.get(name, {}).items() if _is_usable(key, value)}
         left_out |= own.get(name, {}).keys() - options[name].keys()
     if left_out:
         logger.warning("keys that the test cluster does not take from your file: %s", ", ".join(sorted(left_out)))
-    given = {name: options.pop(name) for name in declared_options(RunPlan) if name in options}
+    given = {name: value for name, value in options.items() if name in declared_options(RunPlan)}
+    options = {name: value for name, value in options.items() if name not in given}
     config = tuple(f"{key}={value}" for key, value in (given["config"] | broker_keys(plan.config)).items())
     return RunPlan(**{**given, **plan.changed(), "config": config}).complete(), options
 

@@ -98,8 +98,10 @@ def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, trust: bool
         hint = "correct the file, or replay it with the version of rmqkit that wrote it"
         raise UsageError(f"{directory / SUMMARY} cannot be replayed: {error.what}", hint=hint) from error
     changes = {**_backend_of_environment(), **changes}
-    plan, schedule = replace(plan, **changes).complete(new_cluster=False), read_schedule(directory / SCHEDULE)
-    if not trust and (untrusted := untrusted_settings(spec, plan, schedule)):
+    plan = replace(plan, **changes).complete(new_cluster=False)
+    schedule = read_schedule(directory / SCHEDULE)
+    untrusted = [] if trust else untrusted_settings(spec, plan, schedule)
+    if untrusted:
         raise UsageError(
             f"{directory} has settings that could run commands, reach files or other machines, or overload this one; "
             "nothing was started",
@@ -117,7 +119,8 @@ def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, trust: bool
             error.add_note(f"The saved run used the backend {plan.backend}. To use another one, add --backend.")
         raise
     _check_driver(plan, spec)
-    if (recorded := saved.about_cluster("build")) and recorded != build:
+    recorded = saved.about_cluster("build")
+    if recorded and recorded != build:
         logger.warning("rmqkit: the run was recorded with %s; the new cluster runs %s", marked_breaks(recorded), build)
     return ReplayPlan(command=command, plan=plan, schedule=schedule, spec=spec)
 

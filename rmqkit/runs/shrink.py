@@ -22,7 +22,9 @@ logger = logging.getLogger(__name__)
 
 
 Steps = tuple[Step, ...]
-DEFAULT_REPEAT, DEFAULT_MAX_RUNS, DEFAULT_MAX_TIME_S = 5, 100, 7200.0
+DEFAULT_REPEAT = 5
+DEFAULT_MAX_RUNS = 100
+DEFAULT_MAX_TIME_S = 7200.0
 
 
 class _LimitReachedError(Exception):
@@ -73,8 +75,10 @@ def shrink_run(
         raise UsageError("--repeat and --max-runs must be positive", hint="for example --repeat 5 --max-runs 100")
     failure, known_bugs = _failure(directory)
     replay = read_replay_plan(directory, {"backend": backend} if backend else {}, trust=trust)
-    all_steps, deadline = replay.schedule.steps, time.monotonic() + max_time_s
-    folders, bugs = {all_steps: directory}, {all_steps: known_bugs}
+    all_steps = replay.schedule.steps
+    deadline = time.monotonic() + max_time_s
+    folders = {all_steps: directory}
+    bugs = {all_steps: known_bugs}
     errors: dict[Steps, RmqkitError] = {}
 
     def fails(candidate: Steps, *, again: bool = False) -> bool | None:
@@ -98,11 +102,13 @@ def shrink_run(
         failed, text = _shows(result.verdict, failure.kind)
         logger.info("%s: %s", name, text)
         if failed and result.folder is not None:
-            folders[candidate], bugs[candidate] = result.folder, result.known_bugs
+            folders[candidate] = result.folder
+            bugs[candidate] = result.known_bugs
         return failed
 
     groups = [group.name for group in replay.spec.groups]
-    shrinker, finished = Shrinker(all_steps, fails, repeat=repeat, groups=groups), False
+    shrinker = Shrinker(all_steps, fails, repeat=repeat, groups=groups)
+    finished = False
     logger.info("looking for the faults that cause this: %s", marked_breaks(failure.text))
     try:
         with sigterm_as_exception():  # also between two runs
@@ -136,7 +142,8 @@ def _require_runs(result: ShrinkResult, error: RmqkitError | None) -> ShrinkResu
 
 def _shows(verdict: Verdict, kind: str) -> tuple[bool | None, str]:
     """Return whether a run has a finding of this kind, and a description. An INCONCLUSIVE run cannot rule it out."""
-    status, findings = verdict.status, [*verdict.violations, *verdict.doubts]
+    status = verdict.status
+    findings = [*verdict.violations, *verdict.doubts]
     if any(finding.kind == kind for finding in findings):
         return True, f"{kind} again"
     if status is VerdictStatus.INCONCLUSIVE:
@@ -148,7 +155,8 @@ def _failure(directory: Path) -> tuple[Finding, BugMatches]:
     """Return the reason for a run's verdict, and its known bugs. Raises UsageError if it passed or is incomplete."""
     checked = recheck_run(directory)
     verdict = checked.verdict
-    if not (findings := [*verdict.violations, *verdict.doubts]):
+    findings = [*verdict.violations, *verdict.doubts]
+    if not findings:
         raise UsageError(f"{directory} {verdict.status}: there is no failure", hint="name a run that did not pass")
     if findings[0].kind == "incomplete":
         raise UsageError(f"{directory}: {findings[0].text}", hint=f"repeat it: {command_line('replay', directory)}")

@@ -19,7 +19,9 @@ from rmqkit.runs.plan import RunPlan
 from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.spec.spec import ClusterSpec
 
-MAX_BROKERS, MAX_THREADS, MAX_RATE = 30, 1000, 100_000
+MAX_BROKERS = 30
+MAX_THREADS = 1000
+MAX_RATE = 100_000
 _MAX_GIB: Final = {"broker_heap": 4, "nameserver_heap": 4, "store": 16}
 _HARMLESS_FIELDS: Final = frozenset(
     "name mode broker_cluster_name broker_heap nameserver_heap timer_slack_ms timing own_clocks long_names".split()  # noqa: SIM905
@@ -67,12 +69,14 @@ def _fields(spec: ClusterSpec) -> Iterator[str]:
         yield f"version: {spec.version!r}"
     elif spec.image not in (None, image_name(spec.version)):  # only this user's own builds have that name
         yield f"image: {spec.image!r}"
-    if options := [word for word in spec.java_opts.split() if word not in TEST_JAVA_OPTS.split()]:
+    options = [word for word in spec.java_opts.split() if word not in TEST_JAVA_OPTS.split()]
+    if options:
         yield f"java_opts: {' '.join(options)!r}"
     if spec.store.startswith("/"):
         yield f"store: {spec.store!r}"
     for name, max_gib in _MAX_GIB.items():
-        size = re.fullmatch(r"(?:limited:)?([0-9]+)([mg])", value := getattr(spec, name))
+        value = getattr(spec, name)
+        size = re.fullmatch(r"(?:limited:)?([0-9]+)([mg])", value)
         if size and float(size[1]) / (1024 if size[2] == "m" else 1) > max_gib:
             yield f"{name}: {value!r}"
     if spec.tls is not None and spec.tls != type(spec.tls)(mode=spec.tls.mode):
@@ -81,7 +85,8 @@ def _fields(spec: ClusterSpec) -> Iterator[str]:
 
 def _layout(spec: ClusterSpec) -> Iterator[str]:
     """Compare all other fields, such as names, users and ports, with those of a new test cluster of the same size."""
-    if (brokers := len(spec.all_peers())) > MAX_BROKERS:
+    brokers = len(spec.all_peers())
+    if brokers > MAX_BROKERS:
         yield f"groups: {brokers} brokers"
         return
     try:
@@ -101,7 +106,8 @@ def _layout(spec: ClusterSpec) -> Iterator[str]:
     groups = [replace(group, peers=tuple(replace(peer, config={}) for peer in group.peers)) for group in spec.groups]
     saved = spec.replace(groups=groups)
     for name in (item.name for item in fields(spec) if item.name not in _HARMLESS_FIELDS | _CHECKED_FIELDS):
-        if (value := getattr(saved, name)) != getattr(usual, name):
+        value = getattr(saved, name)
+        if value != getattr(usual, name):
             yield f"{name}: {value!r}"
 
 

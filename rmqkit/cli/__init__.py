@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import errno
 import io
+import logging
 import os
 import sys
 import traceback
@@ -12,10 +13,12 @@ from collections.abc import Sequence
 from contextlib import redirect_stderr, redirect_stdout
 
 from rmqkit.cli.commands import HELP_OPTIONS, help_page
-from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, LossyStream, say, show
+from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, LossyStream, show
 from rmqkit.cli.progress import showing_progress
 from rmqkit.errors import RmqkitError, check_platform
 from rmqkit.signals import signals_deferred
+
+logger = logging.getLogger(__name__)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -32,8 +35,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         # A reader that has closed its pipe or its terminal does not want the result.
         if output.error is None or output.error.errno in (errno.EPIPE, errno.EIO):
             return code
-        say(f"rmqkit: the result cannot be written to standard output: {output.error.strerror}")
-        say("What to do: is the disk full?")
+        logger.error("rmqkit: the result cannot be written to standard output: %s", output.error.strerror)
+        logger.error("What to do: is the disk full?")
         return EXIT_MACHINE
 
 
@@ -53,17 +56,17 @@ def _run(arguments: list[str]) -> int:
                 raise error.__context__ from None
             raise
     except KeyboardInterrupt:
-        say("rmqkit: interrupted; everything that this command had started was removed")
+        logger.error("rmqkit: interrupted; everything that this command had started was removed")
         return EXIT_INTERRUPTED
     except RmqkitError as error:
-        say("\n".join([f"rmqkit: {error}", *getattr(error, "__notes__", ())]))
+        logger.error("\n".join([f"rmqkit: {error}", *getattr(error, "__notes__", ())]))
         return error.exit_code
     except Exception as error:  # noqa: BLE001 - Python's own exit code for it is 1, which means FAILED
         if isinstance(error, PermissionError) and error.filename is not None:
             # A folder that the user named may belong to another user.
-            say(f"rmqkit: {error.filename}: {error.strerror}\nWhat to do: check its owner and permissions")
+            logger.error("rmqkit: %s: %s\nWhat to do: check its owner and permissions", error.filename, error.strerror)
             return EXIT_USAGE
-        say(f"{traceback.format_exc()}rmqkit: this is a bug in rmqkit; please report it with the lines above")
+        logger.error("%srmqkit: this is a bug in rmqkit; please report it with the lines above", traceback.format_exc())
         return EXIT_BUG
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -10,7 +11,6 @@ from typing import TYPE_CHECKING
 import typer
 
 from rmqkit.cli.options import ClusterOptions, read_settings
-from rmqkit.cli.output import say
 from rmqkit.client.access import access_of
 from rmqkit.cluster.ownership import started_from
 from rmqkit.errors import NotFoundError, StoppedError
@@ -19,6 +19,8 @@ from rmqkit.settings import Settings
 if TYPE_CHECKING:
     from rmqkit.cluster.backends.backend import RunningCluster
     from rmqkit.cluster.cluster import Cluster
+
+logger = logging.getLogger(__name__)
 
 
 def running_clusters(settings: Settings | None = None) -> list[RunningCluster]:
@@ -74,7 +76,7 @@ def announce(cluster_name: str, *, question: str = "") -> None:
 
     Raises StoppedError if the answer is no.
     """
-    say(f"cluster {cluster_name}, which you started from this folder")
+    logger.warning("cluster %s, which you started from this folder", cluster_name)
     if question:
         confirm(question)
 
@@ -102,7 +104,7 @@ def attach_own_cluster(
     with attach_cluster(running.name, settings=settings) as cluster:
         if revert_faults:
             for fault in revert_orphaned(cluster):
-                say(f"reverted a fault that a killed run had left: {fault}")
+                logger.warning("reverted a fault that a killed run had left: %s", fault)
         yield cluster
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -25,7 +26,7 @@ from rmqkit.cli.options import (
     Yes,
     read_settings,
 )
-from rmqkit.cli.output import EXIT_OK, say, show, show_json, show_unwrapped
+from rmqkit.cli.output import EXIT_OK, show, show_json, show_unwrapped
 from rmqkit.cli.progress import showing_details
 from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
@@ -51,6 +52,9 @@ from rmqkit.runs.options import ALLOW_FAULTS, NamespaceFaultOptions, NamespaceOp
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
+
+logger = logging.getLogger(__name__)
+
 
 _DEFAULT_PEERS = ", ".join(f"{mode.default_peers} for {name}" for name, mode in MODES.items())
 
@@ -110,7 +114,7 @@ def build(
     with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:
         without_docker = bool(selected_backend.unsupported_reason(features.CONTAINERS))
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
-        say(f"building {artifact}; a first build takes up to three minutes")
+        logger.info("building %s; a first build takes up to three minutes", artifact)
         started = time.monotonic()
         if without_docker:
             # Images that the environment names are for Docker builds. Only options that were given are refused.
@@ -216,10 +220,10 @@ def create_topic(
             shape = plural(read, "queue") if read == write else f"{read} read and {write} write queues"
             shapes.setdefault(shape, []).append(group)
         for shape, groups in shapes.items():
-            say(f"topic {name}: {shape} in {' and '.join(groups)}")
+            logger.warning("topic %s: %s in %s", name, shape, " and ".join(groups))
         for problem in Inspector(target.pool, target.nameservers).topic_problems([name]):
             if problem.kind != MESSAGE_TYPE:
-                say("\n".join(problem.lines()))
+                logger.warning("\n".join(problem.lines()))
     return EXIT_OK
 
 
@@ -234,7 +238,7 @@ def create_consumer_group(
     """
     with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
         state = "created" if topics.create_consumer_group(target, name) else "already exists"
-        say(f"consumer group {name}: {state} in {' and '.join(target.peer_set.groups)}")
+        logger.warning("consumer group %s: %s in %s", name, state, " and ".join(target.peer_set.groups))
     return EXIT_OK
 
 
@@ -288,7 +292,7 @@ def kill_leader(
         target = stack.enter_context(context)
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
-            say(f"{failover.victim} is dead, {failover.successor} leads; starting {failover.victim} again")
+            logger.info("%s is dead, %s leads; starting %s again", failover.victim, failover.successor, failover.victim)
         timing = target.timing
         mode = target.peer_set.replication
     (timeline,) = timelines(history)
@@ -383,7 +387,7 @@ def _choose_for_removal(
     """
     if everything:
         for name, owned_cluster in clusters.items():
-            say(f"{name}  {owned_cluster.owner.started_from}")
+            logger.warning("%s  %s", name, owned_cluster.owner.started_from)
         if clusters and not yes:
             confirm("Remove all of them?", default=False)
         return list(clusters)

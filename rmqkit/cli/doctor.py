@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
@@ -11,13 +12,16 @@ from typing import Annotated, Final
 import typer
 
 from rmqkit.cli.options import AsJson, ClientConfig, read_settings
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, say, show, show_json
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, EXIT_USAGE, show, show_json
 from rmqkit.client.access import access_of
 from rmqkit.errors import plural
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths, local_facts, network_facts
 from rmqkit.ops.doctor import group_by_check
 from rmqkit.ops.doctor.model import Check, ConfigFinding, Level
 from rmqkit.transport.connect import NO_SECURITY
+
+logger = logging.getLogger(__name__)
+
 
 MAX_LOCATIONS: Final = 4
 
@@ -57,7 +61,7 @@ def doctor(
         for check, places in group_by_check([*diagnosis.findings, *diagnosis.advice]).items():
             show(_describe_check(check, places))
         show([f"not checked: {omission.subject}: {omission.detail}" for omission in diagnosis.omissions])
-        say(_summary(diagnosis))
+        logger.warning(_summary(diagnosis))
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
     return EXIT_OK if diagnosis.healthy else EXIT_USAGE

@@ -1,4 +1,4 @@
-"""The output of commands: progress on standard error, the result on standard output, and an exit code."""
+"""The output of commands: the result on standard output, and an exit code."""
 
 from __future__ import annotations
 
@@ -70,11 +70,6 @@ class LossyStream:
         if name == "buffer":  # or click would write to it directly
             raise AttributeError(name)
         return getattr(self._stream, name)
-
-
-def say(text: str) -> None:
-    """Print progress on standard error."""
-    print(printable(text), file=sys.stderr, flush=True)  # noqa: T201
 
 
 def show(lines: Sequence[str]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -19,7 +20,7 @@ from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import Verdict, lost_ids
 from rmqkit.cli.attach import connect
 from rmqkit.cli.options import AsJson, ClusterOptions, Group, MaxOutage, Timeout, Verbose
-from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, say, show, show_json, table
+from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_OK, show, show_json, table
 from rmqkit.cli.verdict_output import (
     append_markdown,
     bug_lines,
@@ -36,6 +37,9 @@ from rmqkit.report import load_report, render_report
 from rmqkit.report.trials import saved_results
 from rmqkit.resources import refuse_links
 from rmqkit.signals import sigterm_as_exception
+
+logger = logging.getLogger(__name__)
+
 
 RunPath = Annotated[Path, typer.Argument(metavar="DIR", help="folder of a run or a failed test, or a history file")]
 _MAX_TOPICS_SHOWN = 3
@@ -80,7 +84,7 @@ def check(
             lines += detail_lines(checked.verdict, checked.timelines, checked.outages, locations=locations)
         show_marked(lines)
     for remark in checked.remarks:
-        say(f"rmqkit: {marked_breaks(remark)}")
+        logger.warning("rmqkit: %s", marked_breaks(remark))
     if markdown is not None:
         append_markdown(markdown, render_markdown(checked.verdict, checked.saved, remarks=checked.remarks))
     return checked.verdict.exit_code
@@ -136,7 +140,7 @@ def report(
     """Writes index.html and its charts into the folder. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
     saved_report = load_report(directory)
     if saved_report.verdict_remark:
-        say(f"rmqkit: {marked_breaks(saved_report.verdict_remark)}")
+        logger.warning("rmqkit: %s", marked_breaks(saved_report.verdict_remark))
     render_report(saved_report)
     saved = saved_report.saved
     data = None
@@ -196,7 +200,7 @@ def locate(
         message_ids = list(lost_ids(checked.saved.history, checked.thresholds))
         if not message_ids:
             _show_locations(LocationReport(()), as_json=as_json)
-            say(f"rmqkit: {_headline(checked.verdict)}")
+            logger.warning("rmqkit: %s", _headline(checked.verdict))
             return checked.verdict.exit_code
     settings = cluster.settings(timeout_s=timeout)
     saved = checked.saved if checked else None
@@ -250,7 +254,7 @@ def _recorded_locations_of(
     name = saved.about_cluster("name")
     places = tuple(place for place in recorded.places if place.message_id in ids) if recorded is not None else ()
     if places:
-        say(f"rmqkit: cluster {name} is no longer running; showing the locations that the run recorded")
+        logger.warning("rmqkit: cluster %s is no longer running; showing the locations that the run recorded", name)
         return LocationReport(places, len(ids - {place.message_id for place in places}))
     if isinstance(error, EngineError):
         raise error
@@ -291,7 +295,9 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
     if topics.isdisjoint(cluster_topics):
         examples = ", ".join(sorted(topics)[:_MAX_TOPICS_SHOWN]) + (", …" if len(topics) > _MAX_TOPICS_SHOWN else "")
         where = cluster.name or cluster.namesrv_addr
-        say(f"rmqkit: the NameServer of {where} knows none of the topics ({examples}): is this the right cluster?")
+        logger.warning(
+            "rmqkit: the NameServer of %s knows none of the topics (%s): is this the right cluster?", where, examples
+        )
 
 
 def _parse_stores(options: Sequence[str]) -> dict[str, Path]:

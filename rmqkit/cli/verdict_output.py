@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -9,12 +10,14 @@ from rmqkit.artifacts.locate import LocationReport
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Outage, Timeline, Verdict
-from rmqkit.cli.output import say, show, show_json, show_unwrapped, table
+from rmqkit.cli.output import show, show_json, show_unwrapped, table
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
 from rmqkit.runs.options import command_line
 from rmqkit.services.results import TrialResults
+
+logger = logging.getLogger(__name__)
 
 
 def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
@@ -113,7 +116,7 @@ def append_markdown(markdown: Path, text: str) -> None:
         with markdown.open("a", encoding="utf-8", errors="replace") as file:
             file.write(text)
     except OSError as error:
-        say(f"rmqkit: {markdown} cannot be written: {error.strerror}")
+        logger.warning("rmqkit: %s cannot be written: %s", markdown, error.strerror)
 
 
 def draw_page(run: RunFolder | None) -> None:
@@ -123,7 +126,7 @@ def draw_page(run: RunFolder | None) -> None:
     try:
         render_report(run)
     except Exception as error:  # noqa: BLE001 - the data is safe, and `rmqkit report` raises the same again
-        say(f"rmqkit: the page could not be drawn: {error}")
-        say(f"the data is in {run.directory}; to draw the page: {command_line('report', run.directory)}")
+        logger.warning("rmqkit: the page could not be drawn: %s", error)
+        logger.warning("the data is in %s; to draw the page: %s", run.directory, command_line("report", run.directory))
     else:
-        say(f"report: {run.page}")
+        logger.warning("report: %s", run.page)

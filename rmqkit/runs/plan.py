@@ -229,7 +229,7 @@ class RandomFaults:
         messages = plan.rate * self.duration_s
         supported, left_out = split_supported(cluster, self.choices(), self.seed, group=group, messages=messages)
         for line in left_out:
-            logger.info(line)
+            logger.warning(line)
         if not supported:
             what = "this cluster supports none of the chosen faults"
             raise FaultError(what, details=left_out, hint="choose other faults with --faults")
@@ -241,7 +241,7 @@ class RandomFaults:
             if scope in getattr(step.fault, "scopes", ("group",)):
                 unused.discard(scope)
         for scope in sorted(unused):
-            logger.info("the scope %s is left out: no fault was drawn for it; use a longer --duration", scope)
+            logger.warning("the scope %s is left out: no fault was drawn for it; use a longer --duration", scope)
         return replace(self, faults=",".join(choice.name for choice in supported)), schedule
 
 

@@ -18,7 +18,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, RmqkitError, error_summary, installed_paths
 from rmqkit.faults import DuplicateSend, Fault, MessageFault
 from rmqkit.faults.registry import FaultChoice
-from rmqkit.history import History
+from rmqkit.history import EventKind, History
 from rmqkit.history.history import NO_EFFECT
 from rmqkit.services.results import FAILED, NO_FAULT, Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import Sandbox
@@ -135,7 +135,9 @@ class Observation:
     def attempt(self) -> Attempt:
         """Judge the clients. The caller adds the outcome of the tests."""
         # The messages of a batch are recorded with one time.
-        requests = {(event.connection, event.at_ns) for event in self.history.client_events() if event.kind == "send"}
+        requests = {
+            (event.connection, event.at_ns) for event in self.history.client_events() if event.kind == EventKind.SEND
+        }
         return Attempt(
             clients=judge_clients(self.history),
             hits=self.hits,

@@ -226,7 +226,6 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
     client.pull(1, commit=1)
     save_history(wire.history, tmp_path / "run")
     saved = load_history(tmp_path / "run")
-    assert repr(next(saved.client_events())) == repr(next(wire.history.client_events()))
     (trace,) = traces(saved, key="order-0")
     assert trace.lines() == [
         "message id-order-0 in orders: 'order-0'",

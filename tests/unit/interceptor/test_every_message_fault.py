@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 import pytest
@@ -14,7 +15,7 @@ from rmqkit.bugs.matching import Circumstances, match_bugs
 from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.faults import ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
-from rmqkit.history import EventKind, History
+from rmqkit.history import EventKind, History, load_history, save_history
 from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import Commit, MemberQuery, OffsetQuery
 from rmqkit.interceptor.deliveries import Delivery
@@ -203,6 +204,15 @@ def test_the_wording_of_details_changes_no_result(language: str, has_known_bug: 
     original = results(wire.history)
     assert results(reworded) == original
     assert bool(original["bugs"]) == has_known_bug
+
+
+@pytest.mark.parametrize("name", ["folder", "history.jsonl"])
+def test_events_keep_their_types_in_a_saved_history(name: str, tmp_path: Path) -> None:
+    wire = Wire(LostCommit())
+    run_transaction(wire)
+    recorded = repr(list(wire.history.client_events()))
+    save_history(wire.history, tmp_path / name)
+    assert repr(list(load_history(tmp_path / name).client_events())) == recorded
 
 
 # -- Hits

@@ -9,7 +9,7 @@ good:
 bad:
   files:
     .env: {base: good}
-  at: ['docker-compose.dledger.yml:143']
+  at: ['docker-compose.dledger.yml:144']
   machine:
     engine_nofile: 4096
     nofile_hard: 4096

@@ -67,7 +67,8 @@ class Command:
                     f"{argv[0]} cannot be started: {error.strerror}",
                     hint="check that it is executable, and that the first line of a script names an existing program",
                 ) from error
-        self._log, self._unfinished = log.open("rb"), b""
+        self._log = log.open("rb")
+        self._unfinished = b""
 
     @property
     def exit_code(self) -> int | None:
@@ -117,14 +118,23 @@ class Command:
     def _add_line(self, data: bytes) -> None:
         line = _COLOUR.sub("", data.decode(errors="replace")).rstrip()
         logger.debug(line)
-        if self.tail and _GO_MESSAGE.match(line) and (test := _GO_FAILURE.fullmatch(self.tail[-1])):
-            self.failed_tests[test[1]] = _one_line(line)
+        self._note_failure(line, previous=self.tail[-1] if self.tail else "")
         self.tail.append(line[:_MAX_TEXT])
-        if match := _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line):
-            self.failed_tests[_one_line(match[1])] = _one_line(match[2] or "")
-            if self.failed_tests.get(parent := match[1].rpartition("/")[0]) == "":  # in Go, it fails with its subtest
-                del self.failed_tests[parent]
-        self.was_aborted |= bool(_ABORT.match(line))
+        if _ABORT.match(line):
+            self.was_aborted = True
+
+    def _note_failure(self, line: str, *, previous: str) -> None:
+        go_test = _GO_FAILURE.fullmatch(previous)
+        if go_test and _GO_MESSAGE.match(line):
+            self.failed_tests[go_test[1]] = _one_line(line)
+        failure = _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line)
+        if failure is None:
+            return
+        name, message = failure.groups(default="")
+        self.failed_tests[_one_line(name)] = _one_line(message)
+        parent = name.rpartition("/")[0]
+        if self.failed_tests.get(parent) == "":  # in Go, it fails with its subtest
+            del self.failed_tests[parent]
 
 
 def uncached_environment() -> dict[str, str]:
@@ -155,7 +165,8 @@ def _default_reports() -> Iterator[str]:
 
 def read_reports(paths: Iterable[str]) -> tuple[dict[str, str], list[str]]:
     """Return the message of each failed test in JUnit XML files, and a line for each file that cannot be read."""
-    failed, problems = {}, []
+    failed = {}
+    problems = []
     classes: dict[str, set[str]] = defaultdict(set)
     for path in sorted(paths):
         try:

@@ -25,7 +25,7 @@ ROUTE_TIMEOUT_S = 30.0
 _STOCK_QUEUES = 8
 
 
-def prepare_load(pool: Requester, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> int:
+def prepare_load(pool: ChannelPool, nameservers: Sequence[str], *, topic: str, plan: SendPlan | None) -> int:
     """Reject a load that cannot work, and create its topic if necessary. ``plan`` is None if nothing is sent.
 
     Returns the number of the topic's queues.
@@ -59,7 +59,7 @@ def prepare_load(pool: Requester, nameservers: Sequence[str], *, topic: str, pla
         # The brokers may have a topic that the NameServers do not know yet. Creating it again would change its queues.
         owners = {name for name, master in masters.items() if topic in master.topic_configs()}
         if not owners:
-            _create_topic(masters, topic)
+            _create_as_brokers_would(pool, nameservers, masters, topic)
         queues = _wait_routed(pool, nameservers, topic, owners or set(masters))
     return sum(queues.values())
 
@@ -85,7 +85,9 @@ def _queues(pool: Requester, nameservers: Sequence[str], topic: str) -> dict[str
     return {}
 
 
-def _create_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
+def _create_as_brokers_would(
+    pool: ChannelPool, nameservers: Sequence[str], masters: Mapping[str, BrokerClient], topic: str
+) -> None:
     configs = {name: master.config() for name, master in masters.items()}
     for name, config in configs.items():
         if config.get("autoCreateTopicEnable", "true") != "true":
@@ -94,8 +96,10 @@ def _create_topic(masters: Mapping[str, BrokerClient], topic: str) -> None:
                 "automatically (autoCreateTopicEnable=false)",
                 hint=f"create it first: rmqkit create-topic {topic}, with the same --namesrv or --cluster",
             )
-    for name, config in configs.items():
-        masters[name].create_topic(topic, queues=int(config.get("defaultTopicQueueNums", _STOCK_QUEUES)))
+    with Cluster.attach(nameservers, security=pool.security, timeout_s=ROUTE_TIMEOUT_S) as cluster:
+        for name, config in configs.items():
+            queues = int(config.get("defaultTopicQueueNums", _STOCK_QUEUES))
+            topics.create_topic(cluster, topic, queues=queues, group=name, wait=False)
 
 
 def _wait_routed(pool: Requester, nameservers: Sequence[str], topic: str, masters: set[str]) -> dict[str, int]:

@@ -130,6 +130,11 @@ def test_batches_are_refused_if_the_broker_does_not_support_them(
 
 
 def test_a_missing_topic_is_created_if_brokers_allow_it(loopback_broker: LoopbackBroker) -> None:
+    host, _, port = loopback_broker.address.partition(":")
+    loopback_broker.config.update(brokerIP1=host, listenPort=port)
+    loopback_broker.config.update(
+        enableDLegerCommitLog="false", brokerName="b", brokerId="0", brokerRole="ASYNC_MASTER"
+    )
     run_survey(loopback_broker, SendPlan(topic="New"), topic="New")
     assert "New" in loopback_broker.topics
 

@@ -67,6 +67,14 @@ def test_each_process_has_its_own_folder_configuration_and_home(machine: Process
         assert machine.open_addresses("r") == set()
 
 
+def test_other_users_cannot_enter_the_folders_of_a_cluster(machine: ProcessBackend, spec: ClusterSpec) -> None:
+    """They contain accounts and private keys."""
+    with machine.launch(spec, cluster_name="r") as up:
+        folders = [machine.cache.clusters / "r", *map(machine.data_of, up.values())]
+        modes = {folder: folder.stat().st_mode & 0o777 for folder in folders}
+    assert modes == dict.fromkeys(folders, 0o700)
+
+
 def test_java_tool_options_are_removed_and_limits_are_set(
     machine: ProcessBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,7 +10,12 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from fake_engine import FakeEngine
+from scripted_group import NAMESRV, PEER_SET
+from scripted_pool import ScriptedPool
 
+from rmqkit.artifacts.collect import copy_logs
+from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.security import redact, secret_files, secret_keys, security_for
 from rmqkit.errors import SpecError
@@ -154,3 +159,28 @@ def test_the_values_of_secret_settings_are_redacted_in_any_form() -> None:
 )
 def test_only_the_secret_is_hidden(text: str, expected: str) -> None:
     assert redact((), text) == expected
+
+
+@pytest.fixture
+def leaking_cluster(acl: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A cluster whose broker n0 has printed a secret key."""
+    engine = FakeEngine()
+    monkeypatch.setattr(engine, "logs", lambda *_, **__: ["signed with hunter2hunter2"])
+    monkeypatch.setattr(engine, "log_files", lambda _process: ())
+    return Cluster(
+        peer_set=PEER_SET,
+        nameservers=[NAMESRV],
+        pool=ScriptedPool(),
+        spec=PLAIN.replace(acl=AclSpec(file=str(acl))),
+        backend=engine,
+        process_ids={"n0": "n0"},
+    )
+
+
+def test_the_console_of_a_broker_is_shown_without_secrets(leaking_cluster: Cluster) -> None:
+    assert leaking_cluster.logs("n0") == ["signed with ***"]
+
+
+def test_the_console_of_a_broker_is_saved_without_secrets(leaking_cluster: Cluster, tmp_path: Path) -> None:
+    copy_logs(leaking_cluster, tmp_path / "logs")
+    assert (tmp_path / "logs" / "n0" / "console.log").read_text() == "signed with ***\n"

@@ -232,7 +232,7 @@ def record(brokers: Brokers, folder: Path) -> RunResult:
     brokers.blind = {"n1"}
     brokers.cluster.build_info = lambda: None
     brokers.cluster.backend.log_files = lambda _process: ()
-    recorder = RunRecorder(PLAN, Schedule(KILLS.steps[:1]), print, print, folder)
+    recorder = RunRecorder(PLAN, Schedule(KILLS.steps[:1]), folder)
     try:
         return recorder.run(nullcontext(brokers.cluster))
     finally:

@@ -10,7 +10,6 @@ from rmqkit.checks.availability import (
     fault_intervals,
     longest_gap_s,
     outages,
-    timeline_lines,
     timelines,
 )
 from rmqkit.checks.rules import LENIENT_THRESHOLDS, Finding, Thresholds
@@ -36,7 +35,6 @@ __all__ = [
     "longest_gap_s",
     "lost_ids",
     "outages",
-    "timeline_lines",
     "timelines",
     "traces",
     "traffic_of",

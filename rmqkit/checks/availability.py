@@ -587,12 +587,6 @@ def timelines(history: History) -> tuple[Timeline, ...]:
     return tuple(result)
 
 
-def timeline_lines(faults: Sequence[Timeline]) -> list[str]:
-    """Return the full timeline of a single fault, or one line for each of several."""
-    lines = faults[0].lines() if len(faults) == 1 else list(map(str, faults))
-    return lines + [line for fault in faults for line in fault.move_lines()]
-
-
 def _sort_events(events: Iterable[Event]) -> tuple[Event, ...]:
     steps = [*MEANING]
     return tuple(

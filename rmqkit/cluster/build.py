@@ -62,12 +62,6 @@ class BuildInfo:
         return f"{self.version}{release}{'+' if commit else ''}{commit[:7]}"
 
     @property
-    def fingerprint(self) -> str:
-        """The commits and checksums of RocketMQ and DLedger. An uncommitted change in a checkout changes them, too."""
-        names = ("rocketmq_commit", "rocketmq_checksum", "dledger_commit", "dledger_checksum")
-        return " ".join(str(self.facts[name]) for name in names if self.facts.get(name))
-
-    @property
     def note(self) -> str:
         """Why the build differs from the version that was asked for, such as a fallback to a release; else ""."""
         return str(self.facts.get("note") or "")

@@ -22,7 +22,7 @@ import tempfile
 import threading
 import weakref
 from array import array
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, IntEnum
@@ -162,11 +162,6 @@ class Table(Generic[Record]):
 
     def append(self, record: Record) -> None:
         self._rows.append(self._values(record))
-        self._write_if_full()
-
-    def extend(self, rows: Iterable[tuple[Any, ...]]) -> None:
-        """Add many records as tuples."""
-        self._rows += list(rows)
         self._write_if_full()
 
     def _write_if_full(self) -> None:

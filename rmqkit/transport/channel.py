@@ -111,11 +111,6 @@ class Channel(Closing):
         """Return the socket's file descriptor, or -1 if the connection is lost."""
         return self._socket.fileno() if self._failure is None else -1
 
-    @property
-    def is_waiting(self) -> bool:
-        """Whether a request has no answer yet."""
-        return bool(self._tickets)
-
     def begin(self, commands: Sequence[Request], *, timeout_s: float, done: OnDone | None = None) -> list[Ticket]:
         """Send one or more requests with one write, without waiting for the answers.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from model_runs import SECOND
 
-from rmqkit.checks import Timeline, timeline_lines, timelines
+from rmqkit.checks import Timeline, timelines
 from rmqkit.history import Event, History, Outcome, ReceiveRecord, SendRecord
 
 ACK, REFUSED = Outcome.ACKNOWLEDGED, Outcome.REFUSED
@@ -185,16 +185,14 @@ def test_clients_without_sends_during_the_fault_are_ignored(
 
 def test_the_text_has_one_line_per_phase_or_fault() -> None:
     history = killed()
-    lines = timeline_lines(timelines(history))
+    lines = timelines(history)[0].lines()
     assert lines[0] == "kill-leader of n0"
     assert lines[2] == "  -0.100 s  (+ 0.100)  built-in: last acknowledgement before the outage (±100 ms)"
     assert lines[4] == "   3.900 s  (+ 3.900)  n1 lost contact with the leader (±30 ms)"
     assert lines[11] == "   5.300 s  (+ 0.050)  built-in: first acknowledgement after 5.40 s (±200 ms)"
     assert lines[13] == "   7.000 s  (+ 0.500)  h: first delivery after the outage"
     history.fault_events += [step("injected", "n2", 30, kind="pause"), step("melted", "n{who}", 31, kind="pause")]
-    assert timeline_lines(timelines(history))[1].endswith(
-        ", last-ack java -13.50 s, injected 0.00 s, melted n{who} 1.00 s"
-    )
+    assert str(timelines(history)[1]).endswith(", last-ack java -13.50 s, injected 0.00 s, melted n{who} 1.00 s")
     assert timelines(history)[1].events[-1].meaning == "melted (n{who})"
 
 

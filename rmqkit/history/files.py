@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import reprlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
@@ -302,7 +303,10 @@ def _load_line(history: History, path: Path, kind: str, values: dict[str, Any]) 
                 hint="read it with the version of rmqkit that wrote it",
             )
     if kind == "send":
-        values["outcome"] = Outcome[values["outcome"]]
+        name = values["outcome"]
+        if not isinstance(name, str):
+            raise ValueError(f"'outcome' cannot have the value {reprlib.repr(name)}")
+        values["outcome"] = Outcome[name]
     if kind == "part":
         _load_part(history, path.parent, **read_arguments(_load_part, values))
     elif kind in _CALLS:

@@ -192,7 +192,7 @@ def test_missing_rows_are_noticed(whole: History, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ('{"type": "part", "table": "sends"}', "missing 2 required"),
+        ('{"type": "part", "table": "sends"}', "'file' is missing"),
         ('{"type": "part", "table": "sents", "file": "x", "rows": 1}', "names an invalid part"),
         ('{"type": "part", "table": "sends", "file": "../x", "rows": 1}', "names an invalid part"),
         ("garbage", "line 2 is not a valid history line"),

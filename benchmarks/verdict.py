@@ -41,13 +41,13 @@ FROM sent, (SELECT unnest(['n0', 'n1', 'n2']) AS replica) ORDER BY replica, queu
 """
 RECEIVES = """
 SELECT 'TopicTest_group/' || queue % 2 AS consumer, id_stem, id_number, topic, queue, "offset",
-  max(end_ns) OVER (PARTITION BY queue ORDER BY "offset") + 1000000 AS at_ns
+  max(end_ns) OVER (PARTITION BY queue ORDER BY "offset") + 1000000 AS at_ns, 0::BIGINT AS retries, false AS failed
 FROM sent ORDER BY at_ns, "offset"
 """
 OFFSETS = """
 SELECT 'TopicTest_group' AS consumer_group, 'TopicTest' AS topic, queue,
   max(max("offset")) OVER (PARTITION BY queue ORDER BY second) + 1 AS "offset",
-  second * 1000000000 AS start_ns, second * 1000000000 + 1000000 AS end_ns, false AS deliberate
+  second * 1000000000 AS start_ns, second * 1000000000 + 1000000 AS end_ns, false AS deliberate, '' AS broker_group
 FROM (SELECT *, end_ns // 1000000000 AS second FROM sent) GROUP BY queue, second ORDER BY second
 """
 TABLES = {"sends": "FROM sent", "reads": READS, "receives": RECEIVES, "offsets": OFFSETS}

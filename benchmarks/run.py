@@ -25,7 +25,7 @@ def overhead_s(version: str) -> float:
     argv += ["--faults", "duplicate-send,busy,flush-timeout", "--", sys.executable, str(PROGRAM), "--idempotent"]
     with tempfile.TemporaryDirectory() as folder:
         done = subprocess.run(argv, cwd=folder, capture_output=True, text=True, check=True)
-    began = map(float, re.findall(r"([0-9.]+) s\] running the command under", done.stderr))
+    began = map(float, re.findall(r"([0-9.]+) s\] running .* under", done.stderr))
     own = [trial["attempts"][0]["duration_s"] for trial in json.loads(done.stdout)["trials"][1:-1]]
     return mean(end - start - own_s for (start, end), own_s in zip(pairwise(began), own, strict=True))
 

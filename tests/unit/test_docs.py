@@ -31,7 +31,12 @@ README, README_ZH = ROOT / "README.md", ROOT / "README.zh-CN.md"
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
 
 # Options of other tools that the documents mention without their command, mapped to the tool.
-FOREIGN_OPTIONS = {"--wait": "docker compose up", "--strict-markers": "pytest", "--lf": "pytest"}
+FOREIGN_OPTIONS = {
+    "--wait": "docker compose up",
+    "--strict-markers": "pytest",
+    "--lf": "pytest",
+    "--log-cli-level": "pytest",
+}
 # Hosts that a document may link to. Anything else is a registry, a mirror or a mistake.
 LINKED_HOSTS = {"github.com", "keepachangelog.com", "rocketmq.apache.org", "semver.org"}
 REGISTRY = re.compile(

@@ -51,7 +51,7 @@ def test_only_fast_timing_shortens_intervals_and_the_user_has_the_last_word() ->
 def test_the_schedule_of_a_control_run_can_be_saved() -> None:
     control = Schedule((), seed=7, quiet_s=20)
     assert Schedule.parse(control.to_json()) == control
-    with pytest.raises(UsageError, match="not a number of seconds"):
+    with pytest.raises(UsageError, match=r"quiet_s='long' .* should be a valid number"):
         Schedule.parse('{"steps": [], "quiet_s": "long"}')
 
 

@@ -80,7 +80,8 @@ def plan(text: str) -> DeploymentPlan:
 
 
 def objects(text: str) -> list[Object]:
-    return [document for file in kubernetes_files(plan(text)).values() for document in yaml.safe_load_all(file)]
+    files = kubernetes_files(plan(text)).values()
+    return [document for file in files for document in yaml.load_all(file, yaml.CSafeLoader)]
 
 
 def of_kind(found: list[Object], kind: str) -> dict[str, Object]:

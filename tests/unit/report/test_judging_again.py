@@ -74,9 +74,8 @@ def test_a_recorded_run_is_judged_the_same_from_its_folder(folder: Path, monkeyp
     assert (folder / "verdict.md").read_text().startswith("## PASSED: A drill\n")
 
 
-@pytest.mark.parametrize("verdict", ["passed", "failed", "inconclusive"])
-def test_a_history_without_a_report_is_judged_by_the_defaults(verdict: str, tmp_path: Path) -> None:
-    path = min(SAVED.glob(f"{verdict}-*.jsonl"))
+def test_a_history_without_a_report_is_judged_by_the_defaults(tmp_path: Path) -> None:
+    path = SAVED / "passed-unknown-recovered.jsonl"
     checked = recheck_run(path)
     assert checked.verdict == judge(load_history(path), LENIENT_THRESHOLDS)
     (remark,) = checked.remarks

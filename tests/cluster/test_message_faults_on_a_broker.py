@@ -82,15 +82,30 @@ def is_acknowledged_late(shop: Shop) -> bool:
 
 
 def offsets_of_two_deliveries(shop: Shop) -> list[int]:
-    shop.store(b"order")
     with shop.consumer() as consumer:
+        shop.sandbox.wait_consuming()
+        shop.store(b"order")
         return [message.queue_offset for message in receive(consumer, b"order", times=2)]
+
+
+def offsets_after_losing_the_queues(shop: Shop) -> list[int]:
+    """The consumer may give its queue up before the first delivery is polled, so only the second is certain."""
+    with shop.consumer() as consumer:
+        shop.store(b"order")
+
+        def has_no_queue() -> bool | Pending:
+            consumer.poll(0.05)
+            consumer.commit()
+            return not consumer.assignment or Pending("it has queues")
+
+        wait_until(has_no_queue, label="the consumer has lost its queues", timeout_s=20)
+        return [message.queue_offset for message in receive(consumer, b"order")]
 
 
 def refusal_of_send_back(shop: Shop) -> int:
     shop.store(b"order")
     with shop.consumer() as consumer:
-        (message,) = receive(consumer, b"order")
+        (message,) = consumer.poll(20)
         with pytest.raises(RemoteError) as refused:
             consumer.send_back(message)
     return refused.value.code
@@ -121,7 +136,7 @@ def checked_back(shop: Shop) -> list[bytes]:
 EFFECTS: dict[str, tuple[Callable[[Shop], object], object]] = {
     "redeliver": (offsets_of_two_deliveries, [0, 0]),
     "deliver-concurrently": (offsets_of_two_deliveries, [0, 0]),
-    "rebalance": (offsets_of_two_deliveries, [0, 0]),
+    "rebalance": (offsets_after_losing_the_queues, [0]),
     "refuse-send-back": (refusal_of_send_back, ResponseCode.SERVICE_NOT_AVAILABLE),
     "no-offset": (join_after_backlog, [b"later"]),
     "duplicate-send": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=1)),

@@ -90,7 +90,8 @@ def offsets_of_two_deliveries(shop: Shop) -> list[int]:
 
 def offsets_after_losing_the_queues(shop: Shop) -> list[int]:
     """The consumer may give its queue up before the first delivery is polled, so only the second is certain."""
-    with shop.consumer() as consumer:
+    shop.store(b"skipped")  # the built-in client distrusts the offset 0, and looks it up with another request
+    with shop.consumer(LAST) as consumer:
         shop.store(b"order")
 
         def has_no_queue() -> bool | Pending:
@@ -136,7 +137,7 @@ def checked_back(shop: Shop) -> list[bytes]:
 EFFECTS: dict[str, tuple[Callable[[Shop], object], object]] = {
     "redeliver": (offsets_of_two_deliveries, [0, 0]),
     "deliver-concurrently": (offsets_of_two_deliveries, [0, 0]),
-    "rebalance": (offsets_after_losing_the_queues, [0]),
+    "rebalance": (offsets_after_losing_the_queues, [1]),
     "refuse-send-back": (refusal_of_send_back, ResponseCode.SERVICE_NOT_AVAILABLE),
     "no-offset": (join_after_backlog, [b"later"]),
     "duplicate-send": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=1)),

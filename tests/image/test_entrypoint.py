@@ -220,7 +220,7 @@ def test_no_layer_contains_build_secrets(git_image: str) -> None:
     ],
 )
 def test_only_a_loopback_cluster_listens_on_loopback(git_image: str, addresses: str, expected: str) -> None:
-    options = ("--network", "none", "-e", f"RMQ_CLUSTER_ADDRESSES={addresses}")
+    options = ("-e", f"RMQ_CLUSTER_ADDRESSES={addresses}")
     container = docker("run", "-d", *options, git_image, "namesrv").stdout.strip()
     try:
         wait_until(lambda: health(container)[0] == 0, timeout_s=90, what="the NameServer listens")

@@ -77,7 +77,7 @@ def test_killing_the_leader_of_an_attached_cluster_is_refused(fault: Any) -> Non
             ReadOnlyClusterError, match="attached by NameServer address only, so it is read-only"
         ) as caught:
             fault(cluster).__enter__()
-        assert "rmqkit up" in caught.value.hint
+        assert "rmqkit up" in str(caught.value)
 
 
 @pytest.mark.parametrize("act", ["kill", "terminate", "start_process", "pause", "unpause", "state", "logs"])

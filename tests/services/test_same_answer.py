@@ -96,5 +96,6 @@ def test_all_means_the_same_faults_for_run_and_pytest() -> None:
         return [re.sub(r" \d+ passed", " passed", line) for line in lines]
 
     of_pytest = answer_of_pytest(CORRECT, "all", "--rmq-mode=dledger")
-    assert of_pytest[0] == "PASSED: your tests pass under 12 faults"
+    assert of_pytest[0] == "PASSED: your tests pass under 11 faults"
+    assert "rebalance 0 no hit" in of_pytest  # the program ends before its queues come back
     assert without_hits(answer_of_run(CORRECT, "all")) == without_hits(of_pytest)

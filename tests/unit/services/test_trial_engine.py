@@ -12,6 +12,7 @@ from rmqkit.errors import BrokerExitedError, FaultError
 from rmqkit.faults import DuplicateSend, Kill
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import ClientEvent, History
+from rmqkit.history.history import EventKind
 from rmqkit.services.results import Attempt, Trial, TrialResults, combine
 from rmqkit.services.trials import (
     LeftOutError,
@@ -88,7 +89,9 @@ def test_the_sends_of_a_test_carry_only_faults_that_reach_a_consumer() -> None:
 def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_size: int, nth: int) -> None:
     history = History()
     for number in range(100):
-        history.add_client_event(ClientEvent(number // batch_size, "send", topic="orders", queue=0, offset=number))
+        history.add_client_event(
+            ClientEvent(number // batch_size, EventKind.SEND, topic="orders", queue=0, offset=number)
+        )
     baseline = Trial("none", [Observation(history).attempt()])
     assert plan_fault(FaultChoice.parse("kill"), baseline) == PlannedFault(Kill(), nth, 10)
     assert plan_fault(FaultChoice.parse("kill:nth=2:hold_s=3"), baseline) == PlannedFault(Kill(), 2, 3)

@@ -17,6 +17,7 @@ from rmqkit.cli import main
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, NameServerKill
 from rmqkit.history import ClientEvent
+from rmqkit.history.history import EventKind
 from rmqkit.report.trials import render_markdown, render_page, row
 from rmqkit.runs.options import NamespaceFaultOptions, declared_options
 from rmqkit.services.accepted import read_accepted
@@ -90,7 +91,7 @@ def test_an_invalid_accepted_failure_is_refused(tmp_path: Path, line: str) -> No
 
 
 def test_results_survive_json() -> None:
-    trace = Trace("id", "orders", "key", "body", (ClientEvent(1, "send"),))
+    trace = Trace("id", "orders", "key", "body", (ClientEvent(1, EventKind.SEND),))
     bugs = BugMatches([BugMatch("id", "title", "why", "workaround", "link")], [], [])
     attempt = replace(VIOLATION, failed_tests={"T.a": "twice"}, tail=["end"], traces=[trace], known_bugs=bugs)
     results = results_of(Trial("busy", [attempt], {"T.b"}), left_out={"kill": "why"}, accepted={"busy": {"T.b"}})

@@ -1290,7 +1290,8 @@ RULES = (
           SELECT target, at_ns + took_ns AS cut_ns, (
             SELECT max(end_ns) FROM sends LEFT JOIN brokers USING (address)
             WHERE outcome = 'ACKNOWLEDGED' AND end_ns <= at_ns + took_ns
-              AND coalesce(list_contains(broker_groups, group_key(broker_group)::VARCHAR), true)) AS last_ns
+              AND (NOT several_groups() OR coalesce(list_contains(broker_groups, broker_group::VARCHAR), true))
+          ) AS last_ns
           FROM fault_events WHERE kind = 'power-cut' AND step = 'injected'),
         lost AS (
           SELECT message, acked_ns FROM messages

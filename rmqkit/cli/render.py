@@ -28,7 +28,7 @@ def render(
 ) -> int:
     """Each host gets a Compose file, a .env file, a script for its stores, and one broker.conf per broker."""
     if target not in ("hosts", "kubernetes"):
-        raise UsageError(f"--for {target} is unknown", hint="give one of hosts, kubernetes")
+        raise UsageError(f"--for {target} is unknown", hint="use hosts or kubernetes")
     plan = read_deployment(spec)
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)

@@ -262,7 +262,7 @@ def _recorded_locations_of(
     raise NotFoundError(
         f"cluster {name} of this run is no longer running",
         hint="repeat the run: drill, chaos and a failing test look for lost messages before they take their cluster "
-        "down. If you have copies of the stores, rmqkit.artifacts.store.read_store reads them",
+        "down. If you have copies of the stores, rmqkit.read_store reads them",
     ) from error
 
 
@@ -284,7 +284,7 @@ def _check_same_cluster(cluster: Cluster, saved: SavedRun | None, topic: str | N
         raise UsageError(
             f"the run used cluster {recorded_name}, not {cluster.name}",
             hint=f"name it with --cluster {recorded_name}. If the cluster is gone, use copies of its stores: "
-            "rmqkit.artifacts.store.read_store reads them",
+            "rmqkit.read_store reads them",
         )
     topics = set(saved.history.sent_to() if saved else ()) | ({topic} if topic else set())
     if not topics:

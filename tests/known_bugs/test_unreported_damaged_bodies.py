@@ -54,9 +54,9 @@ def flip_a_bit(cluster: Cluster, *, target: str) -> BugFinding:
     send_acked(cluster, topic, history, body=BODY)
     cluster.wait_caught_up()
     with raw_fault(cluster, Damage(target, topic=topic)), java_consumer(cluster, topic) as consumer:
-        history.add_fault_event("damage", "injected", target)
+        history.add_fault_event("damage", "injected", target=target)
         received = consumer.drain(timeout_s=60)
-        history.add_fault_event("damage", "undone", target)
+        history.add_fault_event("damage", "undone", target=target)
         verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False), on=[cluster.leader()])
     wrong = [message.body for message in received if message.body != BODY]
     finding = finding_from(

@@ -17,12 +17,13 @@ from firewall import dropped
 from held_back import read_when_due, wait_copied_by_followers, wait_successor
 from known_bug import BugFinding, BugStatus, Check
 
+from rmqkit.client.message import TIMER_DELAY
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.load.workloads import TIMER_DELAY, Timer
+from rmqkit.load.workloads import Timer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -37,7 +37,7 @@ class Load:
     def note(self, kind: str, step: str, target: str) -> None:
         """Record a phase of a fault: injected, undone or caught-up."""
         for load in self.groups:
-            load.history.add_fault_event(kind, step, target)
+            load.history.add_fault_event(kind, step, target=target)
 
     @contextmanager
     def restarting(self) -> Iterator[None]:

@@ -80,6 +80,10 @@ class UsageError(RmqkitError):
     exit_code = 2
 
 
+class FieldError(UsageError):
+    """A field of a fault, a schedule or a saved file is missing, unknown or of the wrong type."""
+
+
 class SpecError(UsageError):
     """A cluster specification is invalid. ``field`` is the name of the invalid field, if it is a single one."""
 

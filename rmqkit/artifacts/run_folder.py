@@ -20,11 +20,11 @@ from rmqkit import __version__
 from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
-from rmqkit.errors import MachineError, RmqkitError, UsageError, printable
+from rmqkit.errors import FieldError, MachineError, RmqkitError, UsageError, printable
+from rmqkit.fields import read_fields
 from rmqkit.history import History, load_history, save_history
 from rmqkit.resources import refuse_links, replacing
 from rmqkit.spec.security import hide_secrets
-from rmqkit.validation import read_arguments
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _GAPS_SHOWN = 10
@@ -399,11 +399,11 @@ def _read_manifest(path: Path) -> dict[str, Any]:
     data = read_json(path)
     check_format(data, FORMAT, where=str(path))
     try:
-        values = read_arguments(_Manifest, data)
+        values = read_fields(_Manifest, data, owner="the run")
         if values["thresholds"] is not None:
             values["thresholds"] = _parse_thresholds(values["thresholds"])
-    except ValueError as error:
-        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error}", hint=_COPY_HINT) from error
+    except FieldError as error:
+        raise UsageError(f"{path} is damaged or was not written by rmqkit: {error.what}", hint=_COPY_HINT) from error
     del values["format"]
     values["recorded"] = values.pop("verdict")
     return values
@@ -411,8 +411,8 @@ def _read_manifest(path: Path) -> dict[str, Any]:
 
 def _parse_thresholds(saved: Mapping[str, Any]) -> Thresholds:
     """Check the type and range of each value, because thresholds become part of SQL queries."""
-    values = read_arguments(Thresholds, saved)
+    values = read_fields(Thresholds, saved, owner="the thresholds")
     for name, value in values.items():
         if not 0 <= value <= 10**9:
-            raise ValueError(f"{name!r} cannot have the value {value}")
+            raise FieldError(f"{name}={value} of the thresholds is out of range")
     return Thresholds(**values)

@@ -17,7 +17,7 @@ from rmqkit.errors import UsageError
 from rmqkit.faults import disk_clock, message, network, pods, process, upgrade
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
-from rmqkit.faults.fields import changed_fields, model_of, read_fields
+from rmqkit.fields import changed_fields, model_of, read_fields
 
 FaultClass = TypeVar("FaultClass", bound=type[Fault])
 
@@ -139,7 +139,7 @@ class FaultChoice:
         timing_keys = () if issubclass(kind, message.MessageFault) else ("nth", "hold_s")
 
         timing_texts = {key: value for key, value in texts.items() if key in timing_keys}
-        timing = read_fields(cls, timing_texts, owner=owner, from_text=True)
+        timing = read_fields(cls, timing_texts, owner=owner, exclude=("name", "kind", "values"), from_text=True)
         if not all(0 < value < 10**6 for value in timing.values()):
             what = f"{text}: nth and hold_s must be positive, and less than 1000000"
             raise UsageError(what, hint="for example kill:hold_s=5")

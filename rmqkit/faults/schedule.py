@@ -16,9 +16,9 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
 from rmqkit.faults import disk_clock, message, upgrade
 from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
-from rmqkit.faults.fields import changed_fields, defaults_of, read_fields
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults, parse_kind
+from rmqkit.fields import changed_fields, defaults_of, read_fields
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
@@ -236,7 +236,7 @@ class Schedule:
             raise UsageError(f"{where} uses format {data['format']!r}; this release reads format {FORMAT}")
         options = {name: value for name, value in data.items() if name not in ("format", "steps")}
         steps = (_parse_step(step, f"{where}, step {number}") for number, step in enumerate(data["steps"], 1))
-        return cls(tuple(steps), **read_fields(cls, options, owner=where))
+        return cls(tuple(steps), **read_fields(cls, options, owner=where, exclude=("steps",)))
 
 
 def read_schedule(path: Path) -> Schedule:
@@ -338,6 +338,6 @@ def _parse_step(data: Any, where: str) -> Step:
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
         fault = create_fault(parse_kind(data["fault"], in_schedule=True), **values)
-        return Step(fault, **read_fields(Step, options, owner="a step"))
+        return Step(fault, **read_fields(Step, options, owner="a step", exclude=("fault",)))
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error

@@ -23,7 +23,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Any
 
-from rmqkit.errors import MachineError, UsageError
+from rmqkit.errors import FieldError, MachineError, UsageError, error_summary
 from rmqkit.history.history import (
     FORMAT,
     ClientEvent,
@@ -231,8 +231,10 @@ def _read_lines(history: History, path: Path, *, incomplete_ok: bool = False) ->
                     _check_end(record, line, count=count)
                 else:
                     _load_line(history, path, kind, record)
-            except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-                reason = f"{error.args[0]!r} is unknown or missing" if isinstance(error, KeyError) else str(error)
+            except (FieldError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+                reason = error_summary(error)
+                if isinstance(error, KeyError):
+                    reason = f"{error.args[0]!r} is unknown or missing"
                 raise UsageError(
                     f"{path} line {count + 1} is not a valid history line: {reason}",
                     details=[line.decode(errors="replace").rstrip()[:120]],
@@ -293,7 +295,7 @@ _CALLS: Mapping[str, Callable[..., None]] = {
 
 
 def _load_line(history: History, path: Path, kind: str, values: dict[str, Any]) -> None:
-    from rmqkit.validation import read_arguments  # noqa: PLC0415 - pydantic takes 0.1 s, and most commands read no history
+    from rmqkit.fields import read_fields  # noqa: PLC0415 - pydantic takes 0.1 s, and most commands read no history
 
     if kind == "run":
         number = values.pop("format")
@@ -308,10 +310,10 @@ def _load_line(history: History, path: Path, kind: str, values: dict[str, Any]) 
             raise ValueError(f"'outcome' cannot have the value {reprlib.repr(name)}")
         values["outcome"] = Outcome[name]
     if kind == "part":
-        _load_part(history, path.parent, **read_arguments(_load_part, values))
+        _load_part(history, path.parent, **read_fields(_load_part, values, owner="the line"))
     elif kind in _CALLS:
         function = _CALLS[kind]
-        function(history, **read_arguments(function, values))
+        function(history, **read_fields(function, values, owner="the line"))
     else:
         record_type, add = _RECORDS[kind]
-        add(history, record_type(**read_arguments(record_type, values)))
+        add(history, record_type(**read_fields(record_type, values, owner="the line")))

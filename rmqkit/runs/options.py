@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Container, Iterable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
 
 from rmqkit.errors import UsageError
@@ -81,11 +81,6 @@ def declared_options(kind: type) -> dict[str, tuple[Any, Option]]:
     """Return the type and the :class:`Option` of each field of a dataclass that has one, by name."""
     hints = {name: get_args(hint) for name, hint in get_type_hints(kind, include_extras=True).items()}
     return {name: (hint[0], hint[1]) for name, hint in hints.items() if hint and isinstance(hint[-1], Option)}
-
-
-def changed_options(plan: Any) -> dict[str, Any]:
-    """Return the fields of a dataclass that differ from their defaults. Only those belong in a command line."""
-    return {item.name: getattr(plan, item.name) for item in fields(plan) if getattr(plan, item.name) != item.default}
 
 
 def option_name(field: str) -> str:

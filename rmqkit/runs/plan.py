@@ -17,6 +17,7 @@ from rmqkit.errors import FaultError, UsageError
 from rmqkit.faults import DuplicateSendNewId, Fault, Kill, MessageFault, NoOffset, NoRoute, Schedule
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.faults.schedule import random_schedule, split_supported
+from rmqkit.fields import changed_fields, read_fields
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
@@ -26,13 +27,11 @@ from rmqkit.runs.options import (
     MAX_OUTAGE,
     Option,
     broker_keys,
-    changed_options,
     check_duration,
     declared_options,
 )
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
-from rmqkit.validation import read_arguments
 
 logger = logging.getLogger(__name__)
 
@@ -110,15 +109,11 @@ class RunPlan:
         if not isinstance(saved, Mapping):
             raise UsageError("the options are not a JSON object")
         values = {name: value for name, value in saved.items() if name not in declared_options(RandomFaults)}
-        try:
-            arguments = read_arguments(cls, values)
-        except ValueError as error:
-            raise UsageError(f"the option {error}") from error
-        return cls(**arguments)
+        return cls(**read_fields(cls, values, owner="the plan"))
 
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""
-        return changed_options(self)
+        return changed_fields(self)
 
     def settings(self) -> Settings:
         """Return the settings of the environment, overridden by this plan. Raises UsageError for an invalid one."""

@@ -21,8 +21,9 @@ from rmqkit.checks import traces
 from rmqkit.errors import UsageError
 from rmqkit.faults import Fault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
+from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
-from rmqkit.runs.options import Option, changed_options, check_duration, command_line
+from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_failures, read_accepted
 from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
@@ -83,7 +84,7 @@ def shown_command(argv: Sequence[str]) -> str:
 def repeat_command(argv: Sequence[str], plan: TrialPlan, sandbox_plan: SandboxPlan, *, fault: str) -> str:
     """Return the command line that repeats one trial."""
     one_trial = replace(plan, faults=None if fault == NO_FAULT else fault, accept=False)
-    options = changed_options(sandbox_plan.complete()) | changed_options(one_trial)
+    options = changed_fields(sandbox_plan.complete()) | changed_fields(one_trial)
     return f"{command_line('run', **options)} -- {shown_command(argv)}"
 
 

@@ -18,6 +18,7 @@ from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
 from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
 from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice
+from rmqkit.fields import changed_fields
 from rmqkit.history import History
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
@@ -26,7 +27,6 @@ from rmqkit.runs.options import (
     NamespaceFaultOptions,
     Option,
     broker_keys,
-    changed_options,
     reject_cluster_options,
 )
 from rmqkit.settings import Settings
@@ -225,7 +225,7 @@ class SandboxPlan(NamespaceFaultOptions):
     def __post_init__(self) -> None:
         NamespaceFaultOptions.__post_init__(self)
         if self.namespace:
-            reject_cluster_options(SandboxPlan, changed_options(self), "--namespace names a running cluster")
+            reject_cluster_options(SandboxPlan, changed_fields(self), "--namespace names a running cluster")
         broker_keys(self.config)
         for topic in self.topic:
             parse_topic(topic)
@@ -243,7 +243,7 @@ class SandboxPlan(NamespaceFaultOptions):
 
     def settings(self, fault: Fault | None = None) -> Settings:
         """Return the settings of the environment, overridden by this plan. Faults of brokers get a DLedger group."""
-        options = {name: value for name, value in changed_options(self).items() if hasattr(Settings, name)}
+        options = {name: value for name, value in changed_fields(self).items() if hasattr(Settings, name)}
         defaults = {
             "version": PROXY_VERSION if Settings.read(environ=os.environ, options=options).proxy else VERSION,
             "mode": "single" if fault is None or isinstance(fault, MessageFault | NameServerFault) else "dledger",

@@ -24,13 +24,13 @@ from rmqkit.faults import (
     Step,
     create_fault,
 )
-from rmqkit.faults.fields import changed_fields
 from rmqkit.faults.registry import UnderTest, all_faults, parse_faults, registered_faults
 from rmqkit.faults.schedule import (
     STEP_KEYS,
     random_schedule,
     split_supported,
 )
+from rmqkit.fields import changed_fields
 from rmqkit.spec.spec import ClusterSpec
 
 EVERY = list(all_faults(UnderTest.CLUSTER).values())

@@ -222,7 +222,7 @@ def test_every_field_is_checked_for_its_type(whole: History, tmp_path: Path, wro
                 continue
             changed = [other | {name: wrong} if other is record else other for other in records]
             path.write_text("".join(f"{json.dumps(line)}\n" for line in changed))
-            with pytest.raises(UsageError, match=f"line {number} is not a valid history line: '{name}' cannot have"):
+            with pytest.raises(UsageError, match=f"line {number} is not a valid history line: {name}="):
                 load_history(path)
 
 

@@ -219,7 +219,7 @@ def test_a_truncated_history_is_refused(tmp_path: Path) -> None:
         ('{"type": "read", "replica": "n0"}', "'message_id' is missing"),
         (
             '{"type": "read", "replica": "n", "message_id": "m", "topic": "T", "queue": 0, "offset": 0, "x": 1}',
-            "'x' is unknown",
+            "has no field 'x'",
         ),
         ('{"type": "receive", "consumer": "g"}', "' is missing"),
         ('{"type": "offset", "consumer_group": "g"}', "' is missing"),

@@ -187,8 +187,8 @@ def test_an_invalid_manifest_is_refused(copied: Path, text: str, expected: str) 
     ("name", "value", "expected"),
     [
         ("thresholds", {"min_sleep": 1}, "min_sleep"),
-        ("environment", 7, "'environment' cannot have the value 7"),
-        ("command", None, "'command' cannot have the value None"),
+        ("environment", 7, "environment=7 of the run should be"),
+        ("command", None, "command=None of the run should be"),
     ],
 )
 def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value: Any, expected: str) -> None:

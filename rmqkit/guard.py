@@ -2,7 +2,8 @@
 
 ``GuardedProcess`` in ``processes.py`` starts it with two pipes. It answers on one with the command's process id. Each
 byte on the other is a signal number: the first goes to the command's process group, and the second ends the grace
-period. The end of that pipe means that rmqkit was killed. To start quickly, it imports nothing of rmqkit.
+period. The end of that pipe means that rmqkit was killed. A second answer reports a clean-up that failed.
+To start quickly, it imports nothing of rmqkit.
 """
 
 from __future__ import annotations
@@ -119,9 +120,21 @@ def _watch(tree: ProcessTree, requests: int, *, owner: int, grace_s: float) -> N
         tree.reap()
 
 
-def _answer(pipe: int, **answer: int | None) -> None:
+def _answer(pipe: int, **answer: int | str | None) -> None:
     with suppress(BrokenPipeError):  # the owner has exited, which _watch notices
         os.write(pipe, json.dumps(answer).encode() + b"\n")
+
+
+def _clean_up(argv: list[str], answers: int) -> None:
+    """Run the clean-up command, and tell the owner if it fails."""
+    try:
+        done = subprocess.run(argv, capture_output=True, errors="replace", timeout=_CLEANUP_TIMEOUT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        _answer(answers, cleanup_error=str(error))
+        return
+    if done.returncode:
+        reason = done.stderr.strip()[-500:]  # it must fit into the pipe, which is read after this process has exited
+        _answer(answers, cleanup_error=f"exit code {done.returncode}: {reason}")
 
 
 def main(options_json: str, *argv: str) -> int:
@@ -143,7 +156,7 @@ def main(options_json: str, *argv: str) -> int:
     finally:
         tree.kill()
     if options["cleanup"]:
-        subprocess.run(options["cleanup"], capture_output=True, timeout=_CLEANUP_TIMEOUT_S, check=False)
+        _clean_up(options["cleanup"], options["answers"])
     code = tree.command.returncode
     return 128 - code if code < 0 else code
 

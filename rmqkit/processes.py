@@ -5,20 +5,24 @@ from __future__ import annotations
 import errno
 import importlib.util
 import json
+import logging
 import os
+import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from rmqkit.resources import Closing
 from rmqkit.signals import signals_deferred
 
 GUARD: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("guard.py")))
 """The options make Python ignore the environment, which is meant for the guarded command."""
+
+logger = logging.getLogger(__name__)
 
 
 def psutil_folder() -> str:
@@ -28,12 +32,21 @@ def psutil_folder() -> str:
     return str(Path(str(spec.origin)).parent.parent)
 
 
+def _report_failed_cleanup(answers: IO[bytes], cleanup: Sequence[str]) -> None:
+    os.set_blocking(answers.fileno(), False)  # the guard has exited, but a fork may keep the pipe open
+    for line in answers:
+        error = json.loads(line).get("cleanup_error")
+        if error:
+            logger.warning("the clean-up failed (%s); run it again: %s", error, shlex.join(cleanup))
+
+
 class GuardedProcess(Closing):
     """A running command. Everything that it starts ends when it exits, when it is closed, or when this process ends.
 
     With ``grace_s``, its process group first gets SIGTERM, and this many seconds to exit. The command ``cleanup`` runs
     last. ``options`` are the streams, ``env`` and ``cwd`` of :class:`subprocess.Popen`. The command has a session of
-    its own, so Ctrl-C does not reach it. Raises OSError if it cannot be started.
+    its own, so Ctrl-C does not reach it. Raises OSError if it cannot be started. If ``cleanup`` fails, ``close``
+    logs a warning.
     """
 
     def __init__(
@@ -68,6 +81,7 @@ class GuardedProcess(Closing):
                     start_new_session=True,
                     **options,
                 )
+                undo.callback(_report_failed_cleanup, answers, cleanup)
                 undo.enter_context(self._guard)
                 undo.callback(self.end)
             answer = json.loads(answers.readline() or "{}")

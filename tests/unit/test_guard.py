@@ -94,3 +94,21 @@ def test_a_missing_program_is_named_and_leaves_no_descriptor_open() -> None:
     with pytest.raises(FileNotFoundError, match="no-such-program"):
         GuardedProcess(["no-such-program"], stdout=subprocess.PIPE)
     assert psutil.Process().num_fds() <= before
+
+
+@pytest.mark.parametrize(
+    ("cleanup", "reason"),
+    [
+        (["sh", "-c", "echo no engine >&2; exit 1"], "exit code 1: no engine"),
+        (["/nonexistent"], "No such file"),
+        (["sleep", "60"], "timed out"),
+    ],
+)
+def test_a_failed_cleanup_is_reported_and_keeps_the_exit_code(
+    cleanup: list[str], reason: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    impatient = "import sys, rmqkit.guard as guard; guard._CLEANUP_TIMEOUT_S = 2; sys.exit(guard.main(*sys.argv[1:]))"
+    monkeypatch.setattr(processes, "GUARD", (sys.executable, "-c", impatient))
+    with GuardedProcess(["sh", "-c", "exit 7"], cleanup=cleanup) as process:
+        assert process.wait(30) == 7
+    assert reason in caplog.text

@@ -93,6 +93,10 @@ class DockerCommand:
 
         ``environment`` replaces the engine's default one. Raises EngineError if there is no ``docker`` command or it
         takes too long.
+
+        It does not use ``GuardedProcess``, which would start a Python for each short command, and kill the shared ssh
+        connections (ControlPersist) that a command opens. So if rmqkit gets SIGKILL, a running command continues, and
+        Compose may still create containers.
         """
         try:
             # In a new session, ssh has no terminal and fails instead of asking for a password.

@@ -23,7 +23,7 @@ from rmqkit.cli.status_table import show_processes, show_status, table_rows, vie
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine, fetch_and_examine
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, with_uncopied_topics
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, quorum_objections
 from rmqkit.cluster.security import security_for, verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
@@ -52,7 +52,7 @@ def status(
     engine: Engines = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="refresh every second until Ctrl-C")] = False,
     wait: Annotated[
-        bool, typer.Option("--wait", help="wait until the cluster is whole, so that a host may stop")
+        bool, typer.Option("--wait", help="wait until the cluster is whole; with SPEC, fail unless any host may stop")
     ] = False,
     timeout: Timeout = None,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
@@ -136,7 +136,7 @@ def _cluster_status(
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
         deadline = Deadline.after(wait_s)
-        result = poll_until_whole(lambda: fetch_and_examine(pool, fetch), deadline)
+        result = poll_until_whole(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
         proxy_error = _proxy_error(grpc_endpoint, deadline)
         consumption = fetch_consumption(pool, nameservers, consumer_groups, result)
         build = pending_build.result() if pending_build else ""
@@ -165,12 +165,22 @@ def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
         logger.error("%s", error)
 
 
-def _warn_of_essential_hosts(spec: ClusterSpec) -> None:
-    """Warn if a host cannot stop without an outage, even when the cluster is whole."""
+def _check_hosts_may_stop(spec: ClusterSpec) -> int:
+    """Report the hosts that a whole cluster cannot do without, and return the exit code."""
+    objections = []
     for group in spec.groups:
         for host, replicas in Counter(peer.host for peer in group.peers).items():
-            if replicas * 2 >= len(group.peers):
-                logger.warning("warning: %s has no majority of its replicas while %s is stopped", group.name, host)
+            reasons = quorum_objections(group.name, len(group.peers), stopping=replicas)
+            objections += [f"host {host}: {reason}" for reason in reasons]
+    if not objections:
+        return EXIT_OK
+    error = NotReadyError(
+        "the cluster is whole, but a rolling change is not safe",
+        details=objections,
+        hint="clients can use the cluster; to change it, plan an outage, and check it without --wait",
+    )
+    logger.error("%s", error)
+    return EXIT_FAILED
 
 
 def _proxy_error(endpoint: str, deadline: Deadline) -> str:
@@ -198,17 +208,12 @@ def _deployment_status(
     found = [] if wait_s else processes.fetch_processes(plan, engine.parse_engines(engines))
     nameservers = [server.address for server in plan.spec.nameservers]
     with ChannelPool(security=security) as pool:
-
-        def fetch() -> ClusterStatus:
-            status = fetch_and_examine(pool, partial(fetch_status, pool, from_spec(plan.spec), nameservers))
-            return with_uncopied_topics(pool, status) if wait_s else status
-
-        result = poll_until_whole(fetch, Deadline.after(wait_s))
+        fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
+        result = poll_until_whole(pool, fetch, Deadline.after(wait_s)) if wait_s else fetch_and_examine(pool, fetch)
     healthy = result.healthy and all(process.healthy for process in found)
     not_checked = [*result.not_checked, QUEUES_NOT_CHECKED]
     if wait_s:
         not_checked.append(HOSTS_NOT_CHECKED)
-        _warn_of_essential_hosts(plan.spec)
     elif healthy:
         verify_access_control(plan.spec, security, timeout_s=settings.timeout_s)
     result = replace(result, not_checked=tuple(not_checked))
@@ -219,6 +224,8 @@ def _deployment_status(
             show_processes(found)
         show_status(result, wide=wide)
     _report_timeout(result, wait_s)
+    if wait_s and healthy:
+        return _check_hosts_may_stop(plan.spec)
     return EXIT_OK if healthy else EXIT_FAILED
 
 

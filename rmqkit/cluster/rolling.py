@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -10,6 +11,7 @@ from typing import Final
 
 from rmqkit.client.broker import BrokerClient, Capabilities
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.problems import fetch_and_examine
 from rmqkit.cluster.status import BrokerProblem, ClusterStatus, GroupStatus
 from rmqkit.errors import ClusterError, RemoteError, TransportError, WaitTimeoutError, plural
 from rmqkit.replication import Replication
@@ -19,30 +21,38 @@ from rmqkit.waiting import Deadline
 
 POLL_INTERVAL_S: Final = 1.0
 """The answers take processor time from the brokers that are starting."""
+_AUTOMATIC_TOPIC: Final = re.compile(
+    r"(rmq_sys_|RMQ_SYS_|%RETRY%).*|.*_REPLY_TOPIC|SCHEDULE_TOPIC_XXXX|TBW102|BenchmarkTest|OFFSET_MOVED_EVENT"
+)
+"""Each broker creates these itself (TopicConfigManager), so they may differ for good between versions or settings."""
 
 logger = logging.getLogger(__name__)
 
 
 def poll_until_whole(
-    fetch: Callable[[], ClusterStatus], deadline: Deadline, *, alive: Callable[[], None] = lambda: None
+    pool: Requester, fetch: Callable[[], ClusterStatus], deadline: Deadline, *, alive: Callable[[], None] = lambda: None
 ) -> ClusterStatus:
-    """Wait until the next host may stop, and return the last status. It is not ``healthy`` if the time ran out.
+    """Wait until the cluster is whole, and return the last status. It is not ``healthy`` if the time ran out.
 
-    Every broker must follow its leader, have caught up, and be registered at every NameServer. Every controller must
-    have joined the others. ``fetch`` must find replicas that are behind, as ``fetch_and_compare`` does. ``alive`` may
-    raise an error to end the wait.
+    Every broker must follow its leader, have its messages and topics, and be registered at every NameServer. Every
+    controller must have joined the others, and nothing may refuse clients. ``fetch`` must include the metrics.
+    ``alive`` may raise an error to end the wait.
     """
+
+    def check() -> ClusterStatus:
+        return _with_uncopied_topics(pool, fetch_and_examine(pool, fetch))
+
     while not deadline.passed:
         alive()
         with suppress(ClusterError):  # no NameServer answers yet, or no broker has registered
-            status = fetch()
+            status = check()
             if status.healthy or deadline.passed:
                 return status
         time.sleep(min(POLL_INTERVAL_S, deadline.left_s))
-    return fetch()
+    return check()
 
 
-def with_uncopied_topics(pool: Requester, status: ClusterStatus) -> ClusterStatus:
+def _with_uncopied_topics(pool: Requester, status: ClusterStatus) -> ClusterStatus:
     """Add a problem to a healthy status for each follower that lacks topics of its leader.
 
     Topics are not in the log. Followers copy them every 10 s (SlaveSynchronize), and a failover before that loses them.
@@ -68,7 +78,7 @@ def _uncopied_topics(pool: Requester, group: GroupStatus) -> Iterator[BrokerProb
             yield problem(view.peer, f"{view.peer.id} did not list its topics: {error.what}")
             return
     for peer, names in topics.items():
-        missing = topics[group.leader] - names
+        missing = [name for name in topics[group.leader] - names if not _AUTOMATIC_TOPIC.fullmatch(name)]
         if missing:
             yield problem(peer, f"{peer.id} lacks {plural(len(missing), 'topic')}, such as {min(missing)}")
 
@@ -82,9 +92,11 @@ def describe_obstacles(status: ClusterStatus) -> list[str]:
     return lines
 
 
-def quorum_objections(group: str, size: int) -> list[str]:
-    """Object to a group that cannot serve while one of its brokers is replaced."""
-    return [f"{group} has {plural(size, 'replica')}: stopping one would lose the quorum"] if size < 3 else []
+def quorum_objections(group: str, size: int, *, stopping: int = 1) -> list[str]:
+    """Object if a group of ``size`` replicas has no majority while ``stopping`` of them are down."""
+    if stopping * 2 < size:
+        return []
+    return [f"{group} has {plural(size, 'replica')}: stopping {stopping} would lose the quorum"]
 
 
 def batch_push_objections(versions: Sequence[str], configs: Mapping[str, Mapping[str, str]]) -> list[str]:

@@ -316,6 +316,8 @@ def test_a_small_sync_state_set(status: Status, in_sync: int, expected: dict[str
 
 def test_wait_outlasts_a_start(status: Status, monkeypatch: pytest.MonkeyPatch) -> None:
     group = master_and_slave()
+    for peer in (N0, N1):
+        answer(group, peer.address, RequestCode.GET_ALL_TOPIC_CONFIG, {"topicConfigTable": {}})
     group.silent = {"namesrv", "n0", "n1"}
     starts = iter(("namesrv", "n0", "n1"))
     clock = SimpleNamespace(sleep=lambda _: group.silent.remove(next(starts)))

@@ -9,9 +9,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from scripted_group import N2, PEERS, ScriptedGroup
+import yaml
+from scripted_group import N0, N2, NAMESRV, PEER_SET, PEERS, ScriptedGroup
 
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.status import fetch_status
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
@@ -51,10 +53,33 @@ def status(group: ScriptedGroup, run_rmqkit: Run, tmp_path: Path, monkeypatch: p
     return partial(run_rmqkit, "status", tmp_path / "cluster.yaml")
 
 
-def test_a_whole_cluster_passes_without_its_engines_and_an_essential_host_is_named(status: Run) -> None:
+def test_a_whole_cluster_fails_if_a_host_cannot_stop(status: Run) -> None:
     code, _, err = status("--wait", "--timeout=0.01")
-    assert code == 0, err
-    assert "RaftNode00 has no majority of its replicas while 127.0.0.1 is stopped" in err
+    assert code == 1
+    assert "host 127.0.0.1: RaftNode00 has 3 replicas: stopping 3 would lose the quorum" in err
+
+
+@pytest.mark.parametrize(("hosts", "expected"), [(2, 1), (3, 0)])
+def test_a_rolling_change_needs_three_hosts_but_no_engines(
+    status: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hosts: int, expected: int
+) -> None:
+    spec = yaml.safe_load(SPEC)
+    spec["hosts"] = [{"name": f"h{n}", "address": f"192.0.2.{n + 1}", "cores": 4, "memory": "8g"} for n in range(hosts)]
+    (tmp_path / "cluster.yaml").write_text(yaml.safe_dump(spec), encoding="utf-8")
+    monkeypatch.setattr("rmqkit.cli.status.fetch_status", lambda pool, *_: fetch_status(pool, PEER_SET, [NAMESRV]))
+    code, _, err = status("--wait", "--timeout=0.01")
+    assert code == expected, err
+
+
+@pytest.mark.usefixtures("status")
+@pytest.mark.parametrize(("topic", "expected"), [("bills", 1), ("rmq_sys_wheel_timer", 0), ("Raft_REPLY_TOPIC", 0)])
+def test_without_a_file_it_waits_for_topics_except_those_of_a_newer_version(
+    group: ScriptedGroup, run_rmqkit: Run, monkeypatch: pytest.MonkeyPatch, topic: str, expected: int
+) -> None:
+    monkeypatch.setattr("rmqkit.cli.status.discover", lambda *_: PEER_SET)
+    serve_topics(group, N0, "orders", topic)
+    code, _, err = run_rmqkit("status", "--namesrv", NAMESRV, "--wait", "--timeout=0.01")
+    assert code == expected, err
 
 
 @pytest.mark.parametrize(

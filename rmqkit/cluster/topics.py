@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from rmqkit.client.broker import MESSAGE_TYPES, BrokerClient
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
-from rmqkit.client.nameserver import Routes
+from rmqkit.client.nameserver import NameServerClient, Routes
 from rmqkit.client.request import CREATE_GROUP_HINT
 from rmqkit.errors import NoLeaderError, NotFoundError, RmqkitError, TransportError, UsageError, plural
 from rmqkit.protocol.bodies import QueueRange, TopicConfig
@@ -49,8 +49,8 @@ def create_topic(
     TYPE is the message type that gRPC clients may send; brokers before 5.0 ignore it. A new topic gets 8 queues by
     default. An existing topic is replaced only if ``queues`` is given, or if ``force`` allows another type.
 
-    Returns when every NameServer has the route, and every follower that answers has a copy. With ``wait=False`` it does
-    not wait for the followers, so a failover can lose the topic. During an election, it waits for the next leader.
+    Returns when every NameServer and follower that answers has the topic. With ``wait=False`` it does not wait for the
+    followers, so a failover can lose the topic. During an election, it waits for the next leader.
 
     Without ``force``, raises UsageError and changes nothing if the topic has another type, or if fewer queues would
     hide unread messages. Raises WaitTimeoutError after the cluster's timeout.
@@ -73,7 +73,8 @@ def create_topic(
         _check_nothing_hidden(leaders, existing, name=name, queues=queues)
     for leader in leaders.values():
         leader.create_topic(name, queues=queues, message_type=message_type)
-    _wait_routed(cluster, name, groups)
+    nameservers = [cluster.nameserver(index) for index in range(len(cluster.nameservers))]
+    wait_routed(nameservers, name, groups, timeout_s=cluster.timeout_s)
     if wait:
         for each in groups:
             wait_topic_everywhere(cluster, name, group=each, skip_silent=True)
@@ -110,19 +111,29 @@ def _check_nothing_hidden(
         )
 
 
-def _wait_routed(cluster: Cluster, name: str, groups: Collection[str]) -> None:
+def wait_routed(
+    nameservers: Sequence[NameServerClient], name: str, groups: Collection[str], *, timeout_s: float
+) -> None:
+    """Wait until every NameServer that answers, and at least one, routes a topic to ``groups``."""
+
     def routed() -> bool | Pending:
-        for index, address in enumerate(cluster.nameservers):
+        errors = []
+        for nameserver in nameservers:
             try:
-                route = cluster.nameserver(index).topic_route(name)
+                route = nameserver.topic_route(name)
             except NotFoundError:
-                return Pending(f"NameServer {address} has no route for the topic")
+                return Pending(f"NameServer {nameserver.address} has no route for the topic")
+            except TransportError as error:
+                errors.append(error.what)
+                continue
             routed_to = {queue.broker_name for queue in route.queues}
             if not routed_to.issuperset(groups):
-                return Pending(f"NameServer {address} routes only to {', '.join(sorted(routed_to))}")
+                return Pending(f"NameServer {nameserver.address} routes only to {', '.join(sorted(routed_to))}")
+        if errors and len(errors) == len(nameservers):
+            return Pending(f"no NameServer answers: {'; '.join(errors)}")
         return True
 
-    wait_until(routed, label=f"topic {name} has a route", timeout_s=cluster.timeout_s, interval_s=0.02)
+    wait_until(routed, label=f"topic {name} has a route", timeout_s=timeout_s, interval_s=0.02)
 
 
 def wait_leaders(cluster: Cluster, groups: Iterable[str]) -> list[Peer]:

@@ -17,7 +17,6 @@ from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
 from rmqkit.protocol.bodies import ClusterInfo
 from rmqkit.transport.connect import parse_address
 from rmqkit.transport.pool import ChannelPool, Requester
-from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +59,9 @@ def prepare_load(pool: ChannelPool, nameservers: Sequence[str], *, topic: str, p
         owners = {name for name, master in masters.items() if topic in master.topic_configs()}
         if not owners:
             _create_as_brokers_would(pool, nameservers, masters, topic)
-        queues = _wait_routed(pool, nameservers, topic, owners or set(masters))
+        clients = [NameServerClient(pool, address) for address in nameservers]
+        topics.wait_routed(clients, topic, owners or set(masters), timeout_s=ROUTE_TIMEOUT_S)
+        queues = _queues(pool, nameservers, topic)
     return sum(queues.values())
 
 
@@ -100,17 +101,6 @@ def _create_as_brokers_would(
         for name, config in configs.items():
             queues = int(config.get("defaultTopicQueueNums", _STOCK_QUEUES))
             topics.create_topic(cluster, topic, queues=queues, group=name, wait=False)
-
-
-def _wait_routed(pool: Requester, nameservers: Sequence[str], topic: str, masters: set[str]) -> dict[str, int]:
-    def probe() -> dict[str, int] | Pending:
-        for address in nameservers:
-            queues = _queues(pool, [address], topic)
-            if not masters.issubset(queues):
-                return Pending(f"NameServer {address} routes to {', '.join(sorted(queues)) or 'nothing'}")
-        return _queues(pool, nameservers, topic)
-
-    return wait_until(probe, label=f"topic {topic} has a route", timeout_s=ROUTE_TIMEOUT_S, interval_s=0.02)
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from scripted_pool import Handler
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_created_consumer_group, delete_topic
-from rmqkit.errors import NoLeaderError, UsageError, WaitTimeoutError
+from rmqkit.errors import ConnectFailedError, NoLeaderError, UsageError, WaitTimeoutError
 from rmqkit.protocol.bodies import QueueRange, TopicConfig
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -52,6 +52,19 @@ def test_an_existing_topic_keeps_its_queues_and_must_be_routed_to_the_group(clus
     with pytest.raises(WaitTimeoutError, match=f"NameServer {NAMESRV} routes only to Other"):
         create_topic(cluster, "orders", wait=False)
     cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, routes[1])
+    assert create_topic(cluster, "orders", wait=False) == 16
+
+
+def test_one_nameserver_that_answers_is_enough(cluster: Any) -> None:
+    cluster.nameservers = ("127.0.0.1:1", NAMESRV)
+    cluster.pool.on(N0.address, RequestCode.GET_ALL_TOPIC_CONFIG, answer(topicConfigTable={"orders": QUEUES}))
+    for address in cluster.nameservers:
+        refuse = Mock(side_effect=ConnectFailedError("refused", address=address, request_sent=False))
+        cluster.pool.on(address, RequestCode.GET_ROUTEINTO_BY_TOPIC, refuse)
+    with pytest.raises(WaitTimeoutError, match="no NameServer answers"):
+        create_topic(cluster, "orders", wait=False)
+    route = answer(brokerDatas=[], queueDatas=[{"brokerName": GROUP, **QUEUES}])
+    cluster.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC, route)
     assert create_topic(cluster, "orders", wait=False) == 16
 
 

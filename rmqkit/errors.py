@@ -279,6 +279,11 @@ def check_platform() -> None:
         )
 
 
+def cannot_here(action: object, reason: str) -> str:
+    """Return the message for an action or a fault that has an ``unsupported_reason``."""
+    return f"cannot {action} here: {reason}"
+
+
 def error_summary(error: BaseException) -> str:
     """Return the first line of an error, without details and hint. An error without a message is named by its type."""
     return (str(error) or repr(error)).splitlines()[0]

@@ -114,8 +114,12 @@ class Verdict:
         return f"{unchecked} of {messages} could not be checked, because of retention"
 
     def __str__(self) -> str:
-        lines = [f"verdict: {self.status}" + (f" ({self.caveat})" if self.caveat else "")]
-        lines += [f"  {line}" for line in self.workload_lines[: len(self.workloads)]]
+        heading = f"verdict: {self.status}" + (f" ({self.caveat})" if self.caveat else "")
+        return "\n".join([printable(marked_breaks(heading)), *self.detail_lines()])
+
+    def detail_lines(self) -> list[str]:
+        """Return the indented lines below the status: workloads, findings and periods without an acknowledgement."""
+        lines = [f"  {line}" for line in self.workload_lines[: len(self.workloads)]]
         for mark, findings in (("✗", self.violations), ("?", self.doubts), ("·", self.notes)):
             for finding in findings:
                 lines.append(f"  {mark} {finding.text}")
@@ -125,7 +129,7 @@ class Verdict:
         lines += [f"  · {gap}" for gap in self.ack_gaps[:_MAX_SHOWN]]
         if len(self.ack_gaps) > _MAX_SHOWN:
             lines.append(f"  · and {plural(len(self.ack_gaps) - _MAX_SHOWN, 'more period')} without an acknowledgement")
-        return printable("\n".join(map(marked_breaks, lines)))
+        return [printable(marked_breaks(line)) for line in lines]
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain values, as in ``verdict.json``."""

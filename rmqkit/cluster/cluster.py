@@ -32,6 +32,7 @@ from rmqkit.errors import (
     ReadOnlyClusterError,
     UsageError,
     WaitTimeoutError,
+    cannot_here,
     installed_paths,
 )
 from rmqkit.replication.dledger import RaftClient
@@ -309,7 +310,7 @@ class Cluster:
         Raises NotSupportedError with the :meth:`unsupported_reason`.
         """
         if reason := self.unsupported_reason(feature):
-            raise NotSupportedError(f"cannot {to} here: {reason}")
+            raise NotSupportedError(cannot_here(to, reason))
         assert isinstance(self.backend, feature.role)
         return self.backend
 

@@ -20,7 +20,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
-from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError
+from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError, cannot_here
 from rmqkit.faults.fault import HOST, CountedRevert, Fault, Reaction, Revert, ensure_reverted
 from rmqkit.faults.message import MessageFault
 from rmqkit.faults.process import Kill, Stop
@@ -393,7 +393,7 @@ def _check_injectable(
     if reason := fault.unsupported_reason(cluster):
         if not cluster.services:
             cluster.require_control()
-        raise FaultError(f"cannot {fault} here: {reason}")
+        raise FaultError(cannot_here(fault, reason))
     reason = cluster.peer_set.replication.no_election_reason
     if failover and reason:
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"

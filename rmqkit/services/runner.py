@@ -164,7 +164,6 @@ class CommandRunner:
         return replace(
             observation.attempt(),
             failed_tests=failed_tests,
-            test_sends=sandbox.test_sends,
             folder=folder.name,
             exit_code=command.exit_code,
             timed_out=command.timed_out,

@@ -17,7 +17,7 @@ from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_top
 from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
 from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
 from rmqkit.faults.process import NameServerFault
-from rmqkit.faults.registry import FaultChoice
+from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
 from rmqkit.history import History
 from rmqkit.interceptor.server import Interceptor
@@ -113,10 +113,7 @@ class Sandbox:
         :func:`~rmqkit.faults.inject` describes the ``options`` and the errors.
         """
         if isinstance(fault, str):
-            choice = FaultChoice.parse(fault)
-            if choice.nth or choice.hold_s:
-                raise UsageError(f"{fault}: the fault lasts as long as the block", hint="leave out nth and hold_s")
-            fault = choice.create()
+            fault = parse_block_fault(fault)
         return inject(self.cluster, fault, interceptor=self.interceptor, history=self.history, **options)
 
     def send(self, topic: str, body: bytes, **fields: Any) -> Acknowledged:
@@ -149,6 +146,14 @@ class Sandbox:
             yield
         finally:
             self.intercepts_test_sends = False
+
+
+def parse_block_fault(text: str, /, **fields: object) -> Fault:
+    """Read a fault that lasts for a block, such as ``busy:times=5``. ``fields`` take precedence. Raises UsageError."""
+    choice = FaultChoice.parse(text)
+    if choice.nth or choice.hold_s:
+        raise UsageError(f"{text}: the fault lasts as long as the block", hint="leave out nth and hold_s")
+    return create_fault(choice.kind, **{**choice.values, **fields})
 
 
 @contextmanager

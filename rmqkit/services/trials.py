@@ -15,7 +15,7 @@ from typing import Final
 
 from rmqkit.checks import judge_clients, traffic_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, RmqkitError, error_summary, installed_paths
+from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary, installed_paths
 from rmqkit.faults import DuplicateSend, Fault, MessageFault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import EventKind, History
@@ -131,6 +131,7 @@ class Observation:
     history: History
     mode: str = ""
     hits: int | None = None
+    test_sends: int = 0
 
     def attempt(self) -> Attempt:
         """Judge the clients. The caller adds the outcome of the tests."""
@@ -143,6 +144,7 @@ class Observation:
             hits=self.hits,
             traffic=traffic_of(self.history),
             send_requests=len(requests),
+            test_sends=self.test_sends,
             mode=self.mode,
         )
 
@@ -157,6 +159,7 @@ def under_fault(sandbox: Sandbox, planned: PlannedFault | None) -> Iterator[Obse
     cluster = sandbox.cluster
     mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
     observation = Observation(sandbox.history, mode)
+    earlier_sends = _count_test_sends(sandbox)
     with ExitStack() as stack:
         if planned is not None:
             _check_possible(planned, cluster)
@@ -166,7 +169,13 @@ def under_fault(sandbox: Sandbox, planned: PlannedFault | None) -> Iterator[Obse
             injecting = _cluster_fault if is_cluster_fault(kind) else _message_fault
             stack.enter_context(injecting(sandbox, planned, observation))
         yield observation
+    observation.test_sends = _count_test_sends(sandbox) - earlier_sends
     cluster.check_alive()
+
+
+def _count_test_sends(sandbox: Sandbox) -> int:
+    """Count the calls of ``Sandbox.send``, and the sends that the fixtures' producers have recorded."""
+    return sandbox.test_sends + sum(1 for _ in sandbox.history.sends())
 
 
 def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
@@ -176,7 +185,7 @@ def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
     if reason and planned.is_optional:
         raise LeftOutError(reason)
     if reason:
-        raise FaultError(f"cannot {planned.fault} here: {reason}")
+        raise FaultError(cannot_here(planned.fault, reason))
 
 
 @contextmanager
@@ -215,6 +224,8 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
                 yield
             except BaseException:
                 breaking.add_done_callback(_warn_of_error)  # it must not replace a Ctrl-C
+                if send_arrived.is_set() and not breaking.done():
+                    logger.warning("waiting until the fault %s has finished and is reverted", fault.kind)
                 raise
         finally:
             tests_ended.set()

@@ -314,3 +314,18 @@ def test_the_example_passes_under_every_fault_that_hits_it(run: Run) -> None:
 )
 def test_each_mistake_of_the_example_is_found(run: Run, mistake: str, test: str, finding: str) -> None:
     assert re.search(finding, run(BILLING, "-k", test, code=1, MISTAKE=mistake), re.DOTALL)
+
+
+SKIPS_UNDER_FAULT = """
+import pytest
+
+def test_sends(rmq_sandbox, rmq_fault, rmq_topic, rmq_make_producer):
+    if rmq_fault and rmq_fault.kind == "busy":
+        pytest.skip("the broker is busy")
+    rmq_make_producer(intercepted=True).send_acked(rmq_topic, b"tea")
+"""
+
+
+def test_a_skip_under_a_fault_is_inconclusive(run: Run) -> None:
+    output = run(SKIPS_UNDER_FAULT, "--rmq-faults=duplicate-send,busy", code=1)
+    assert re.search(r"INCONCLUSIVE: under busy, test_sends\S+ was skipped", output)

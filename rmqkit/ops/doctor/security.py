@@ -145,7 +145,7 @@ def acl_file_problems(file: Setting) -> Iterator[Occurrence]:
     try:
         AclFile.parse(file.value, where="plain_acl.yml")
     except SpecError as error:
-        yield file.where, error.what.removeprefix("plain_acl.yml: ")
+        yield file.where, error.what
 
 
 def _acl_files(snapshot: ConfigSnapshot) -> list[tuple[ProcessConfig, str, AclFile]]:

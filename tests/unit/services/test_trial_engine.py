@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
+from contextlib import nullcontext
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -100,7 +102,8 @@ def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_si
 @pytest.mark.parametrize(("is_optional", "error"), [(True, LeftOutError), (False, FaultError)])
 def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool, error: type[Exception]) -> None:
     planned = PlannedFault(Mock(unsupported_reason=lambda _cluster: "read-only"), is_optional=is_optional)
-    with pytest.raises(FaultError, match="read-only") as raised, under_fault(Mock(), planned):
+    sandbox = Mock(history=History(), test_sends=0)
+    with pytest.raises(FaultError, match="read-only") as raised, under_fault(sandbox, planned):
         pass
     assert raised.type is error
 
@@ -120,3 +123,21 @@ def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool,
 def test_separate_tests_get_one_verdict(first: list[Attempt], second: list[Attempt], status: str, hits: int) -> None:
     suite = combine([run("busy", SILENT), run("busy", BASELINE, *first), run("busy", BASELINE, *second)])
     assert (suite.status, suite.trials[1].hits, suite.left_out) == (status, hits, {})
+
+
+def test_an_attempt_counts_only_its_own_test_sends() -> None:
+    sandbox = Mock(history=History(), test_sends=5)
+    with under_fault(sandbox, None) as observation:
+        sandbox.test_sends += 2
+    assert observation.attempt().test_sends == 2
+
+
+def test_an_interrupted_attempt_names_the_fault_that_it_waits_for(caplog: pytest.LogCaptureFixture) -> None:
+    send_arrived = threading.Event()
+    send_arrived.set()
+    sandbox = MagicMock(history=History(), test_sends=0)
+    sandbox.interceptor.holding_send.return_value = nullcontext(send_arrived)
+    fault = Mock(kind="rolling-restart", unsupported_reason=lambda _: "", min_duration_s=lambda _: 0)
+    with pytest.raises(KeyboardInterrupt), under_fault(sandbox, PlannedFault(fault)):
+        raise KeyboardInterrupt
+    assert "waiting until the fault rolling-restart has finished" in caplog.text

@@ -307,7 +307,7 @@ def _load_line(history: History, path: Path, kind: str, values: dict[str, Any]) 
     if kind == "send":
         name = values["outcome"]
         if not isinstance(name, str):
-            raise ValueError(f"'outcome' cannot have the value {reprlib.repr(name)}")
+            raise FieldError(f"outcome={reprlib.repr(name)} of the line should be a valid string")
         values["outcome"] = Outcome[name]
     if kind == "part":
         _load_part(history, path.parent, **read_fields(_load_part, values, owner="the line"))

@@ -227,7 +227,7 @@ def test_rules_are_removed_when_rmqkit_is_killed(healthy_cluster: Cluster) -> No
 
 @pytest.mark.one_version
 def test_the_next_command_reverts_a_fault_whose_run_was_killed(
-    healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]
+    healthy_cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     before = guards_of(healthy_cluster)
     command = [sys.executable, "-c", KILLED, healthy_cluster.name, "300"]
@@ -235,7 +235,7 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
     assert rules_of(healthy_cluster)
     with attach_own_cluster(healthy_cluster.name, Settings(timeout_s=60)):
         assert rules_of(healthy_cluster) == []
-    assert "reverted a fault that a killed run had left: cut off n0 " in capsys.readouterr().err
+    assert "reverted a fault that a killed run had left: cut off n0 " in caplog.text
     assert guards_of(healthy_cluster) <= before, "its sidecar is gone"
 
 

@@ -53,4 +53,4 @@ def test_random_faults_of_a_single_broker_lose_nothing(rmq_version: str, capsys:
     out, err = capsys.readouterr()
     assert code == 0, f"{out}\n{err}"
     assert "PASSED: none of the" in out
-    assert "isolate is left out" in err
+    assert "partition is left out" in err

@@ -13,7 +13,15 @@ from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
 from rmqkit.client.request import CREATE_GROUP_HINT
-from rmqkit.errors import NoLeaderError, NotFoundError, RmqkitError, TransportError, UsageError, plural
+from rmqkit.errors import (
+    NoLeaderError,
+    NotFoundError,
+    RequestTimeoutError,
+    RmqkitError,
+    TransportError,
+    UsageError,
+    plural,
+)
 from rmqkit.protocol.bodies import QueueRange, TopicConfig
 from rmqkit.waiting import Pending, wait_until
 
@@ -72,7 +80,13 @@ def create_topic(
     elif not force:
         _check_nothing_hidden(leaders, existing, name=name, queues=queues)
     for leader in leaders.values():
-        leader.create_topic(name, queues=queues, message_type=message_type)
+        # A broker that has just started can take longer than one request may. Asking again changes nothing.
+        wait_until(
+            partial(leader.create_topic, name, queues=queues, message_type=message_type),
+            label=f"the leader creates topic {name}",
+            timeout_s=cluster.timeout_s,
+            tolerate=(RequestTimeoutError,),
+        )
     nameservers = [cluster.nameserver(index) for index in range(len(cluster.nameservers))]
     wait_routed(nameservers, name, groups, timeout_s=cluster.timeout_s)
     if wait:

@@ -14,7 +14,7 @@ from scripted_pool import Handler
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_created_consumer_group, delete_topic
-from rmqkit.errors import ConnectFailedError, NoLeaderError, UsageError, WaitTimeoutError
+from rmqkit.errors import ConnectFailedError, NoLeaderError, RequestTimeoutError, UsageError, WaitTimeoutError
 from rmqkit.protocol.bodies import QueueRange, TopicConfig
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -42,6 +42,16 @@ def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leade
     )
     create_topic(cluster, "orders:fifo", wait=False)
     brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="FIFO")
+
+
+def test_a_leader_that_answers_too_late_is_asked_again() -> None:
+    broker = Mock(topic_configs=dict)
+    broker.create_topic.side_effect = [RequestTimeoutError("no answer", address="a:1", request_sent=True), None]
+    cluster = cluster_of(a=broker)
+    cluster.nameservers = []
+    cluster.timeout_s = 10
+    assert create_topic(cluster, "orders", wait=False) == 8
+    assert broker.create_topic.call_count == 2
 
 
 def test_an_existing_topic_keeps_its_queues_and_must_be_routed_to_the_group(cluster: Any) -> None:

@@ -87,5 +87,5 @@ def test_render_writes_the_files_and_says_how_to_use_them(
 def test_an_unknown_target_is_refused(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="--for nomad") as caught:
         render(tmp_path / "cluster.yaml", output=tmp_path / "out", target="nomad", force=False)
-    assert "hosts, kubernetes" in caught.value.hint
+    assert "hosts or kubernetes" in caught.value.hint
     assert not (tmp_path / "out").exists()

@@ -6,6 +6,7 @@ import json
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 from commands import VERSION, write_spec
@@ -14,6 +15,7 @@ from hosts import Host
 from loads import under_load
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.readiness import probe_write
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import NoLeaderError
 from rmqkit.fixtures.helpers import RmqProducer
@@ -141,14 +143,17 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
     doc_runner.copy_image()
     start, wait = commands("A host is dead")
 
-    def filled() -> bool | Pending:
+    def filled(number: int) -> bool | Pending:
+        with suppress(NoLeaderError):  # a leader fills an empty store only when somebody writes
+            probe_write(cluster.pool, cluster.leader(GROUP))
         (group,) = json.loads(doc_runner.run("rmqkit status cluster.yaml --json").out)["groups"]
-        _, first, survivor = (peer["committed_position"] for peer in group["peers"])
-        return True if group["leader"] and first == survivor else Pending(str(group))
+        positions = [peer["committed_position"] for peer in group["peers"]]
+        return True if group["leader"] and positions[number] == positions[2] else Pending(str(group))
 
     doc_runner.check_output(start)
-    wait_until(filled, label="the first empty host has the messages", timeout_s=180, interval_s=1)
+    wait_until(lambda: filled(1), label="the first empty host has the messages", timeout_s=180, interval_s=1)
     doc_runner.check_output(start.replace("rmq-b", "rmq-a"))
+    wait_until(lambda: filled(0), label="the second empty host has the messages", timeout_s=180, interval_s=1)
     doc_runner.check_output(wait)
     assert_healthy(doc_runner, cluster)
     assert stored(cluster, "two_lost") == 50

@@ -33,7 +33,7 @@ class Outcome(IntEnum):
 
 
 class Cause(StrEnum):
-    """What logic needs to know of the ``reason`` of a send or a reader, which is a text for people."""
+    """The cause of a failed send or read. Logic uses this, because ``reason`` is only for display."""
 
     OTHER = ""
     NO_MASTER = "no-master"
@@ -335,7 +335,7 @@ class Event:
     """One step of a fault, or of the failover that it caused.
 
     ``kind`` is the fault, for example "kill". ``step`` is a key of :data:`MEANING`, for example "elected". ``target``
-    tells people whom the event is about: peers, a NameServer, a driver, a client or a consumer group.
+    names the subject for display: peers, a NameServer, a driver, a client or a consumer group.
 
     Times come from the monotonic clock: the event happened at most ``within_ns`` before it was observed at ``at_ns``.
     ``took_ns`` is a duration: for "injected", how long the injection took from ``at_ns`` on; for the first

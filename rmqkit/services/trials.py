@@ -126,7 +126,7 @@ def _hits_test_sends(kind: type[Fault]) -> bool:
 
 @dataclass(slots=True)
 class Observation:
-    """What the sandbox saw of one execution of the tests. It is complete after the block of :func:`under_fault`."""
+    """The record of one execution of the tests. It is complete after the block of :func:`under_fault`."""
 
     history: History
     mode: str = ""

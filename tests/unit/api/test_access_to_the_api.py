@@ -1,4 +1,4 @@
-"""Who can use the HTTP API. No request here reaches a broker, so the sandbox is a stub."""
+"""Access control of the HTTP API. No request here reaches a broker, so the sandbox is a stub."""
 
 from __future__ import annotations
 

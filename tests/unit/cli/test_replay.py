@@ -1,4 +1,4 @@
-"""What drill and chaos save is what replay and shrink read, and every option survives the round trip."""
+"""Replay and shrink read the runs that drill and chaos save, and every option survives the round trip."""
 
 from __future__ import annotations
 

@@ -97,7 +97,7 @@ class NotFoundError(UsageError):
 
 
 class NotSupportedError(UsageError):
-    """The brokers' version or the cluster's backend does not support the request."""
+    """The cluster does not support a request or a fault, for example because of its version, mode or backend."""
 
 
 class OtherSubscriptionError(UsageError):
@@ -259,15 +259,11 @@ class StoppedError(RmqkitError):
 
 
 class FaultError(RmqkitError):
-    """A fault could not be injected, had no effect, or could not be reverted."""
+    """A supported fault could not be injected, had no effect, or could not be reverted."""
 
 
 class ReplacementError(FaultError):
     """A process did not start, or did not rejoin its cluster, with another version."""
-
-
-class ImpossibleScheduleError(FaultError):
-    """The cluster does not support a step of a schedule, so the run did not begin."""
 
 
 def check_platform() -> None:
@@ -279,9 +275,9 @@ def check_platform() -> None:
         )
 
 
-def cannot_here(action: object, reason: str) -> str:
-    """Return the message for an action or a fault that has an ``unsupported_reason``."""
-    return f"cannot {action} here: {reason}"
+def cannot_here(action: object, reason: str) -> NotSupportedError:
+    """Return the error for an action or a fault that has an ``unsupported_reason``."""
+    return NotSupportedError(f"cannot {action} here: {reason}")
 
 
 def error_summary(error: BaseException) -> str:

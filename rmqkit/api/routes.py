@@ -20,12 +20,19 @@ from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import traces
 from rmqkit.cluster import topics
 from rmqkit.cluster.consumer_groups import Inspector
-from rmqkit.errors import FaultError, NotFoundError, RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Step, create_fault
 from rmqkit.faults.registry import fault_schemas, registered_faults
 from rmqkit.services.sandbox import WAIT_S
 
-_STATUS = {NotFoundError: 404, UsageError: 400, FaultError: 409, WaitTimeoutError: 504, RmqkitError: 500}
+_STATUS = {
+    NotFoundError: 404,
+    NotSupportedError: 409,
+    UsageError: 400,
+    FaultError: 409,
+    WaitTimeoutError: 504,
+    RmqkitError: 500,
+}
 
 
 # -- Bodies

@@ -28,7 +28,6 @@ from rmqkit.errors import (
     EngineError,
     NoLeaderError,
     NotFoundError,
-    NotSupportedError,
     ReadOnlyClusterError,
     UsageError,
     WaitTimeoutError,
@@ -310,7 +309,7 @@ class Cluster:
         Raises NotSupportedError with the :meth:`unsupported_reason`.
         """
         if reason := self.unsupported_reason(feature):
-            raise NotSupportedError(cannot_here(to, reason))
+            raise cannot_here(to, reason)
         assert isinstance(self.backend, feature.role)
         return self.backend
 

@@ -20,7 +20,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
-from rmqkit.errors import FaultError, NoLeaderError, RmqkitError, WaitTimeoutError, cannot_here
+from rmqkit.errors import FaultError, NoLeaderError, NotSupportedError, RmqkitError, WaitTimeoutError, cannot_here
 from rmqkit.faults.fault import HOST, CountedRevert, Fault, Reaction, Revert, ensure_reverted
 from rmqkit.faults.message import MessageFault
 from rmqkit.faults.process import Kill, Stop
@@ -339,9 +339,10 @@ def inject(
     limits the failover and the recovery separately. Without ``wait``, the next fault or ``Cluster.wait_recovered``
     waits for the recovery.
 
-    Raises ReadOnlyClusterError if rmqkit cannot act on the cluster; FaultError if the fault is not possible there, the
-    cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or no new leader serves;
-    NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the cluster does not recover.
+    Raises ReadOnlyClusterError if rmqkit cannot act on the cluster; NotSupportedError if the fault is not possible
+    there; FaultError if the cluster is not healthy, a group would lose its majority without ``allow_quorum_loss``, or
+    no new leader serves; NotFoundError for an unknown name; UsageError for invalid targets; NotReadyError if the
+    cluster does not recover.
     """
     history = history or History()
     if not history.peers:
@@ -393,11 +394,11 @@ def _check_injectable(
     if reason := fault.unsupported_reason(cluster):
         if not cluster.services:
             cluster.require_control()
-        raise FaultError(cannot_here(fault, reason))
+        raise cannot_here(fault, reason)
     reason = cluster.peer_set.replication.no_election_reason
     if failover and reason:
         hint = "test failovers with --mode dledger or controller (--rmq-mode)"
-        raise FaultError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
+        raise NotSupportedError(f"cannot {fault} and wait for the next leader: {reason}", hint=hint)
     leaders = [wait_healthy(cluster, group) for group in fault.groups(cluster)]
     targets = fault.targets(cluster)
     for peers in fault.out_of_service(targets):

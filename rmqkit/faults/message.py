@@ -11,7 +11,7 @@ from rmqkit.checks import Traffic
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import FaultError, UsageError, plural
+from rmqkit.errors import NotSupportedError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.addresses import RouteQuery
@@ -94,7 +94,7 @@ class MessageFault(Fault):
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:  # noqa: ARG002
         hint = "inject it into a sandbox: the fixture rmq_sandbox, or open_sandbox(cluster)"
-        raise FaultError(f"cannot {self}: there is no interceptor", hint=hint)
+        raise NotSupportedError(f"cannot {self}: there is no interceptor", hint=hint)
 
     def apply_in(self, interceptor: Interceptor) -> Revert:
         """Apply the fault to the clients of an interceptor."""

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, ImpossibleScheduleError, NotFoundError, UsageError
+from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.faults import disk_clock, message, upgrade
 from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
@@ -177,7 +177,7 @@ class Schedule:
         return any(isinstance(step.fault, message.MessageFault) for step in self.steps)
 
     def check(self, cluster: Cluster) -> None:
-        """Raise FaultError with every step that is not possible on this cluster, before any is injected.
+        """Raise NotSupportedError with every step that is not possible on this cluster, before any is injected.
 
         Raises NotFoundError for an unknown name. The cluster must be healthy, because its leaders are looked up.
         """
@@ -191,7 +191,7 @@ class Schedule:
             if reason:
                 problems.append(f"step {number}, {step.fault}: {reason}")
         if problems:
-            raise ImpossibleScheduleError(
+            raise NotSupportedError(
                 f"{len(problems)} of {len(self.steps)} steps of the schedule are not possible on this cluster",
                 details=problems,
                 hint="remove them; if losing the quorum is intended, set allow_quorum_loss in the step",

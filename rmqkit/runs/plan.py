@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Self
 from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
-from rmqkit.errors import FaultError, UsageError
+from rmqkit.errors import NotSupportedError, UsageError
 from rmqkit.faults import DuplicateSendNewId, Fault, Kill, MessageFault, NoOffset, NoRoute, Schedule
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.faults.schedule import random_schedule, split_supported
@@ -215,7 +215,7 @@ class RandomFaults:
         """Return a copy without the faults that the cluster does not support, and its schedule. The seed must be set.
 
         A seed's schedule depends on the faults, so only the copy gives the same schedule on every cluster. Raises
-        FaultError if no fault is left.
+        NotSupportedError if no fault is left.
         """
         assert self.seed is not None
         if not self.choices():
@@ -227,7 +227,7 @@ class RandomFaults:
             logger.warning(line)
         if not supported:
             what = "this cluster supports none of the chosen faults"
-            raise FaultError(what, details=left_out, hint="choose other faults with --faults")
+            raise NotSupportedError(what, details=left_out, hint="choose other faults with --faults")
         schedule = random_schedule(
             cluster, self.seed, duration_s=self.duration_s, faults=supported, group=group, scopes=self.scopes
         )

@@ -12,7 +12,7 @@ from pathlib import Path
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Finding, Verdict, VerdictStatus
-from rmqkit.errors import ImpossibleScheduleError, MachineError, RmqkitError, UsageError, marked_breaks, plural
+from rmqkit.errors import MachineError, NotSupportedError, RmqkitError, UsageError, marked_breaks, plural
 from rmqkit.faults import Schedule, Step
 from rmqkit.runs.options import command_line
 from rmqkit.runs.replay import read_replay_plan
@@ -67,8 +67,8 @@ def shrink_run(
 
     Each schedule is tried up to ``repeat`` times, each time on a new cluster. No run starts after ``max_runs`` runs or
     ``max_time_s`` seconds. The outcome of each run is logged. ``on_end`` is called with the result, even
-    after an error or Ctrl-C. Raises UsageError if the run passed or cannot be replayed, FaultError if a fault is not
-    possible here, and MachineError. If no run of the smallest schedule has a result, raises the last error.
+    after an error or Ctrl-C. Raises UsageError if the run passed or cannot be replayed, NotSupportedError if a fault
+    is not possible here, and MachineError. If no run of the smallest schedule has a result, raises the last error.
     ``trust`` is as for ``replay_run``.
     """
     if repeat < 1 or max_runs < 1:
@@ -93,7 +93,7 @@ def shrink_run(
                 raise  # the next run would end in the same way
             logger.info("%s: %s; trying it once more", name, error.what)
             return fails(candidate, again=True)
-        except ImpossibleScheduleError:
+        except NotSupportedError:
             raise
         except RmqkitError as error:
             logger.info("%s: not counted, because it has no verdict: %s", name, error.what)

@@ -153,8 +153,8 @@ class Observation:
 def under_fault(sandbox: Sandbox, planned: PlannedFault | None) -> Iterator[Observation]:
     """Let the tests in the block meet a fault, or none.
 
-    Raises FaultError if the fault is not possible in this sandbox, and LeftOutError if ``all`` had chosen it. Raises
-    BrokerExitedError at the end if a broker has crashed, because the tests are not to blame for that.
+    Raises NotSupportedError if the fault is not possible in this sandbox, and LeftOutError if ``all`` had chosen it.
+    Raises BrokerExitedError at the end if a broker has crashed, because the tests are not to blame for that.
     """
     cluster = sandbox.cluster
     mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
@@ -185,7 +185,7 @@ def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
     if reason and planned.is_optional:
         raise LeftOutError(reason)
     if reason:
-        raise FaultError(cannot_here(planned.fault, reason))
+        raise cannot_here(planned.fault, reason)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from rmqkit.client.broker import Capabilities
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import FaultError, NoLeaderError, NotFoundError
+from rmqkit.errors import FaultError, NoLeaderError, NotFoundError, NotSupportedError
 from rmqkit.faults import (
     CutClients,
     Fault,
@@ -153,7 +153,9 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
     if facts.has_old_dledger:
         version = ".".join(map(str, facts.version))
         with (
-            pytest.raises(FaultError, match=f"runs RocketMQ {version}, whose DLedger has no leadership transfer"),
+            pytest.raises(
+                NotSupportedError, match=f"runs RocketMQ {version}, whose DLedger has no leadership transfer"
+            ),
             inject(healthy_cluster, TransferLeadership()),
         ):
             pytest.fail("entered")

@@ -10,7 +10,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
-from rmqkit.errors import FaultError
+from rmqkit.errors import NotSupportedError
 from rmqkit.faults import Kill, inject, kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
@@ -39,7 +39,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_versi
             located = locate(cluster, [*sent, "never-sent"], topic="T")
             assert set(located.of(MessageState.PRESENT)) == sent, str(located)
             assert [view.log != () for view in located.places[0].views] == [True, True], "the store files were not read"
-            with pytest.raises(FaultError, match="no elections"), kill_leader(cluster):
+            with pytest.raises(NotSupportedError, match="no elections"), kill_leader(cluster):
                 pytest.fail("entered")
             with inject(cluster, Kill("leader"), allow_quorum_loss=True):
                 assert not cluster.state(master).running

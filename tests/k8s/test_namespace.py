@@ -21,7 +21,7 @@ import yaml
 
 from rmqkit import Cluster, RunPlan, VerdictStatus, attach_namespace, run_plan
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import FaultError, ReadOnlyClusterError
+from rmqkit.errors import FaultError, NotSupportedError, ReadOnlyClusterError
 from rmqkit.faults import (
     DeletePod,
     Drain,
@@ -357,6 +357,6 @@ def test_the_brokers_of_a_chart_get_the_faults_that_their_pods_allow(tmp_path: P
                 DeletePod(): "different address",
             }
             for fault, reason in refusals.items():
-                with pytest.raises(FaultError, match=reason), inject(cluster, fault):
+                with pytest.raises(NotSupportedError, match=reason), inject(cluster, fault):
                     pass
         assert_survives(user, Kill())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import rmqkit
-from rmqkit.errors import FaultError
+from rmqkit.errors import NotSupportedError
 from rmqkit.faults import Busy, DuplicateSend, inject
 
 pytestmark = pytest.mark.cluster
@@ -25,7 +25,7 @@ def test_all_traffic_passes_through_the_interceptor(options) -> None:
     bodies = [f"order-{number}".encode() for number in range(16)]
     with rmqkit.start_cluster(**options) as cluster:
         rmqkit.RmqAdmin(cluster).create_topic("orders")
-        with pytest.raises(FaultError, match="no interceptor"), inject(cluster, Busy()):
+        with pytest.raises(NotSupportedError, match="no interceptor"), inject(cluster, Busy()):
             pass
         with (
             rmqkit.open_sandbox(cluster) as sandbox,

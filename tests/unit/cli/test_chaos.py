@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from fake_runs import FakeRuns, raising
 
-from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK
-from rmqkit.errors import FaultError, NotReadyError
+from rmqkit.cli.output import EXIT_CLUSTER, EXIT_OK, EXIT_USAGE
+from rmqkit.errors import NotReadyError, NotSupportedError
 from rmqkit.faults import ClockSkew, DiskFull, Kill, Schedule, TransferLeadership
 
 Result = tuple[int, str, str]
@@ -87,7 +87,7 @@ def test_unsupported_faults_are_skipped_with_a_message(
     assert err.splitlines()[-2].endswith("--seed 1 --duration 60 --faults kill"), "the same faults on any cluster"
     assert {step.fault.kind for step in fake.done[0].schedule.steps} == {"kill"}
     code, _, err = run_chaos("--faults", "transfer")
-    assert code == EXIT_CLUSTER
+    assert code == EXIT_USAGE
     assert "supports none of the chosen faults" in err
     assert len(fake.done) == 1
 
@@ -104,7 +104,7 @@ def test_disk_full_is_skipped_when_the_run_sends_too_many_messages(
     assert "disk-full is left out: brokers delete old messages when a disk is full" in err
     assert {type(step.fault) for step in fake.done[1].schedule.steps} == {Kill}
     code, _, err = run_chaos("--faults", "disk-full", "--duration", "30m")
-    assert code == EXIT_CLUSTER
+    assert code == EXIT_USAGE
     assert "supports none of the chosen faults" in err
 
 
@@ -134,7 +134,7 @@ def test_every_failure_shows_the_repeat_command(fake: FakeRuns, run_chaos: Calla
 def test_a_run_that_sent_nothing_leaves_no_history(
     fake: FakeRuns, run_chaos: Callable[..., Result], tmp_path: Path
 ) -> None:
-    fake.verdict_of, fake.full_history = raising(FaultError("the schedule is impossible")), True
+    fake.verdict_of, fake.full_history = raising(NotSupportedError("the schedule is impossible")), True
     code, _, err = run_chaos("--history", tmp_path / "history")
-    assert (code, list(tmp_path.iterdir())) == (EXIT_CLUSTER, [])
+    assert (code, list(tmp_path.iterdir())) == (EXIT_USAGE, [])
     assert "history saved" not in err

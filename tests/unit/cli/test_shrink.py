@@ -14,7 +14,7 @@ from rmqkit import cli
 from rmqkit.artifacts import saving
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.cli.output import EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
-from rmqkit.errors import ImpossibleScheduleError, NotReadyError
+from rmqkit.errors import NotReadyError, NotSupportedError
 from rmqkit.faults import Kill, Pause, Restart, Schedule, Step
 from rmqkit.runs.shrink import Shrinker, Steps
 from rmqkit.runs.start import run_plan
@@ -123,10 +123,10 @@ def test_a_fault_that_is_not_possible_ends_the_search(
     fake: FakeRuns, failed: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def does(_run: FakeRun) -> str:
-        raise ImpossibleScheduleError("1 of 7 steps are not possible", details=["step 1, isolate: it needs root"])
+        raise NotSupportedError("1 of 7 steps are not possible", details=["step 1, isolate: it needs root"])
 
     fake.verdict_of = does
-    assert cli.main(["shrink", failed, "--repeat", "2"]) == ImpossibleScheduleError.exit_code
+    assert cli.main(["shrink", failed, "--repeat", "2"]) == NotSupportedError.exit_code
     out, err = capsys.readouterr()
     assert len(fake.done) == 1
     assert "it needs root" in err

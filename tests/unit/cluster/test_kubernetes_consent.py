@@ -61,7 +61,7 @@ def injected(cluster: Cluster, fault: Fault) -> AbstractContextManager[object]:
 
 def assert_refused(cluster: Cluster, reason: str, *faults: Fault) -> None:
     for fault in faults:
-        with pytest.raises(FaultError, match=f"cannot {fault} here: .*{reason}"), injected(cluster, fault):
+        with pytest.raises(NotSupportedError, match=f"cannot {fault} here: .*{reason}"), injected(cluster, fault):
             pass
 
 

@@ -13,7 +13,7 @@ from killed_peers import kill_peers
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
-from rmqkit.errors import FaultError, ReadOnlyClusterError, UsageError
+from rmqkit.errors import NotSupportedError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import kill_leader, stop_leader
 from rmqkit.replication.fixed_master import FixedMaster
 from rmqkit.spec.spec import ClusterSpec
@@ -43,7 +43,10 @@ def test_impossible_kills_are_refused_before_anything_happens(cluster: Cluster, 
     with pytest.raises(UsageError, match="the peers to kill belong to 2 groups"):
         kill_peers(cluster, [n0, replace(n1, group="RaftNode01")])
     cluster.peer_set = PeerSet(cluster.peers, FixedMaster())
-    with pytest.raises(FaultError, match="cannot kill the leader and wait for the next leader"), kill_leader(cluster):
+    with (
+        pytest.raises(NotSupportedError, match="cannot kill the leader and wait for the next leader"),
+        kill_leader(cluster),
+    ):
         pytest.fail("it was killed")
     assert engine.calls == []
 

@@ -14,7 +14,7 @@ from fake_engine import FakeEngine, fake_cluster
 from rmqkit import faults
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
-from rmqkit.errors import FaultError, NotFoundError, UsageError
+from rmqkit.errors import NotFoundError, NotSupportedError, UsageError
 from rmqkit.faults import (
     Kill,
     NameServerKill,
@@ -151,7 +151,7 @@ def test_errors_in_a_schedule_name_the_step(text: str, expected: str) -> None:
 def test_impossible_steps_are_reported_before_the_run() -> None:
     engine = FakeEngine()
     cluster = fake_cluster(engine=engine)
-    with pytest.raises(FaultError, match="1 of 2 steps") as caught:
+    with pytest.raises(NotSupportedError, match="1 of 2 steps") as caught:
         Schedule((Step(Kill()), Step(Pause("majority")))).check(cluster)
     assert caught.value.details[0].startswith("step 2, pause a majority: no majority without ")
     Schedule((Step(Kill()), Step(Pause("majority"), allow_quorum_loss=True))).check(cluster)
@@ -176,7 +176,7 @@ def test_impossible_steps_are_reported_before_the_run() -> None:
 )
 def test_steps_that_would_fail_later_are_reported_before_the_run(text: str, expected: str) -> None:
     schedule = Schedule.parse(f'{{"steps": [{{"fault": "kill"}}, {text}]}}')
-    with pytest.raises(FaultError, match="1 of 2 steps") as caught:
+    with pytest.raises(NotSupportedError, match="1 of 2 steps") as caught:
         schedule.check(fake_cluster())
     assert caught.value.details[0].startswith("step 2, ")
     assert expected in caught.value.details[0]

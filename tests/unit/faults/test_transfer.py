@@ -7,7 +7,7 @@ from fake_engine import FakeEngine, fake_cluster
 from scripted_group import N1
 from transferring import Transferring
 
-from rmqkit.errors import FaultError, UsageError
+from rmqkit.errors import FaultError, NotSupportedError, UsageError
 from rmqkit.faults import TransferLeadership, inject
 
 
@@ -62,7 +62,7 @@ def test_a_transfer_needs_exactly_one_target(target: str, text: str) -> None:
 @pytest.mark.parametrize("version", ["V4_5_1", "V4_7_1"])
 def test_brokers_without_leadership_transfer_are_reported_with_their_version(version: str) -> None:
     group = Transferring(version=version)
-    with pytest.raises(FaultError) as caught, inject(fake_cluster(group), TransferLeadership()):
+    with pytest.raises(NotSupportedError) as caught, inject(fake_cluster(group), TransferLeadership()):
         pytest.fail("entered")
     number = version[1:].replace("_", ".")
     assert f"n0 runs RocketMQ {number}, whose DLedger has no leadership transfer" in caught.value.what

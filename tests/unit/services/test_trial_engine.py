@@ -10,7 +10,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from rmqkit.checks import Finding, Traffic, Verdict, VerdictStatus
-from rmqkit.errors import BrokerExitedError, FaultError
+from rmqkit.errors import BrokerExitedError, NotSupportedError
 from rmqkit.faults import DuplicateSend, Kill
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import ClientEvent, History
@@ -99,11 +99,11 @@ def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_si
     assert plan_fault(FaultChoice.parse("kill:nth=2:hold_s=3"), baseline) == PlannedFault(Kill(), 2, 3)
 
 
-@pytest.mark.parametrize(("is_optional", "error"), [(True, LeftOutError), (False, FaultError)])
+@pytest.mark.parametrize(("is_optional", "error"), [(True, LeftOutError), (False, NotSupportedError)])
 def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool, error: type[Exception]) -> None:
     planned = PlannedFault(Mock(unsupported_reason=lambda _cluster: "read-only"), is_optional=is_optional)
     sandbox = Mock(history=History(), test_sends=0)
-    with pytest.raises(FaultError, match="read-only") as raised, under_fault(sandbox, planned):
+    with pytest.raises(error, match="read-only") as raised, under_fault(sandbox, planned):
         pass
     assert raised.type is error
 

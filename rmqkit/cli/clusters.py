@@ -48,7 +48,7 @@ from rmqkit.ops.attach import attach_deployment
 from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
-from rmqkit.runs.options import ALLOW_FAULTS, NamespaceFaultOptions, NamespaceOptions, broker_keys
+from rmqkit.runs.options import ALLOW_FAULTS, CONFIG, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
@@ -133,9 +133,7 @@ def up(
         str | None, typer.Option(help=f"RocketMQ version: 4.9.8, a git ref, or image:NAME (default {DEFAULT_VERSION})")
     ] = None,
     mode: Annotated[str | None, typer.Option(help=f"replication mode: {MODE_NAMES}")] = None,
-    config: Annotated[
-        list[str] | None, typer.Option(metavar="KEY=VALUE", help="set a key of broker.conf; repeatable")
-    ] = None,
+    config: Annotated[list[str] | None, typer.Option(metavar=CONFIG.metavar, help=CONFIG.help)] = None,
     peers: Annotated[int | None, typer.Option(help=f"brokers in each group (default: {_DEFAULT_PEERS})")] = None,
     groups: Annotated[int, typer.Option(help="number of broker groups (RaftNode00, RaftNode01, …)")] = 1,
     nameservers: Annotated[int, typer.Option(help="number of NameServers")] = 1,

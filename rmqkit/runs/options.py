@@ -32,6 +32,7 @@ class Option:
 
 
 BACKEND: Final = Option("docker, process (plain Java), or auto (default): Docker if it is running")
+CONFIG: Final = Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
 GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
 MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15s")
 

@@ -23,6 +23,7 @@ from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import (
     BACKEND,
+    CONFIG,
     GROUP,
     MAX_OUTAGE,
     Option,
@@ -52,9 +53,7 @@ class RunPlan:
     ] = None
     backend: Annotated[str | None, BACKEND] = None
     mode: Annotated[str | None, Option(f"replication mode: {MODE_NAMES}", new_cluster=True)] = None
-    config: Annotated[
-        tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
-    ] = ()
+    config: Annotated[tuple[str, ...], CONFIG] = ()
     timing: Annotated[
         str | None,
         Option(

@@ -24,6 +24,7 @@ from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import (
     BACKEND,
+    CONFIG,
     NamespaceFaultOptions,
     Option,
     broker_keys,
@@ -206,9 +207,7 @@ class SandboxPlan(NamespaceFaultOptions):
             new_cluster=True,
         ),
     ] = None
-    config: Annotated[
-        tuple[str, ...], Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
-    ] = ()
+    config: Annotated[tuple[str, ...], CONFIG] = ()
     timing: Annotated[
         str | None,
         Option(

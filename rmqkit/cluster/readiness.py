@@ -15,6 +15,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import send_once
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
+from rmqkit.cluster.topics import create_on_leader
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
@@ -45,8 +46,9 @@ def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> A
         return outcome
     if outcome.code in (1, 17) and "not exist" in outcome.remark:
         # The user's configuration may disable the automatic creation of topics.
+        broker = BrokerClient(pool, leader.address, timeout_s=timeout_s)
         try:
-            BrokerClient(pool, leader.address, timeout_s=timeout_s).create_topic(PROBE_TOPIC, queues=1)
+            create_on_leader(broker, PROBE_TOPIC, queues=1, timeout_s=timeout_s)
         except RmqkitError as error:
             return Pending(f"probe topic not created on {leader}: {error_summary(error)}")
     return Pending(f"probe write to {leader}: {outcome.reason}")

@@ -80,19 +80,27 @@ def create_topic(
     elif not force:
         _check_nothing_hidden(leaders, existing, name=name, queues=queues)
     for leader in leaders.values():
-        # A broker that has just started can take longer than one request may. Asking again changes nothing.
-        wait_until(
-            partial(leader.create_topic, name, queues=queues, message_type=message_type),
-            label=f"the leader creates topic {name}",
-            timeout_s=cluster.timeout_s,
-            tolerate=(RequestTimeoutError,),
-        )
+        create_on_leader(leader, name, queues=queues, message_type=message_type, timeout_s=cluster.timeout_s)
     nameservers = [cluster.nameserver(index) for index in range(len(cluster.nameservers))]
     wait_routed(nameservers, name, groups, timeout_s=cluster.timeout_s)
     if wait:
         for each in groups:
             wait_topic_everywhere(cluster, name, group=each, skip_silent=True)
     return queues
+
+
+def create_on_leader(leader: BrokerClient, name: str, *, queues: int, message_type: str = "", timeout_s: float) -> None:
+    """Create or replace a topic on one leader, without waiting for NameServers or followers.
+
+    Raises RemoteError if the leader refuses, and WaitTimeoutError if it does not answer within ``timeout_s``.
+    """
+    # A broker that has just started can take longer than one request may. Asking again changes nothing.
+    wait_until(
+        partial(leader.create_topic, name, queues=queues, message_type=message_type),
+        label=f"the leader creates topic {name}",
+        timeout_s=timeout_s,
+        tolerate=(RequestTimeoutError,),
+    )
 
 
 def _queue_count(config: TopicConfig) -> int:

@@ -286,7 +286,7 @@ def assert_nothing_appears(pid: int) -> None:
 
 
 def kill_during_start(drill: Command) -> None:
-    """kill -9 once containers exist. Nothing cleans up, and Compose keeps running briefly without its parent."""
+    """kill -9 once containers exist. The guard ends Compose, but nothing removes them."""
     drill.until_containers_appear()
     drill.process.kill()
     drill.process.wait()

@@ -10,7 +10,7 @@ import tarfile
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -20,6 +20,7 @@ from typing import IO, Any, Final
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.errors import ComposeError, EngineError, EngineTimeoutError
+from rmqkit.processes import GuardedProcess
 from rmqkit.resources import temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import (
@@ -89,18 +90,18 @@ class DockerCommand:
         environment: Mapping[str, str] | None = None,
         stdin: IO[bytes] | int = subprocess.DEVNULL,
     ) -> subprocess.CompletedProcess[str]:
-        """Run a docker command and return its result, whatever its exit code.
+        """Run a short docker command and return its result, whatever its exit code.
 
         ``environment`` replaces the engine's default one. Raises EngineError if there is no ``docker`` command or it
         takes too long.
 
-        It does not use ``GuardedProcess``, which would start a Python for each short command, and kill the shared ssh
-        connections (ControlPersist) that a command opens. So if rmqkit gets SIGKILL, a running command continues, and
-        Compose may still create containers.
+        It saves the start of a guard, which would also kill shared ssh connections
+        (ControlPersist). Use :meth:`run_guarded` for a command that takes long or creates something.
         """
-        try:
-            # In a new session, ssh has no terminal and fails instead of asking for a password.
-            with subprocess.Popen(
+        # In a new session, ssh has no terminal and fails instead of asking for a password.
+        with (
+            self._errors(arguments, timeout_s),
+            subprocess.Popen(
                 self.command(*arguments),
                 stdin=stdin,
                 stdout=subprocess.PIPE,
@@ -109,15 +110,36 @@ class DockerCommand:
                 errors="replace",
                 env=self.environment() if environment is None else environment,
                 start_new_session=True,
-            ) as process:
-                try:
-                    output, errors = _communicate(process, Deadline.after(timeout_s))
-                except BaseException:
-                    # Compose is a child of docker. If it survived, it would create containers during the clean-up.
-                    with suppress(OSError):
-                        os.killpg(process.pid, signal.SIGKILL)
-                    raise
-                return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
+            ) as process,
+        ):
+            try:
+                output, errors = _communicate(process, Deadline.after(timeout_s))
+            except BaseException:
+                # Compose and ssh are children of docker.
+                with suppress(OSError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                raise
+            return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
+
+    def run_guarded(self, *arguments: str) -> tuple[int, str]:
+        """Run a docker command that ends even if rmqkit is killed, and return its exit code and all its output.
+
+        Raises EngineError as :meth:`try_run` does.
+        """
+        with (
+            tempfile.TemporaryFile() as output,
+            self._errors(arguments, COMMAND_TIMEOUT_S),
+            GuardedProcess(self.command(*arguments), stdout=output, stderr=output, env=self.environment()) as process,
+        ):
+            code = process.wait(COMMAND_TIMEOUT_S)
+            output.seek(0)
+            return code, output.read().decode(errors="replace")
+
+    @contextmanager
+    def _errors(self, arguments: Sequence[str], timeout_s: float) -> Iterator[None]:
+        """Turn a missing command and a timeout into EngineError."""
+        try:
+            yield
         except (FileNotFoundError, PermissionError) as error:  # not executable, or in a folder we cannot search
             raise missing_command() from error
         except subprocess.TimeoutExpired as error:
@@ -192,10 +214,11 @@ def compose_up(project: str, text: str, *, fill: Callable[[], None] | None = Non
 
         def compose(command: str, *arguments: str) -> None:
             # Without --project-name, COMPOSE_PROJECT_NAME, which CI jobs often set, would select another project.
-            result = LOCAL.try_run("compose", "--project-name", project, "--file", str(file), command, *arguments)
-            if result.returncode != 0:
-                what = f"docker compose {command} ended with exit code {result.returncode}"
-                raise compose_error(LOCAL, what, result.stdout + result.stderr)
+            options = ("--project-name", project, "--file", str(file))
+            code, output = LOCAL.run_guarded("compose", *options, command, *arguments)
+            if code != 0:
+                what = f"docker compose {command} ended with exit code {code}"
+                raise compose_error(LOCAL, what, output)
 
         if fill is not None or only:
             compose("create")

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import signal
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -13,7 +16,6 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_down, compose_error, compose_up
 from rmqkit.errors import ComposeError
 from rmqkit.resources import start_time
-from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
@@ -71,18 +73,43 @@ def test_compose_down_gives_up_silently_if_compose_fails_or_hangs(
     assert not caplog.records
 
 
-def test_an_interrupted_docker_command_takes_compose_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("call", "number"),
+    [
+        ("compose_up('orders', '')", signal.SIGKILL),
+        ("compose_up('orders', '')", signal.SIGTERM),
+        ("LOCAL.try_run('compose', 'config')", signal.SIGTERM),
+    ],
+)
+def test_compose_ends_with_rmqkit(call: str, number: int, tmp_path: Path) -> None:
     """Compose is a child of docker, and would otherwise keep creating containers."""
     docker = tmp_path / "docker"
-    # The output fills the pipe, so the signal comes only when the caller is reading.
-    script = 'sleep 60 & echo $! >"$0.child"; head -c 200000 /dev/zero; kill -TERM $PPID; wait'
+    # The output fills a pipe, so the signal comes only when the caller is reading.
+    script = f'sleep 60 & echo $! >"$0.child"; head -c 200000 /dev/zero; kill -{number:d} $OWNER; wait'
     docker.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
     docker.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    with pytest.raises(KeyboardInterrupt), sigterm_as_exception():
-        compose_up("orders", "")
+    program = f"""
+import os
+from rmqkit.cluster.backends.docker_command import LOCAL, compose_up
+from rmqkit.signals import sigterm_as_exception
+os.environ["OWNER"] = str(os.getpid())
+with sigterm_as_exception():
+    {call}
+"""
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "TMPDIR": str(tmp_path)}
+    subprocess.run([sys.executable, "-c", program], env=environment, timeout=30, check=False)
     child = int(docker.with_suffix(".child").read_text())
     wait_until(lambda: Pending("it runs") if start_time(child) else True, label="Compose has ended", timeout_s=10)
+
+
+def test_a_failed_start_shows_the_output_of_compose(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    docker = tmp_path / "docker"
+    docker.write_text("#!/bin/sh\necho creating; echo no such image >&2; exit 14\n", encoding="utf-8")
+    docker.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(ComposeError, match="exit code 14") as raised:
+        compose_up("orders", "")
+    assert raised.value.details == ("creating", "no such image")
 
 
 class StillCreatingApi:

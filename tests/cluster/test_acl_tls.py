@@ -403,7 +403,7 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
 def test_other_commands_use_the_credentials_of_a_cluster_started_from_the_shell(
     accounts: Path, rmq_version: str
 ) -> None:
-    done = rmqkit("up", "--version", rmq_version, "--acl", str(accounts), "--tls", "--json")
+    done = rmqkit("up", "--version", rmq_version, "--mode", "single", "--acl", str(accounts), "--tls", "--json")
     assert done.returncode == 0, done.stderr
     up = json.loads(done.stdout)
     try:

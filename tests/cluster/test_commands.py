@@ -114,7 +114,8 @@ SCHEDULE = '{"seed": 7, "steps": [{"fault": "kill", "target": "leader", "gap_s":
 
 
 @pytest.mark.scenario
-@pytest.mark.parametrize("command", ["chaos", pytest.param("drill", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["chaos", "drill"])
 def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
     rmq_version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:

@@ -120,6 +120,7 @@ def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_clu
     assert by_files.unanswered == len(present) + len(lost) - 1
 
 
+@pytest.mark.long
 def test_a_wiped_follower_is_refilled_even_without_new_writes(
     rmq_fresh_cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -137,6 +137,7 @@ def test_native_oneway_messages_arrive_without_acknowledgement(
 
 
 @pytest.mark.usefixtures("without_ryuk")
+@pytest.mark.long
 def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_version: str) -> None:
     """An unanswered attempt may have been stored, which is why rmqkit compares its own ids.
 

@@ -24,14 +24,13 @@ TESTED_ELSEWHERE = {
     *("kill", "pause", "transfer", "nameserver-kill", "nameserver-pause"),  # test_faults.py
     *("isolate", "cut-link", "cut-nameserver", "packet-loss", "latency"),  # test_network_faults.py
     "damage",  # test_damage.py
+    *("rolling-restart", "ring"),  # long tests; restart and minority-partition use the same means
 }
 IN_LONG_TESTS_TOO = {
     "stop",
     "restart",
     "minority-partition",
-    "ring",
     "slow-disk",
-    "rolling-restart",
     "disk-full",
     "clock-skew",
 }
@@ -40,12 +39,13 @@ OPTIONS = {
     "stop": {"target": "follower"},
     "restart": {"target": "follower"},
     "minority-partition": {"seed": 3},
-    "ring": {"seed": 1},
     "slow-network": {"kbit": 512},
     "slow-disk": {"kib_per_s": 64},
     "clock-skew": {"by_s": 3600},
 }
-MARKS = dict.fromkeys(IN_LONG_TESTS_TOO, pytest.mark.short) | {"power-cut": pytest.mark.kills_broker}
+MARKS = dict.fromkeys(IN_LONG_TESTS_TOO, (pytest.mark.short,)) | {
+    "power-cut": (pytest.mark.kills_broker, pytest.mark.long)
+}
 CASES = [
     pytest.param(create_fault(kind, **OPTIONS.get(kind, {})), id=kind, marks=MARKS.get(kind, ()))
     for kind in all_faults(UnderTest.CLUSTER)

@@ -71,7 +71,8 @@ def test_two_workers_build_a_missing_version_once_and_report_it(pytester: pytest
             assert rmq_cluster.status(timeout_s=10).healthy
         """
     )
-    result = pytester.runpytest_subprocess("-p", "quick_build", "-n", "2", "--rmq-version", version, timeout=300)
+    options = ("-p", "quick_build", "-n", "2", "--rmq-version", version, "--rmq-mode", "single")
+    result = pytester.runpytest_subprocess(*options, timeout=300)
     result.assert_outcomes(passed=2)
     assert len((pytester.path / "builds").read_text().splitlines()) == 1
     result.stderr.fnmatch_lines_random([f"RocketMQ {version} is not built yet: *", f"building {version}"])

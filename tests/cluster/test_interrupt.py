@@ -28,6 +28,7 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
+ONE_BROKER = ("--rmq-mode=single", "--rmq-timeout=180")
 
 
 class Command:
@@ -114,7 +115,7 @@ def version(pytestconfig: pytest.Config) -> str:
 
 @pytest.fixture
 def drill(version: str) -> Iterator[Command]:
-    command = Command("drill", "--version", version)
+    command = Command("drill", "--version", version, "--timing", "fast")
     yield command
     command.close()
 
@@ -166,7 +167,7 @@ PHASES = {
     "read-back": ("traffic ended", None),  # the signal races with the last read
     "verdict": ("FAILED: outage", "FAILED"),
 }
-QUICK = [(signal.SIGINT, "verdict"), (signal.SIGHUP, "fault")]
+QUICK = [(signal.SIGHUP, "fault")]
 
 
 @pytest.mark.dledger
@@ -230,7 +231,7 @@ def test_an_interrupted_test_run_removes_its_cluster(
     interrupt: Callable[[Command], None], version: str, tmp_path: Path
 ) -> None:
     (tmp_path / "test_run.py").write_text(HOLDS_A_CLUSTER, encoding="utf-8")
-    options = ("-s", "-p", "no:cacheprovider", f"--rmq-version={version}", "--rmq-timeout=180")
+    options = ("-s", "-p", "no:cacheprovider", f"--rmq-version={version}", *ONE_BROKER)
     run = Command(*options, "test_run.py", module="pytest", folder=tmp_path)
     try:
         run.until_ready()
@@ -258,7 +259,7 @@ def test_the_cluster_of_an_xdist_worker_killed_before_clean_up_is_removed(versio
     """pytest-xdist gives an interrupted worker ten seconds. This worker does not use them to clean up."""
     (tmp_path / "test_run.py").write_text(HOLDS_A_CLUSTER_IN_A_WORKER, encoding="utf-8")
     number = tmp_path / "pid"
-    options = ("-n", "1", "-p", "no:cacheprovider", f"--rmq-version={version}", "--rmq-timeout=180")
+    options = ("-n", "1", "-p", "no:cacheprovider", f"--rmq-version={version}", *ONE_BROKER)
     run = Command(*options, "test_run.py", module="pytest", folder=tmp_path)
     try:
         wait_until(lambda: number.exists() or Pending(run.read_output()), label="its cluster is ready", timeout_s=120)
@@ -334,7 +335,7 @@ def test_two_clusters_run_in_parallel_and_stop_independently(rmq_cluster: Cluste
 
 
 def test_a_cluster_from_up_runs_until_down(version: str) -> None:
-    up = Command("up", "--json", "--version", version)
+    up = Command("up", "--json", "--mode", "single", "--version", version)
     run = ""
     try:
         assert up.process.wait(timeout=180) == 0, up.read_output()
@@ -374,7 +375,7 @@ def test_a_kept_test_cluster_is_reported_and_runs_until_down(
             print(f"pid {os.getpid()}")
         """
     )
-    result = pytester.runpytest_subprocess("-s", "--rmq-keep", "--rmq-version", version, timeout=180)
+    result = pytester.runpytest_subprocess("-s", "--rmq-keep", "--rmq-version", version, *ONE_BROKER, timeout=180)
     result.assert_outcomes(passed=1)
     text = result.stdout.str()
     notice = re.search(

@@ -163,7 +163,7 @@ def test_a_leader_cut_off_from_the_nameservers_keeps_leading_but_cannot_register
     assert_nothing_lost(healthy_cluster, copied_topic, history)
 
 
-@pytest.mark.parametrize("one_way", [False, True], ids=["cut", "one-way"])
+@pytest.mark.parametrize("one_way", [False, pytest.param(True, marks=pytest.mark.long)], ids=["cut", "one-way"])
 def test_a_broken_link_between_leader_and_follower_loses_nothing(
     healthy_cluster: Cluster, copied_topic: str, one_way: bool
 ) -> None:

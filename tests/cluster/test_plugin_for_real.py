@@ -29,6 +29,7 @@ def _docker_plugins(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)
 
 
+@pytest.mark.long
 def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_version: str) -> None:
     pytester.makepyfile(
         """
@@ -137,7 +138,7 @@ def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
             Path("build").write_text(rmq_fresh_cluster.build_info().version)
         """
     )
-    options = ("--rmq-version", rmq_version, "--rmq-namesrv", rmq_cluster.namesrv_addr)
+    options = ("--rmq-version", rmq_version, "--rmq-mode", "single", "--rmq-namesrv", rmq_cluster.namesrv_addr)
     result = pytester.runpytest_subprocess(*options, timeout=300)
     result.assert_outcomes(passed=2)
     runs = [(pytester.path / name).read_text() for name in ("broken", "other")]

@@ -298,6 +298,7 @@ class Batches(Traffic):
 
 @pytest.mark.failover
 @pytest.mark.kills_broker
+@pytest.mark.long
 def test_acknowledged_single_and_batched_messages_survive_a_killed_leader(healthy_cluster: Cluster, topic: str) -> None:
     kinds = [Traffic, Batches] if broker_can_batch(healthy_cluster) else [Traffic]
     with ExitStack() as killed, ExitStack() as block:

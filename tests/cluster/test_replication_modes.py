@@ -46,6 +46,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_versi
             cluster.wait_ready()  # until the slave is connected again, and a message is acknowledged
 
 
+@pytest.mark.long
 def test_random_faults_of_a_single_broker_lose_nothing(rmq_version: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Most random faults hit a follower and leave a majority running. A single broker has neither."""
     faults = "restart,partition"

@@ -31,7 +31,7 @@ from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
+pytestmark = [pytest.mark.cluster, pytest.mark.scenario, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
@@ -124,7 +124,6 @@ def test_an_unknown_topic_is_rejected_if_auto_creation_is_off(asking_cluster: Cl
     assert direct.code == 17
 
 
-@pytest.mark.long
 @pytest.mark.failover
 @pytest.mark.kills_broker
 def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders_check_back(

@@ -214,6 +214,7 @@ def recipe(language: str, title: str) -> str:
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
+@pytest.mark.long
 def test_the_recipe_for_github_actions_runs(repository: WheelInstall) -> None:
     job = yaml.safe_load(recipe("yaml", "GitHub Actions"))["jobs"]["failover"]
     summary = repository.example / "step-summary.md"

@@ -82,6 +82,7 @@ def test_a_wrong_repository_fails_and_does_not_fall_back(repositories: Repositor
     assert_fails(build(test_tag("x"), network="host", target="fetch", **urls), "cannot list", "not exported")
 
 
+@pytest.mark.long
 def test_a_failed_build_fails_and_does_not_fall_back(repositories: Repositories, test_tag: Tag) -> None:
     broken = build(test_tag("x"), network="host", target="compile", DLEDGER_REF="broken", **repositories.arguments())
     assert_fails(broken, "DLedger does not build")

@@ -13,7 +13,7 @@ from loads import under_load
 
 from rmqkit.replication import CONTROLLER
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 VERSION = "5.5.1"
 BEFORE = "5.3.2"
@@ -52,7 +52,6 @@ def test_acknowledged_messages_survive_a_killed_master(doc_runner: DocRunner) ->
     doc_runner.retry_until_ok(STATUS)
 
 
-@pytest.mark.long
 def test_a_rolling_config_change_loses_no_acknowledged_message(doc_runner: DocRunner) -> None:
     before = doc_runner.containers()
     doc_runner.edit("heap: 256m", "heap: 300m")
@@ -62,7 +61,6 @@ def test_a_rolling_config_change_loses_no_acknowledged_message(doc_runner: DocRu
     assert not doc_runner.containers() & before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("doc_runner", [BEFORE], indirect=True)
 def test_an_upgrade_under_load_loses_no_acknowledged_message(doc_runner: DocRunner) -> None:
     doc_runner.edit(f"version: {BEFORE}", f"version: {VERSION}")

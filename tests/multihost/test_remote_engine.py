@@ -50,12 +50,14 @@ def test_the_readme_failover_test_passes_with_docker_host(engine: Host, service:
     assert f"ports are open on {engine.address}" in done.stdout
 
 
+@pytest.mark.long
 def test_it_passes_in_a_container_with_the_docker_socket_mounted(engine: Host, service: Path) -> None:
     socket = ("--volume", f"{engine.folder}/docker.sock:/var/run/docker.sock")
     output = in_container(engine.engine, service, [sys.executable, "-m", "pytest", *OPTIONS], *socket)
     assert "1 passed" in output
 
 
+@pytest.mark.long
 def test_the_gitlab_recipe_runs(engine: Host, service: Path) -> None:
     """Run the job's commands in a container that reaches the engine under the name of GitLab's service.
 

@@ -10,7 +10,7 @@ from rmqkit import open_sandbox, start_cluster
 from rmqkit.cluster import Cluster
 from rmqkit.faults import Pause, inject, kill_leader
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

@@ -40,6 +40,7 @@ if __name__ == "__main__":
 SEND_BACK_BUG = "matches a known bug: The Go and C++ clients drop a message after a refused send-back"
 
 
+@pytest.mark.long
 def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = "--version 4.9.8 --backend docker --mode single --config flushIntervalCommitLog=60000"
     schedule = tmp_path / "power-cut.json"

@@ -31,13 +31,8 @@ def passed(plan: RunPlan, faults: Faults, folder: Path) -> dict[str, dict[str, i
     return verdict.workloads
 
 
-@pytest.mark.parametrize(
-    "plan",
-    [
-        pytest.param(replace(JAVA, version="5.5.1"), id="java", marks=pytest.mark.long),
-        pytest.param(GRPC, id="grpc"),
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("plan", [replace(JAVA, version="5.5.1"), GRPC], ids=["java", "grpc"])
 def test_every_workload_of_a_driver_passes_without_faults(plan: RunPlan, tmp_path: Path) -> None:
     counts = passed(replace(plan, mode="single", workload="all"), Schedule((), quiet_s=1), tmp_path)
     assert set(counts) == {name for name, kind in WORKLOADS.items() if plan.driver in kind.drivers}
@@ -51,6 +46,7 @@ def test_the_workloads_of_the_cpp_client_pass_without_faults(version: str, workl
     assert len(passed(plan, Schedule((), quiet_s=1), tmp_path)) == 4
 
 
+@pytest.mark.long
 def test_lost_answers_to_the_java_client_cause_no_false_alarm(tmp_path: Path) -> None:
     step = Step(create_fault("lost-ack", times=0), gap_s=0, hold_s=2)
     plan = replace(JAVA, version="5.5.1", mode="single", workload="batch,ordered,transaction")

@@ -32,6 +32,7 @@ def rmqkit(folder: Path, command: str) -> Any:
     return json.loads(subprocess.run(argv, cwd=folder, stdout=subprocess.PIPE, check=False).stdout)
 
 
+@pytest.mark.long
 def test_chaos_on_two_groups_has_a_verdict_and_says_who_moved(tmp_path: Path) -> None:
     result = rmqkit(tmp_path, f"{CHAOS} {QUICK}")
     verdict = result["verdict"]

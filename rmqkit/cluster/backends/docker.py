@@ -50,7 +50,6 @@ from rmqkit.cluster.backends.backend import (
 from rmqkit.cluster.backends.docker_command import (
     LABEL_PROJECT,
     LOCAL,
-    compose_down,
     compose_up,
     environment_of,
     missing_command,
@@ -335,15 +334,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
 
     # ---- removal ----------------------------------------------------------------------------------------
 
-    def remove_cluster(self, cluster_name: str) -> None:
-        """Take the cluster's Compose project down, then remove its sidecars and clients. Raises EngineError."""
-        labels = [f"{LABEL_CLUSTER}={cluster_name}", f"{LABEL_PROJECT}={cluster_name}"]
-        with suppress(EngineError), engine_errors("list containers"):
-            if self.client.api.containers(all=True, filters={"label": labels}):
-                compose_down(cluster_name)
-        self.reap(cluster_name)
-
-    def reap(self, cluster_name: str, *, interrupted: bool = False, timeout_s: float = 60.0) -> None:
+    def remove_cluster(self, cluster_name: str, *, interrupted: bool = False, timeout_s: float = 60.0) -> None:
         """Remove every container, volume and network with the label of a cluster, as testcontainers' Ryuk does.
 
         Objects that are still in use, or that another process is removing, are tried again until nothing is left, and
@@ -495,14 +486,14 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             compose_up(spec.name, text, fill=fill, only=only)
 
         try:
-            self.publish(up, undo=partial(self.reap, cluster_name))
+            self.publish(up, undo=partial(self.remove_cluster, cluster_name))
             started = True
             yield self._services(cluster_name)
             kept = keep
         finally:
             with signals_deferred():
                 if not started:
-                    self.reap(cluster_name, interrupted=True)
+                    self.remove_cluster(cluster_name, interrupted=True)
                 elif not kept:
                     self.remove_cluster(cluster_name)
 
@@ -619,7 +610,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         """Remove the containers, networks, volumes and temporary files of dead owners; return the clusters' names."""
         stale = [owned.name for owned in self.owned_clusters() if owned.stale]
         for cluster_name in stale:
-            self.reap(cluster_name)
+            self.remove_cluster(cluster_name)
         remove_stale_files()
         return stale
 

@@ -227,12 +227,6 @@ def compose_up(project: str, text: str, *, fill: Callable[[], None] | None = Non
         compose("up", "--detach", *only)
 
 
-def compose_down(project: str, *, timeout_s: float = 60.0) -> None:
-    """Run ``docker compose down --volumes``. Errors are ignored: the caller must look for objects that remain."""
-    with suppress(EngineError):
-        LOCAL.try_run("compose", "--project-name", project, "down", "--volumes", timeout_s=timeout_s)
-
-
 def missing_command() -> EngineError:
     return EngineError(
         "there is no `docker` in the PATH", hint="install Docker's command line (Debian: docker.io or docker-cli)"

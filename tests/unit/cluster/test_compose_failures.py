@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.docker_command import LOCAL, compose_down, compose_error, compose_up
+from rmqkit.cluster.backends.docker_command import LOCAL, compose_error, compose_up
 from rmqkit.errors import ComposeError
 from rmqkit.resources import start_time
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
@@ -58,19 +58,6 @@ def test_a_failure_shows_the_last_lines_of_compose() -> None:
 )
 def test_a_port_conflict_is_recognised(line: str) -> None:
     assert "a port was taken" in failed(line).hint
-
-
-@pytest.mark.parametrize("ending", ["exit 1", "exec sleep 3600"])
-def test_compose_down_gives_up_silently_if_compose_fails_or_hangs(
-    ending: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    docker = tmp_path / "docker"
-    docker.write_text(f'#!/bin/sh\necho "$@" >"$0.arguments"\n{ending}\n', encoding="utf-8")
-    docker.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    compose_down("orders", timeout_s=2)
-    assert docker.with_suffix(".arguments").read_text() == "compose --project-name orders down --volumes\n"
-    assert not caplog.records
 
 
 @pytest.mark.parametrize(
@@ -138,7 +125,7 @@ class StillCreatingApi:
 def test_after_an_interrupted_start_late_containers_are_removed_too() -> None:
     """A killed Compose may already have requested another container, which appears after the first listing."""
     api = StillCreatingApi(3, 0, 1)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).reap("r", interrupted=True)
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("r", interrupted=True)
     assert api.listings == 3 + 4
 
 

@@ -210,14 +210,14 @@ class RestartingApi:
 @pytest.mark.parametrize("error", [requests.exceptions.ConnectionError, requests.exceptions.ChunkedEncodingError])
 def test_a_cluster_is_removed_although_the_engine_restarts_meanwhile(error: type[Exception]) -> None:
     api = RestartingApi(failures_left=4, error=error)
-    DockerBackend(cast("Any", SimpleNamespace(api=api))).reap("rmqkit-1-abc")
+    DockerBackend(cast("Any", SimpleNamespace(api=api))).remove_cluster("rmqkit-1-abc")
     assert api.existing == []
 
 
 def test_if_the_engine_stays_down_the_error_names_the_command_to_clean_up() -> None:
     engine = DockerBackend(cast("Any", SimpleNamespace(api=RestartingApi(failures_left=1000))))
     with pytest.raises(EngineError, match=r"cluster rmqkit-1-abc could not be removed within 0\.2 s") as raised:
-        engine.reap("rmqkit-1-abc", timeout_s=0.2)
+        engine.remove_cluster("rmqkit-1-abc", timeout_s=0.2)
     assert raised.value.hint.endswith("rmqkit down rmqkit-1-abc")
 
 

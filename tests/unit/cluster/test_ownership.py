@@ -33,7 +33,7 @@ class EngineOfLabels(DockerBackend):
     def volumes(self, **_: object) -> dict[str, object]:
         return {"Volumes": None}
 
-    def reap(self, cluster_name: str, **_: object) -> None:
+    def remove_cluster(self, cluster_name: str, **_: object) -> None:
         self.removed.append(cluster_name)
 
 

@@ -29,6 +29,7 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger, pytest.mark.kills_broker, pytest.mark.scenario]
 
+BYSTANDER = "bystander"
 SMALL_FILES = {
     "mapedFileSizeCommitLog": str(1 << 20),
     "mappedFileSizeCommitLog": str(1 << 20),
@@ -78,6 +79,9 @@ def judged(cluster: Cluster, topic: str, history: History) -> Verdict:
 def assert_a_lost_queue_fails(cluster: Cluster, topic: str, follower: Peer) -> None:
     history = History()
     send(cluster, topic, history, 40)
+    # A starting broker dispatches what follows the end of its remaining queues, and then resets the first offset of
+    # each queue to 0 (DefaultMessageStore.start). So the log must not end with a message of the lost queue.
+    send(cluster, BYSTANDER, History(), 1)
     cluster.wait_caught_up()
     with inject(cluster, Kill(follower.id), history=history):
         in_store(cluster, follower, f"rm -r consumequeue/{topic}/0")
@@ -102,13 +106,13 @@ def create(cluster: Cluster, *topics: str) -> None:
 
 
 def test_a_lost_consume_queue_is_not_mistaken_for_retention(cluster: Cluster) -> None:
-    create(cluster, "robbed")
+    create(cluster, "robbed", BYSTANDER)
     assert_a_lost_queue_fails(cluster, "robbed", cluster.followers()[0])
 
 
 @pytest.mark.long
 def test_retention_excuses_only_the_messages_that_it_deleted(cluster: Cluster) -> None:
-    create(cluster, "expired", "robbed")
+    create(cluster, "expired", "robbed", BYSTANDER)
     history, follower = History(), cluster.followers()[0]
     send(cluster, "expired", history, 500, size=3000)
     cluster.wait_caught_up()

@@ -36,6 +36,12 @@ Handler = Callable[[Callable[[], dict[str, Any]]], bool]
 """Called with a function that reads a message's fields; returns whether the message was consumed."""
 
 CALLBACK_TIMEOUT_S = 2.0
+FIRST_HEARTBEAT_WAIT_S = 0.2
+"""librocketmq sends a heartbeat 10 ms after a producer starts, and its API does not show when that is over.
+
+If a send has fetched a route by then, the heartbeat connects to the broker. Meanwhile, every attempt of the send fails
+at once (TcpRemotingClient::CreateTransport).
+"""
 CONSUME_SUCCESS = 0
 RECONSUME_LATER = 1
 CONSUME_FROM_FIRST_OFFSET = 4
@@ -99,6 +105,7 @@ class Native:
         if self.is_v2:
             # Two producers in one process need two names.
             self._clients.append(self._producer({**job, "instance": f"{job['instance']}-o"}, orderly=True))
+        time.sleep(FIRST_HEARTBEAT_WAIT_S)
 
     def _producer(self, job: dict[str, Any], **kind: bool) -> Any:
         producer = self.client.Producer(job["group"], **kind)

@@ -11,6 +11,8 @@ import time
 from functools import cache
 from typing import Any
 
+from rmqkit.drivers.child import FIRST_HEARTBEAT_WAIT_S
+
 client = importlib.import_module("rocketmq.client")  # it has no type hints
 printing = threading.Lock()
 consumers: list[object] = []
@@ -25,6 +27,7 @@ def emit(**line: object) -> None:
 def producer_of(group: str) -> Any:
     producer = client.Producer(group)
     producer.start()
+    time.sleep(FIRST_HEARTBEAT_WAIT_S)
     return producer
 
 

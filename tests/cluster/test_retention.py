@@ -19,7 +19,7 @@ from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import Kill, inject
-from rmqkit.history import History
+from rmqkit.history import History, Outcome
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.report.overview import reasons
 from rmqkit.runs.execution import replica_addresses
@@ -76,6 +76,12 @@ def judged(cluster: Cluster, topic: str, history: History) -> Verdict:
     return judge(history, Thresholds(fault_required=False))
 
 
+def acknowledged_before(history: History, queue: int, offset: int) -> int:
+    """Count the acknowledged messages before an offset. On a busy machine, a send can time out and still be stored."""
+    acknowledged = [sent for sent in history.sends() if sent.outcome == Outcome.ACKNOWLEDGED]
+    return sum(sent.offset < offset for sent in acknowledged if sent.queue == queue)
+
+
 def assert_a_lost_queue_fails(cluster: Cluster, topic: str, follower: Peer) -> None:
     history = History()
     send(cluster, topic, history, 40)
@@ -90,7 +96,11 @@ def assert_a_lost_queue_fails(cluster: Cluster, topic: str, follower: Peer) -> N
     verdict = judged(cluster, topic, history)
     (first,) = {item.first for item in history.ranges if (item.replica, item.queue) == (follower.id, 0)}
     assert first > 0, f"{follower} has rebuilt the queue, or was elected (the leader is {cluster.leader()})"
-    assert [(found.kind, found.count) for found in verdict.violations] == [("acknowledged-lost", first)], str(verdict)
+    acknowledged = acknowledged_before(history, 0, first)
+    expected = [("acknowledged-lost", acknowledged)]
+    if acknowledged < first:
+        expected.append(("divergent", first - acknowledged))
+    assert [(found.kind, found.count) for found in verdict.violations] == expected, str(verdict)
     assert {note.kind for note in verdict.notes} & {"trimmed", "queue-start-lost"} == {"queue-start-lost"}
     lost = lost_ids(history)
     places = locate(cluster, lost, history)
@@ -126,7 +136,8 @@ def test_retention_excuses_only_the_messages_that_it_deleted(cluster: Cluster) -
     )
     verdict = judged(cluster, "expired", history)
     assert verdict.status is VerdictStatus.PASSED, str(verdict)
-    deleted = sum(queue.min_offset for queue in broker.topic_stats("expired").values())
+    queues = broker.topic_stats("expired")
+    deleted = sum(acknowledged_before(history, number, queue.min_offset) for number, queue in queues.items())
     assert f"; {deleted} of {verdict.counts['acknowledged']} acknowledged messages could not be" in reasons(verdict)[0]
     oldest = min(history.sends(), key=lambda sent: (sent.offset < 0, sent.offset)).message_id
     assert locate(cluster, [oldest], history).of(MessageState.TRIMMED) == (oldest,)

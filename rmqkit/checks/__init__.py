@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from rmqkit.checks.activity import Activity, Category, Effect, Incident, Party, Role, activity_of, stable_name
 from rmqkit.checks.availability import (
     AckGap,
     FaultInterval,
@@ -20,21 +21,29 @@ __all__ = [
     "LENIENT_THRESHOLDS",
     "LOST",
     "AckGap",
+    "Activity",
+    "Category",
+    "Effect",
     "FaultInterval",
     "Finding",
+    "Incident",
     "Outage",
+    "Party",
+    "Role",
     "Thresholds",
     "Timeline",
     "Trace",
     "Traffic",
     "Verdict",
     "VerdictStatus",
+    "activity_of",
     "fault_intervals",
     "judge",
     "judge_clients",
     "longest_gap_s",
     "lost_ids",
     "outages",
+    "stable_name",
     "timelines",
     "traces",
     "traffic_of",

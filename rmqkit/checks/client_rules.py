@@ -105,18 +105,6 @@ CLIENT_RULES = (
         text="{about} had no stored offset, and skipped {count:message} sent before it started",
     ),
     Rule(
-        "no-backlog",
-        NOTE,
-        """
-        -- The fault no-offset hit a group that had nothing to skip.
-        SELECT client_group AS about FROM client_events hit WHERE kind = 'hit' AND fault = 'no-offset'
-        GROUP BY client_group HAVING NOT bool_or(EXISTS (
-          FROM client_events other WHERE other.topic = hit.topic
-            AND (other.kind = 'send' AND other.seq < hit.seq OR other.kind = 'start' AND other.queue_offset > 0)))
-        """,
-        text="no send was seen before {about} started, so it is unknown whether it would skip a backlog",
-    ),
-    Rule(
         "send-given-up",
         NOTE,
         """
@@ -152,9 +140,9 @@ EVIDENCE_RULES = (
         "no-client",
         DOUBT,
         "SELECT '' AS about WHERE NOT EXISTS (FROM client_events)",
-        text="no client connected to the interceptor, so nothing was tested",
-        advice="let the service take its NameServer from NAMESRV_ADDR or ROCKETMQ_NAME_SERVER; rmqkit's fixtures start "
-        "their own cluster, so run tests that use them with `pytest --rmq-faults`",
+        text="no client used a topic, so nothing was tested",
+        advice="a test must send or receive through RocketMQ, without a mock or a direct call of the handler; if one "
+        "does, let its clients take the NameServer from NAMESRV_ADDR or ROCKETMQ_NAME_SERVER",
     ),
     Rule(
         "no-messages",
@@ -166,9 +154,10 @@ EVIDENCE_RULES = (
     Rule(
         "fault-without-hit",
         DOUBT,
-        "SELECT DISTINCT kind AS about FROM fault_events WHERE step = 'no-effect'",
+        "SELECT DISTINCT kind AS about, kind || ' on ' || target AS example FROM fault_events WHERE step = 'no-effect'",
         text="the fault {about} hit nothing, so it was not tested",
-        advice="check its topic and group, and send or consume while it is active",
+        advice="check its topic and group, and send or consume while it is active; a message whose first delivery "
+        "fails gets no copy",
     ),
 )
 """The evidence that a verdict on clients requires."""

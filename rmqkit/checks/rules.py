@@ -15,7 +15,7 @@ row of a result is one occurrence. ``about`` names its subject, such as a replic
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 
@@ -64,6 +64,8 @@ class Finding:
     count: int
     text: str
     examples: tuple[str, ...] = ()
+    about: str = field(default="", compare=False)
+    """The replica, group, topic or fault that a rule names."""
 
 
 class Severity(Enum):

@@ -262,7 +262,7 @@ def _findings(
         for about, count, examples in result.result():
             text = _PluralFormatter().format(rule.text, about=about, count=count, **values)
             severity = NOTE if rule.only_note(thresholds) else rule.severity
-            findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ())))
+            findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ()), str(about or "")))
     return findings
 
 

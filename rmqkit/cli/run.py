@@ -16,6 +16,7 @@ from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_trials
 from rmqkit.report import prepare_report
 from rmqkit.report.trials import save_results
+from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, start_sandbox
@@ -65,9 +66,9 @@ def run(
             if results.build:  # a cluster has started
                 with signals_deferred():
                     show_trials(results, as_json=as_json, markdown=markdown, tails=not shows_output)
-                    if report is not None or results.status is not PASSED:
+                    if report is not None or assess(results).status is not PASSED:
                         draw_page(save_results(results, files.folder, preferred=report, argv=context.obj))
-    return results.status.exit_code
+    return assess(results).status.exit_code
 
 
 @contextmanager

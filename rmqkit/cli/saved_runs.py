@@ -34,8 +34,9 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
 from rmqkit.history import load_history, query
 from rmqkit.report import load_report, render_report, require_report_libraries
-from rmqkit.report.trials import saved_results
+from rmqkit.report.trials import result_json, saved_results
 from rmqkit.resources import refuse_links
+from rmqkit.services.judgement import assess
 from rmqkit.signals import sigterm_as_exception
 
 logger = logging.getLogger(__name__)
@@ -71,7 +72,7 @@ def check(
             raise UsageError("--max-outage does not apply to a result of `rmqkit run`", hint="leave it out")
         results = saved_results(load(path))
         show_trials(results, as_json=as_json, markdown=markdown, is_saved=True)
-        return results.status.exit_code
+        return assess(results).status.exit_code
     checked = recheck_run(path, max_outage_s=max_outage)
     if as_json:
         show_json(checked.as_dict())
@@ -149,9 +150,10 @@ def report(
     code = EXIT_OK
     if TRIALS in saved.summary:
         results = saved_results(saved)
-        data = results.as_dict(traces=False)
-        headline = f"{results.status}: {results.reason}"
-        code = results.status.exit_code
+        assessment = assess(results)
+        data = result_json(results)
+        headline = f"{assessment.status}: {assessment.reason}"
+        code = assessment.status.exit_code
     elif saved_report.verdict is not None:
         data = saved_report.verdict.as_dict()
         headline = _headline(saved_report.verdict)

@@ -10,11 +10,13 @@ from rmqkit.artifacts.locate import LocationReport
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Outage, Timeline, Verdict
-from rmqkit.cli.output import show, show_json, show_unwrapped, table
+from rmqkit.cli.output import show, show_json, show_unwrapped, table, terminal_width
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
+from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
 from rmqkit.runs.options import command_line
+from rmqkit.services.judgement import assess
 from rmqkit.services.results import TrialResults
 
 logger = logging.getLogger(__name__)
@@ -80,23 +82,16 @@ def show_trials(
     results: TrialResults, *, as_json: bool, markdown: Path | None, tails: bool = True, is_saved: bool = False
 ) -> None:
     """Print the result of ``rmqkit run``. ``tails`` adds the end of the command's output to unexplained failures."""
+    assessment = assess(results)
     if markdown is not None:
-        append_markdown(markdown, trials.render_markdown(results))
+        append_markdown(markdown, render_markdown(assessment))
     if as_json:
-        show_json(results.as_dict(traces=False))
+        show_json(trials.result_json(results))
         return
-    rows = [(fault, hits.rjust(4), tests) for fault, hits, tests in map(trials.row, results.trials)]
-    show_marked([f"{results.status}: {results.reason}", "", *table([trials.COLUMNS, *rows])])
-    for trial in results.trials:
-        details = trials.details(trial)
-        if details:
-            show_marked(["", trials.heading(trial), *(f"  {line}" for line in details)])
-        if trial.new_failures:
-            tail = trials.tail(trial) if tails else ()
-            # A command of several lines can be copied as it is, but a saved one could fake a line of the result.
-            repeat = marked_breaks(trial.repeat) if is_saved else trial.repeat
-            show_unwrapped([*(f"  | {marked_breaks(line)}" for line in tail), f"to repeat: {repeat}"])
-    show_marked(["", *trials.notes(results)])
+    lines = terminal_lines(assessment, width=terminal_width(), tails=tails)
+    if is_saved:  # a command of several lines can be copied as it is, but a saved one could fake a line of the result
+        lines = [marked_breaks(line) for line in lines]
+    show_unwrapped(lines)
 
 
 def show_marked(lines: Sequence[str]) -> None:

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from rmqkit.checks import Traffic
+from rmqkit.checks import Category, Traffic
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.cluster import Cluster
@@ -92,6 +92,8 @@ class Fault(abc.ABC):
     down. Set neither variable if the processes are dead or frozen, as with ``Kill``."""
     requires: ClassVar[Features] = (features.FAULTS,)
     """What the fault needs from the cluster's backend."""
+    category: ClassVar[Category] = Category.OUTAGE
+    """Its column in the table of senders and handlers."""
     advice: ClassVar[str] = (
         "While a server is down or slow, sends fail and messages come again. Make the handler idempotent, and retry "
         "sends for a minute: in production, clients need 30 s or more to find a new master."

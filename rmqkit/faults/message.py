@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Self
 
-from rmqkit.checks import Traffic
+from rmqkit.checks import Category, Traffic
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -33,6 +33,7 @@ class MessageFault(Fault):
     """
 
     in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.SERVICE,)
+    category: ClassVar[Category] = Category.OTHER
     subject: ClassVar[type[Exchange]]
     """The kind of request that :meth:`hit` gets."""
     outlasts_block: ClassVar[bool] = False
@@ -155,6 +156,7 @@ class Redeliver(ConsumerFault):
     """Deliver a message a second time, after the consumer has committed it."""
 
     kind: ClassVar[str] = "redeliver"
+    category: ClassVar[Category] = Category.DUPLICATE
     advice: ClassVar[str] = (
         "RocketMQ delivers a message again after a rebalance or a failover. Make the handler idempotent."
     )
@@ -168,6 +170,7 @@ class DeliverConcurrently(ConsumerFault):
     """Deliver two copies of a message at the same time. An orderly consumer usually drops one of them."""
 
     kind: ClassVar[str] = "deliver-concurrently"
+    category: ClassVar[Category] = Category.DUPLICATE
     advice: ClassVar[str] = (
         "During a rebalance, two handlers can have the same message at the same time. Check for a duplicate and do the "
         "work in one atomic step, for example with a unique key."
@@ -182,7 +185,8 @@ class DuplicateSend(ProducerFault):
     """Store a message twice, with the same id."""
 
     kind: ClassVar[str] = "duplicate-send"
-    needs: ClassVar[str] = "a send outside a transaction"
+    category: ClassVar[Category] = Category.DUPLICATE
+    needs: ClassVar[str] = "a send outside a transaction, and a consumer that gets it"
     advice: ClassVar[str] = (
         "A client sends again if an answer is lost or is an error, so a message can be stored twice. Make the handler "
         "idempotent."
@@ -223,9 +227,10 @@ class LostAck(ProducerFault):
     """Store a message, and drop the answer."""
 
     kind: ClassVar[str] = "lost-ack"
+    category: ClassVar[Category] = Category.TIMEOUT
     advice: ClassVar[str] = (
         "A send can time out although the message is stored. Do not treat a timeout as a refusal: send again, and make "
-        "the handler idempotent."
+        "the handler idempotent. A rollback does not take a message back, so send after the commit, from an outbox."
     )
     times: int = 1
 
@@ -241,9 +246,10 @@ class SlowAck(ProducerFault):
     """Store a message, and answer ``delay_s`` seconds later. Consumers get it at once."""
 
     kind: ClassVar[str] = "slow-ack"
+    category: ClassVar[Category] = Category.DELAY
     advice: ClassVar[str] = (
         "A consumer can get a message before its send returns. Commit your own data before you send, or use a "
-        "transactional message. Wait for asynchronous sends before you exit."
+        "transactional message or an outbox. Wait for asynchronous sends before you exit."
     )
     times: int = 3
     delay_s: float = 1.0
@@ -269,9 +275,11 @@ class Busy(ProducerFault):
     """
 
     kind: ClassVar[str] = "busy"
+    category: ClassVar[Category] = Category.REFUSAL
     advice: ClassVar[str] = (
         "An overloaded broker refuses sends, and clients give up after at most three attempts. Send again after a "
-        "pause, or let the handler fail. If that is your caller's job, let the test do it."
+        "pause, or let the handler fail before it marks its message as done. If the message belongs to a database "
+        "write, store both in one transaction and send it from there (an outbox)."
     )
     times: int = 3
 
@@ -287,6 +295,7 @@ class FlushTimeout(ProducerFault):
     """Answer a send with the status FLUSH_DISK_TIMEOUT. With ``lost``, the message is gone, as after a crash."""
 
     kind: ClassVar[str] = "flush-timeout"
+    category: ClassVar[Category] = Category.TIMEOUT
     code: ClassVar[int] = ResponseCode.FLUSH_DISK_TIMEOUT
     advice: ClassVar[str] = (
         "A broker with a slow disk answers FLUSH_DISK_TIMEOUT, and usually keeps the message. Send again unless the "
@@ -310,10 +319,12 @@ class ReplicaTimeout(FlushTimeout):
     """Answer a send with the status FLUSH_SLAVE_TIMEOUT. With ``lost``, the message is gone, as after a failover."""
 
     kind: ClassVar[str] = "replica-timeout"
+    category: ClassVar[Category] = Category.REFUSAL
     code: ClassVar[int] = ResponseCode.FLUSH_SLAVE_TIMEOUT
     advice: ClassVar[str] = (
         "A master that cannot reach its replicas answers FLUSH_SLAVE_TIMEOUT, and a failover then loses the message. "
-        "The Java and Go clients report no error. Send again unless the status is SEND_OK."
+        "The Java and Go clients report no error. Send again unless the status is SEND_OK, or keep the message in an "
+        "outbox table until then."
     )
     lost: bool = True
 
@@ -323,6 +334,7 @@ class RefuseSendBack(ConsumerFault):
     """Refuse a consumer's request to retry a message whose handler failed."""
 
     kind: ClassVar[str] = "refuse-send-back"
+    category: ClassVar[Category] = Category.RETRY
     subject: ClassVar[type[Exchange]] = SendBack
     needs: ClassVar[str] = "a handler that fails"
     advice: ClassVar[str] = (
@@ -344,6 +356,7 @@ class LostCommit(ProducerFault):
     """Drop the commit of a transaction. A producer of the group gets a check-back a second later."""
 
     kind: ClassVar[str] = "lost-commit"
+    category: ClassVar[Category] = Category.COMMIT
     subject: ClassVar[type[Exchange]] = EndTransaction
     needs: ClassVar[str] = "a committed transaction"
     outlasts_block: ClassVar[bool] = True
@@ -368,6 +381,7 @@ class Rebalance(ConsumerFault):
     """Right after a delivery, take a group's queues away for 2 s. It then gets that delivery again."""
 
     kind: ClassVar[str] = "rebalance"
+    category: ClassVar[Category] = Category.DUPLICATE
     needs: ClassVar[str] = "a group that divides its queues, and runs for 3 s after a delivery"
     advice: ClassVar[str] = (
         "Queues move whenever a member joins or leaves. Deliveries pause, and uncommitted messages come again. Make "
@@ -391,6 +405,7 @@ class NoRoute(MessageFault):
     """Answer that a topic has no route. A client that already has one keeps it."""
 
     kind: ClassVar[str] = "no-route"
+    category: ClassVar[Category] = Category.REFUSAL
     subject: ClassVar[type[Exchange]] = RouteQuery
     needs: ClassVar[str] = "a topic that is sent to, but not consumed"
     advice: ClassVar[str] = (
@@ -417,8 +432,9 @@ class NoOffset(ConsumerFault):
     """Tell a group, once for each queue, that it has no stored offset. It asks when a member gets the queue."""
 
     kind: ClassVar[str] = "no-offset"
+    category: ClassVar[Category] = Category.BACKLOG
     subject: ClassVar[type[Exchange]] = OffsetQuery
-    needs: ClassVar[str] = "a group that stores its offsets in the broker"
+    needs: ClassVar[str] = "a message that is sent before its consumer starts"
     advice: ClassVar[str] = (
         "A new or renamed group has no stored offset. By default, it then skips the backlog, unless the topic is as "
         "new as in a test. Consume from the first offset, or start the consumer before anything is sent."

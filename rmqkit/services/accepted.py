@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from rmqkit.errors import UsageError
 from rmqkit.faults.registry import FaultChoice
-from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, Trial
+from rmqkit.services.assessment import Outcome
+from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, TrialResults
+from rmqkit.services.symptoms import symptoms_of
 
 logger = logging.getLogger(__name__)
 
@@ -36,18 +39,29 @@ def read_accepted(path: Path, *, missing_ok: bool) -> dict[str, set[str]]:
     return accepted
 
 
-def accept_failures(trial: Trial, path: Path) -> None:
-    """Accept the new failures of a trial and add them to the file, unless its evidence is incomplete."""
-    if trial.error or trial.missed or any(attempt.doubts for attempt in trial.attempts):
-        return
-    names = [name for name in trial.new_failures if _is_acceptable(trial.fault, name)]
-    if not names:
+def add_accepted(lines: Sequence[tuple[str, str]], path: Path) -> None:
+    """Add pairs of a fault and a failure to the file."""
+    if not lines:
         return
     with path.open("a", encoding="utf-8") as file:
         file.write("\n" if file.tell() else "# Failures that rmqkit run accepts: FAULT TEST\n")
-        file.writelines(f"{trial.fault} {name}\n" for name in names)
-    trial.accepted.update(names)
-    logger.warning("accepted in %s: %s", path, ", ".join(names))
+        file.writelines(f"{fault} {name}\n" for fault, name in lines)
+    logger.warning("accepted in %s: %s", path, ", ".join(dict.fromkeys(name for _, name in lines)))
+
+
+def accept_findings(results: TrialResults, path: Path) -> None:
+    """Accept what is new in the results and add it to the file, unless its evidence is incomplete."""
+    lines = []
+    for symptom in symptoms_of(results):
+        is_complete = not (symptom.trial.has_other_cause or symptom.attempt.doubts)
+        if symptom.outcome is Outcome.ACCEPTED or not is_complete:
+            continue
+        for fault in symptom.fault_names:
+            if _is_acceptable(fault, symptom.name):
+                lines.append((fault, symptom.name))
+                results.accepted.setdefault(fault, set()).add(symptom.name)
+                symptom.trial.accepted.add(symptom.name)
+    add_accepted(list(dict.fromkeys(lines)), path)
 
 
 def _check_line(fault: str, name: str) -> None:

@@ -1,17 +1,32 @@
-"""The results of trials, and how they are decided. ``report/trials.py`` presents them."""
+"""The records of trials. ``judgement.py`` decides what they say about the service."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Any, Final, Self
 
 from pydantic import TypeAdapter, ValidationError
 
 from rmqkit.bugs.matching import BugMatches
-from rmqkit.checks import Finding, Trace, Traffic, Verdict, VerdictStatus
+from rmqkit.checks import (
+    Activity,
+    Category,
+    Effect,
+    Finding,
+    Incident,
+    Party,
+    Trace,
+    Traffic,
+    Verdict,
+    VerdictStatus,
+    stable_name,
+)
 from rmqkit.checks.verdict import ADVICE
-from rmqkit.errors import UsageError, plural
+from rmqkit.errors import UsageError, installed_paths
+from rmqkit.faults.registry import FaultChoice
+from rmqkit.services.send_errors import is_send_error, last_message
 
 PASSED: Final = VerdictStatus.PASSED
 FAILED: Final = VerdictStatus.FAILED
@@ -20,13 +35,9 @@ NO_FAULT: Final = "none"
 # The names of failures that belong to no test.
 EXIT_CODE: Final = "(exit-code)"
 TIME_LIMIT: Final = "(time-limit)"
-_NO_HIT: Final = "fault-without-hit"
-_HINTS: Final = {
-    "no-client": "with rmqkit run, --namesrv-env sets another variable. If Gradle skipped the tests, add --rerun",
-    "unknown-topic": "create it, for example with --topic",
-    "aborted": "let it run all tests",
-    "failure-without-hit": "does a test keep state?",
-}
+_WORD: Final = re.compile(r"[\w%-]+")
+_IDENTIFIER: Final = re.compile(r"(?<![\w-])(?=[\w-]*\d)(?!\d{1,5}(?![\w-]))[\w-]{3,}")
+"""A word that may identify a message. A small number is more likely an amount."""
 
 
 def violation_name(kind: str) -> str:
@@ -37,16 +48,20 @@ def violation_name(kind: str) -> str:
 def explain(finding: Finding) -> str:
     """Return a finding with its examples and advice."""
     examples = f"for example {', '.join(finding.examples[:2])}" if finding.examples else ""
-    return "; ".join(filter(None, (finding.text, examples, ADVICE.get(finding.kind), _HINTS.get(finding.kind))))
+    return "; ".join(filter(None, (finding.text, examples, ADVICE.get(finding.kind))))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attempt:
-    """One execution of the user's tests. ``hits`` is None without a fault."""
+    """One execution of the user's tests. ``hits`` has a number for the name of each fault."""
 
     clients: Verdict
-    hits: int | None = None
+    hits: Mapping[str, int] = field(default_factory=dict)
     failed_tests: Mapping[str, str] = field(default_factory=dict)
+    """The message of each failed test, with the type of its exception and its causes."""
+    test_times: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """The times of the history between which a failed test ran, if they are known."""
+    activity: Activity = field(default_factory=Activity)
     traffic: Traffic = field(default_factory=Traffic)
     send_requests: int = 0
     """How many sends the interceptor saw. A batch counts once."""
@@ -85,29 +100,96 @@ class Attempt:
 
     @property
     def doubts(self) -> list[Finding]:
-        """Missing evidence, apart from missing hits of the trial's own fault."""
-        doubts = [doubt for doubt in self.clients.doubts if self.hits != 0 or doubt.kind != _NO_HIT]
+        """Missing evidence. A fault of the trial itself may hit nothing, or stop every message."""
+        kinds = {name.partition(":")[0] for name in self.hits}
+        doubts = []
+        for doubt in self.clients.doubts:
+            is_own_miss = doubt.kind == "fault-without-hit" and doubt.about in kinds and 0 in self.hits.values()
+            is_own_effect = doubt.kind == "no-messages" and any(self.hits.values())
+            if not (is_own_miss or is_own_effect):
+                doubts.append(doubt)
         return doubts + [Finding("unread-report", 1, text) for text in self.unread_reports]
+
+    @property
+    def send_errors(self) -> dict[str, list[Incident]]:
+        """The failures that are only the injected error of a send, each with the sends that it can be."""
+        if not any(self.hits.values()):
+            return {}
+        failed_sends = self.activity.having(Effect.NEVER_STORED, Effect.UNCONFIRMED)
+        failed_sends += [hit for hit in self.activity.having(Effect.HIT) if not hit.party.group]  # without a route
+        failed_sends = [send for send in failed_sends if send.fault]
+        messages = dict(self.failed_tests)
+        if EXIT_CODE in self.failures and not messages:
+            messages[EXIT_CODE] = last_message(self.tail)
+        found = {}
+        for name, message in messages.items():
+            if failed_sends and is_send_error(message):
+                sends = self.during(name, failed_sends) or failed_sends
+                words = set(map(stable_name, _WORD.findall(message)))
+                to_named_topic = [send for send in sends if send.party.topic in words]
+                found[name] = self.named_by(name, to_named_topic or sends)
+        return found
+
+    @property
+    def reporters(self) -> set[Party]:
+        """The senders whose tests may have ended with the injected error."""
+        return {send.party for sends in self.send_errors.values() for send in sends}
+
+    @property
+    def wrong_results(self) -> list[str]:
+        """The names of the other failures."""
+        send_errors = self.send_errors
+        return [name for name in self.failures if name not in send_errors]
+
+    def during(self, failure: str, incidents: Sequence[Incident]) -> list[Incident]:
+        """Return the incidents that happened while a test ran; all, if its times are unknown."""
+        if failure not in self.test_times:
+            return list(incidents)
+        start_ns, end_ns = self.test_times[failure]
+        return [incident for incident in incidents if start_ns <= incident.at_ns <= end_ns]
+
+    def named_by(self, failure: str, incidents: Sequence[Incident]) -> list[Incident]:
+        """Return the incidents whose messages a failure names; all, if it names none."""
+        words = set(_IDENTIFIER.findall(self.failures[failure]))
+        named = [each for each in incidents if words.intersection(_IDENTIFIER.findall(f"{each.keys} {each.body}"))]
+        return named or list(incidents)
+
+
+@dataclass(frozen=True, slots=True)
+class TriedFault:
+    """A fault of a trial. Its ``name`` is as in ``--faults``."""
+
+    name: str
+    kind: str
+    category: Category
+    advice: str
+    needs: str
+    is_optional: bool = False
+    """Whether ``all`` chose it. Then the run can pass even if this fault tests nothing."""
+
+    @classmethod
+    def of(cls, choice: FaultChoice) -> Self:
+        kind = choice.kind
+        return cls(choice.name, kind.kind, kind.category, installed_paths(kind.advice), kind.needs, choice.is_optional)
 
 
 @dataclass(slots=True)
 class Trial:
-    """The attempts under one ``fault``, which is named as in ``--faults``. ``error`` says why one did not finish."""
+    """The attempts under ``faults`` that were active together. ``error`` says why one did not finish."""
 
-    fault: str
+    faults: tuple[TriedFault, ...] = ()
     attempts: list[Attempt] = field(default_factory=list)
     accepted: set[str] = field(default_factory=set)
-    is_optional: bool = False
-    """Whether ``all`` chose the fault. Then the run can pass even if this fault hits nothing."""
-    advice: str = ""
-    needs: str = "a send"
+    spared: tuple[Party, ...] = ()
+    """The senders that were not hit, because they had reported the error in an earlier trial."""
+    scope: str = ""
+    """The test that pytest repeated; empty for a command. Each scope has its own baseline."""
     repeat: str = ""
     error: str = ""
 
     @property
-    def hits(self) -> int | None:
-        """The hits of the first attempt."""
-        return self.attempts[0].hits if self.attempts else None
+    def name(self) -> str:
+        return ",".join(fault.name for fault in self.faults) or NO_FAULT
 
     @property
     def failures(self) -> dict[str, str]:
@@ -120,7 +202,9 @@ class Trial:
 
     @property
     def new_failures(self) -> list[str]:
-        return [name for name in self.failures if name not in self.accepted]
+        """The wrong results that are not accepted."""
+        names = dict.fromkeys(name for attempt in self.attempts for name in attempt.wrong_results)
+        return [name for name in names if name not in self.accepted]
 
     @property
     def has_violation(self) -> bool:
@@ -128,51 +212,24 @@ class Trial:
         return any(attempt.violations.keys() - self.accepted for attempt in self.attempts)
 
     @property
-    def is_flaky(self) -> bool:
-        """Whether only one attempt failed. The tests may differ, because a counted fault hits whichever is first."""
-        failed = [bool(attempt.failures.keys() - self.accepted) for attempt in self.attempts]
-        return any(failed) and not all(failed)
-
-    @property
     def missed(self) -> bool:
-        return any(attempt.hits == 0 for attempt in self.attempts)
+        """Whether no fault hit anything in some attempt."""
+        return bool(self.faults) and not all(any(attempt.hits.values()) for attempt in self.attempts)
 
     @property
-    def doubts(self) -> list[Finding]:
-        doubts = []
-        if self.error:
-            doubts.append(Finding("error", 1, self.error))
-        if self.is_flaky and not self.has_violation:
-            text = "your tests failed once and passed once: a test is flaky, or your service has a race"
-            doubts.append(Finding("flaky", 1, text))
-        doubts.extend(_distinct(attempt.doubts for attempt in self.attempts))
-        stopped_early = any(each.was_aborted and each.exit_code and each.failed_tests for each in self.attempts)
-        if stopped_early and not self.new_failures:
-            doubts.append(Finding("aborted", 1, "the command stopped early, so an accepted failure may hide others"))
-        if self.missed and self.new_failures:
-            doubts.append(
-                Finding("failure-without-hit", 1, "the fault hit nothing, so it does not explain the failure")
-            )
-        elif self.missed:
-            doubts.append(Finding("missed", 1, f"the fault hit nothing: it needs {self.needs}"))
-        return doubts
+    def has_other_cause(self) -> bool:
+        """Whether something other than the faults and the service may explain a failed test."""
+        doubts = {doubt.kind for attempt in self.attempts for doubt in attempt.doubts}
+        return bool(self.error) or self.missed or "connection-rejected" in doubts
 
     @property
-    def status(self) -> VerdictStatus:
+    def has_failed(self) -> bool:
+        """Whether the clients broke a rule, or each attempt had a wrong result that is new."""
         if self.has_violation:
-            return FAILED
-        doubts = {doubt.kind for doubt in self.doubts}
-        has_other_cause = doubts & {"error", "flaky", "failure-without-hit", "connection-rejected"}
-        if self.new_failures and not has_other_cause:
-            return FAILED
-        if doubts or not self.attempts:
-            return INCONCLUSIVE
-        return PASSED
-
-    @property
-    def counts(self) -> bool:
-        """Whether the trial affects the verdict of the run."""
-        return not self.is_optional or [doubt.kind for doubt in self.doubts] != ["missed"]
+            return True
+        if self.has_other_cause or not self.attempts:
+            return False
+        return all(set(attempt.wrong_results) - self.accepted for attempt in self.attempts)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -182,72 +239,39 @@ class TrialResults:
     command: str = ""
     trials: list[Trial] = field(default_factory=list)
     left_out: dict[str, str] = field(default_factory=dict)
-    accepted: Mapping[str, set[str]] = field(default_factory=dict)
+    accepted: dict[str, set[str]] = field(default_factory=dict)
+    test_groups: set[str] = field(default_factory=set)
+    """The stable names of the producer groups that belong to the tests."""
     build: str = ""
     addressing: str = ""
 
-    @property
-    def status(self) -> VerdictStatus:
-        return self._judge()[0]
+    def baseline_of(self, trial: Trial) -> Trial:
+        """Return the trial of the same tests without a fault."""
+        return next((other for other in self.trials if other.scope == trial.scope and not other.faults), trial)
 
-    @property
-    def reason(self) -> str:
-        return self._judge()[1]
+    def doubts_of(self, trial: Trial) -> list[Finding]:
+        """Return the evidence that a trial lacks."""
+        doubts = []
+        if trial.error or not trial.attempts:
+            doubts.append(Finding("error", 1, trial.error or "your tests did not run"))
+        for attempt in trial.attempts:
+            doubts += attempt.doubts
+        stopped_early = any(each.was_aborted and each.exit_code and each.failed_tests for each in trial.attempts)
+        if stopped_early and not trial.new_failures:
+            doubts.append(Finding("aborted", 1, "the command stopped early, so one failure may hide others"))
+        return list(dict.fromkeys(doubts))
 
-    def _judge(self) -> tuple[VerdictStatus, str]:
-        counted = [trial for trial in self.trials if trial.counts]
-        if not counted:
-            return INCONCLUSIVE, "no test of a service was repeated"
-        baseline, *others = counted
-        faults = plural(len(others), "fault")
-
-        failed = [trial for trial in counted if trial.status is FAILED]
-        if failed:
-            by_tests = any(attempt.failures != attempt.violations for trial in failed for attempt in trial.attempts)
-            what = "your tests fail" if by_tests else "your clients break a rule"
-            when = "without a fault" if baseline.status is FAILED else f"under {len(failed)} of {faults}"
-            return FAILED, f"{what} {when}"
-
-        for trial in counted:
-            if trial.status is INCONCLUSIVE:
-                doubt = trial.doubts[0].text if trial.doubts else "your tests did not run"
-                return INCONCLUSIVE, doubt if trial is baseline else f"under {trial.fault}, {doubt}"
-        if not others and (self.left_out or len(self.trials) > 1):
-            return INCONCLUSIVE, "no fault hit anything"
-
-        reason = f"your tests pass under {faults}" if others else "your tests pass without a fault"
-        accepted = sum(len(trial.failures) for trial in self.trials)
-        if accepted:
-            reason += f", except for {plural(accepted, 'accepted failure')}"
-        return PASSED, reason
-
-    @property
-    def stale(self) -> list[str]:
-        """The accepted failures that did not happen, although their fault was tried to the end."""
-        stale = []
-        for trial in self.trials:
-            if trial.doubts or trial.failures.keys() & {EXIT_CODE, TIME_LIMIT}:
-                continue
-            names = self.accepted.get(trial.fault, set()) - trial.failures.keys()
-            stale += [f"{trial.fault} {name}" for name in sorted(names)]
-        return stale
-
-    def as_dict(self, *, traces: bool = True) -> dict[str, Any]:
-        """Return all fields and what was decided from them, as plain values for JSON. The ``traces`` are large."""
-        exclude = None if traces else {"trials": {"__all__": {"attempts": {"__all__": {"traces"}}}}}
+    def as_dict(self, *, messages: bool = True) -> dict[str, Any]:
+        """Return plain values for JSON. The records of single ``messages`` are large."""
+        exclude = None if messages else {"trials": {"__all__": {"attempts": {"__all__": {"traces", "activity"}}}}}
         data = _JSON.dump_python(self, mode="json", exclude=exclude)
         for trial, entry in zip(self.trials, data["trials"], strict=True):
-            entry.update(
-                status=str(trial.status),
-                failures=trial.failures,
-                new_failures=trial.new_failures,
-                doubts=[{"kind": doubt.kind, "text": explain(doubt)} for doubt in trial.doubts],
-            )
-        return {"format": 1, "status": str(self.status), "reason": self.reason, "stale": self.stale, **data}
+            entry.update(name=trial.name, failures=trial.failures, new_failures=trial.new_failures)
+        return {"format": 1, **data}
 
     @staticmethod
     def from_dict(data: object) -> TrialResults:
-        """Read the fields that :meth:`as_dict` wrote, and decide again. Raises UsageError."""
+        """Read the fields that :meth:`as_dict` wrote. Raises UsageError."""
         try:
             return _JSON.validate_python(data)
         except ValidationError as error:
@@ -258,58 +282,20 @@ class TrialResults:
 _JSON: Final = TypeAdapter(TrialResults)
 
 
-# ---- from single tests to a suite ------------------------------------------------------------------------------------
-
-
 def combine(results: Iterable[TrialResults]) -> TrialResults:
-    """Return the results of separate tests as if the tests had run together, with one trial for each fault."""
-    trials: dict[str, list[Trial]] = {}
-    left_out: dict[str, str] = {}
+    """Return the results of separate tests as those of one suite. Their trials must have a ``scope``."""
+    suite = TrialResults()
     for result in results:
-        left_out.update(result.left_out)
-        for trial in result.trials:
-            trials.setdefault(trial.fault, []).append(trial)
-    return TrialResults(
-        trials=[_combine_trials(same_fault) for same_fault in trials.values()],
-        left_out={fault: reason for fault, reason in left_out.items() if fault not in trials},
-    )
+        suite.trials += [trial for trial in result.trials if trial not in suite.trials]
+        suite.left_out.update(result.left_out)
+        suite.test_groups.update(result.test_groups)
+    # A test that passed without messages casts no doubt on what the others have shown.
+    suite.trials = [trial for trial in suite.trials if not _is_idle(trial)] or suite.trials
+    for trial in suite.trials:
+        for fault in trial.faults:
+            suite.left_out.pop(fault.name, None)
+    return suite
 
 
-def _combine_trials(trials: Sequence[Trial]) -> Trial:
-    # A test that passed without messages or hits casts no doubt on what the others have shown.
-    relevant = [trial for trial in trials if _shows_something(trial)] or trials
-    attempts = []
-    for number in range(max(len(trial.attempts) for trial in relevant)):
-        of_tests = [trial.attempts[number] for trial in relevant if number < len(trial.attempts)]
-        attempts.append(_combine_attempts(of_tests))
-    accepted = {name for trial in relevant for name in trial.accepted}
-    refused = {name for trial in relevant for name in trial.new_failures}
-    return replace(
-        trials[0],
-        attempts=attempts,
-        accepted=accepted - refused,
-        is_optional=all(trial.is_optional for trial in trials),
-        error=next((trial.error for trial in trials if trial.error), ""),
-    )
-
-
-def _shows_something(trial: Trial) -> bool:
-    if trial.failures or trial.hits:
-        return True
-    return trial.fault == NO_FAULT and any(attempt.has_messages for attempt in trial.attempts)
-
-
-def _combine_attempts(attempts: Sequence[Attempt]) -> Attempt:
-    clients = replace(
-        attempts[0].clients,
-        violations=_distinct(attempt.clients.violations for attempt in attempts),
-        doubts=_distinct(attempt.doubts for attempt in attempts),
-        notes=_distinct(attempt.clients.notes for attempt in attempts),
-    )
-    hits = [attempt.hits for attempt in attempts if attempt.hits is not None]
-    failed_tests = {name: text for attempt in attempts for name, text in attempt.failed_tests.items()}
-    return Attempt(clients=clients, hits=sum(hits) if hits else None, failed_tests=failed_tests)
-
-
-def _distinct(lists: Iterable[Sequence[Finding]]) -> tuple[Finding, ...]:
-    return tuple(dict.fromkeys(finding for findings in lists for finding in findings))
+def _is_idle(trial: Trial) -> bool:
+    return not (trial.faults or trial.failures or trial.error or any(each.has_messages for each in trial.attempts))

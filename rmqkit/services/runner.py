@@ -25,7 +25,7 @@ from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
 from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.recorder import unfinished
-from rmqkit.services.accepted import ACCEPTED_FILE, accept_failures, read_accepted
+from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
 from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
@@ -118,22 +118,22 @@ class CommandRunner:
         """Run all trials. An error of the cluster is raised in the first; later, it makes its trial INCONCLUSIVE."""
         choices = self.plan.choices()
         try:
-            baseline = try_without_fault(self.results, self._make_attempt, confirm=bool(choices))
-            self._accept(baseline)
+            try_without_fault(self.results, self._make_attempt, confirm=bool(choices))
+            self._accept()
             for choice in choices:
-                trial = try_fault(self.results, choice, self._make_attempt)
-                self._accept(trial)
+                try_fault(self.results, choice, self._make_attempt)
+            self._accept()
         except BaseException as error:
             if self.results.trials:
                 self.results.trials[-1].error = unfinished("run", error).splitlines()[0]
             raise
 
-    def _accept(self, trial: Trial | None) -> None:
-        if self.plan.accept and trial is not None:
-            accept_failures(trial, self._accepted_file)
+    def _accept(self) -> None:
+        if self.plan.accept:
+            accept_findings(self.results, self._accepted_file)
 
     def _make_attempt(self, trial: Trial, planned: PlannedFault | None) -> None:
-        trial.repeat = repeat_command(self.argv, self.plan, self.sandbox_plan, fault=trial.fault)
+        trial.repeat = repeat_command(self.argv, self.plan, self.sandbox_plan, fault=trial.name)
         fault = planned.fault if planned else None
         folder = create_folder(self.folder / (fault.kind if fault else NO_FAULT))
         with self.start_sandbox(self.sandbox_plan, fault) as sandbox:

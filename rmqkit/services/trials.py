@@ -10,17 +10,17 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-from rmqkit.checks import judge_clients, traffic_of
+from rmqkit.checks import activity_of, judge_clients, traffic_of
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary, installed_paths
+from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary
 from rmqkit.faults import DuplicateSend, Fault, MessageFault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import EventKind, History
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.services.results import FAILED, NO_FAULT, Attempt, Trial, TrialResults
+from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults, TriedFault
 from rmqkit.services.sandbox import Sandbox
 
 logger = logging.getLogger(__name__)
@@ -41,6 +41,7 @@ class PlannedFault:
     nth: int = 1
     hold_s: float = HOLD_S
     is_optional: bool = False
+    name: str = field(default="", compare=False)
 
 
 MakeAttempt = Callable[[Trial, PlannedFault | None], None]
@@ -52,7 +53,7 @@ MakeAttempt = Callable[[Trial, PlannedFault | None], None]
 
 def try_without_fault(results: TrialResults, make_attempt: MakeAttempt, *, confirm: bool = True) -> Trial:
     """Add the baseline to empty results. With ``confirm``, a failure is tried again. Raises the attempt's errors."""
-    trial = Trial(NO_FAULT, accepted=set(results.accepted.get(NO_FAULT, ())))
+    trial = Trial(accepted=set(results.accepted.get(NO_FAULT, ())))
     results.trials.append(trial)
     logger.info("running the tests without a fault")
     _make_attempts(trial, None, make_attempt, confirm=confirm)
@@ -65,13 +66,7 @@ def try_fault(results: TrialResults, choice: FaultChoice, make_attempt: MakeAtte
     An error of the cluster makes the trial INCONCLUSIVE.
     """
     baseline = results.trials[0]
-    trial = Trial(
-        choice.name,
-        accepted=baseline.accepted | results.accepted.get(choice.name, set()),
-        is_optional=choice.is_optional,
-        advice=installed_paths(choice.kind.advice),
-        needs=choice.kind.needs,
-    )
+    trial = Trial((TriedFault.of(choice),), accepted=baseline.accepted | results.accepted.get(choice.name, set()))
     results.trials.append(trial)
     try:
         planned = plan_fault(choice, baseline)
@@ -89,14 +84,14 @@ def try_fault(results: TrialResults, choice: FaultChoice, make_attempt: MakeAtte
 
 def _make_attempts(trial: Trial, planned: PlannedFault | None, make_attempt: MakeAttempt, *, confirm: bool) -> None:
     make_attempt(trial, planned)
-    if confirm and trial.status is FAILED and not trial.has_violation:
+    if confirm and trial.has_failed and not trial.has_violation:
         logger.info("they failed; running them again")
         make_attempt(trial, planned)
 
 
 def plan_fault(choice: FaultChoice, baseline: Trial) -> PlannedFault:
     """Fit a fault to the traffic of the baseline. Raises LeftOutError, but a named fault is tried with any traffic."""
-    if baseline.status is FAILED or not baseline.attempts:
+    if baseline.has_failed or not baseline.attempts:
         raise LeftOutError("the run without a fault must pass first")
     attempt = baseline.attempts[-1]
     if not attempt.has_messages:
@@ -106,7 +101,7 @@ def plan_fault(choice: FaultChoice, baseline: Trial) -> PlannedFault:
     if fault is None:
         raise LeftOutError(f"it needs {choice.kind.needs}")
     middle_send = (attempt.send_requests + test_sends) // 2 + 1
-    return PlannedFault(fault, choice.nth or middle_send, choice.hold_s or HOLD_S, choice.is_optional)
+    return PlannedFault(fault, choice.nth or middle_send, choice.hold_s or HOLD_S, choice.is_optional, choice.name)
 
 
 def is_cluster_fault(kind: type[Fault]) -> bool:
@@ -130,7 +125,7 @@ class Observation:
 
     history: History
     mode: str = ""
-    hits: int | None = None
+    hits: dict[str, int] = field(default_factory=dict)
     test_sends: int = 0
 
     def attempt(self) -> Attempt:
@@ -142,6 +137,7 @@ class Observation:
         return Attempt(
             clients=judge_clients(self.history),
             hits=self.hits,
+            activity=activity_of(self.history),
             traffic=traffic_of(self.history),
             send_requests=len(requests),
             test_sends=self.test_sends,
@@ -192,7 +188,7 @@ def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
 def _message_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observation) -> Iterator[None]:
     with sandbox.inject(planned.fault) as injection:
         yield
-    observation.hits = injection.hits
+    observation.hits[planned.name] = injection.hits or 0
 
 
 @contextmanager
@@ -230,7 +226,7 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
         finally:
             tests_ended.set()
             send_arrived.set()
-    observation.hits = breaking.result()
+    observation.hits[planned.name] = breaking.result()
 
 
 def _warn_of_error(future: Future[int]) -> None:

@@ -44,7 +44,7 @@ def test_a_mistake_in_spring_boot_is_found(tmp_path: Path, mistake: str, fault: 
     project = copy_project(EXAMPLES / "spring-boot", tmp_path)
     trials = run_trials(project, MAVEN, faults=fault, exit_code=1, MISTAKE=mistake)
     assert failure in trials[fault]["failures"]
-    assert fault == "none" or trials["none"]["status"] == "PASSED"
+    assert fault == "none" or not trials["none"]["failures"]
     assert fault == "none" or fault in chosen_by_all(project)
 
 
@@ -63,7 +63,7 @@ def test_a_mistake_in_go_is_found(tmp_path: Path, mistake: str, fault: str, test
     trials = run_trials(project, GO, faults=fault, exit_code=1, MISTAKE=mistake)
     assert test in trials[fault]["failures"]
     assert not finding or finding in {*trials[fault]["failures"], *notes_of(trials[fault])}
-    assert fault == "none" or trials["none"]["status"] == "PASSED"
+    assert fault == "none" or not trials["none"]["failures"]
     assert fault == "none" or fault in chosen_by_all(project)
 
 

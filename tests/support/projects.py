@@ -33,7 +33,7 @@ def run_trials(project: Path, command: str, *, faults: str, exit_code: int, **en
     assert done.stdout, f"rmqkit run exited with code {done.returncode} and no result"
     print((project / "result.md").read_text(encoding="utf-8"))
     assert done.returncode == exit_code
-    return {trial["fault"]: trial for trial in json.loads(done.stdout)["trials"]}
+    return {trial["name"]: trial for trial in json.loads(done.stdout)["trials"]}
 
 
 def notes_of(trial: dict[str, Any]) -> set[str]:

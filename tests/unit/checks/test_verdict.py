@@ -145,6 +145,6 @@ def test_the_json_has_the_same_findings() -> None:
     plain = result.as_dict()
     assert plain["status"] == "FAILED"
     assert plain["violations"] == [
-        {"kind": "acknowledged-lost", "count": 1, "text": result.violations[0].text, "examples": ["a3"]}
+        {"kind": "acknowledged-lost", "count": 1, "text": result.violations[0].text, "examples": ["a3"], "about": "n1"}
     ]
     assert plain["counts"] == result.counts

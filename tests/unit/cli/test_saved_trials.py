@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.checks import Verdict, VerdictStatus
+from rmqkit.checks import Category, Verdict, VerdictStatus
 from rmqkit.history import History, save_history
 from rmqkit.report.trials import save_results
-from rmqkit.services.results import Attempt, Trial, TrialResults
+from rmqkit.services.results import Attempt, Trial, TrialResults, TriedFault
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 HOSTILE = "<script>\nPASSED: x"
@@ -23,15 +23,16 @@ def saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("attempts/none").mkdir(parents=True)
     save_history(History(), Path("attempts/none/history"))
     clean = Verdict(VerdictStatus.PASSED, (), (), (), {})
-    failed = Attempt(clients=clean, hits=1, failed_tests={HOSTILE: ""}, tail=[HOSTILE])
-    trials = [Trial("none", [Attempt(clients=clean)]), Trial("busy", [failed], advice=HOSTILE, repeat=HOSTILE)]
+    failed = Attempt(clients=clean, hits={"busy": 1}, failed_tests={HOSTILE: ""}, tail=[HOSTILE])
+    busy = TriedFault("busy", "busy", Category.REFUSAL, HOSTILE, HOSTILE, is_optional=True)
+    trials = [Trial((), [Attempt(clients=clean)]), Trial((busy,), [failed], repeat=HOSTILE)]
     save_results(TrialResults(trials=trials, build=HOSTILE), Path("attempts"), preferred=Path("out"), argv=["rmqkit"])
 
 
 @pytest.mark.parametrize("command", ["check", "report"])
 def test_the_verdict_is_read_back(run_rmqkit: RunRmqkit, command: str) -> None:
     code, out, _ = run_rmqkit(command, "out")
-    assert (code, out.splitlines()[0]) == (1, "FAILED: your tests fail under 1 of 1 fault")
+    assert (code, out.splitlines()[0]) == (1, "FAILED: 1 finding")
     assert "\nPASSED" not in out
 
 

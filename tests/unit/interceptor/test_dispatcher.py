@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from wire import FOLLOWER, MASTER, NAMESERVER, QUEUE, STABLE, Client, Wire, consuming
 
-from rmqkit.checks import judge, judge_clients, traces, traffic_of
+from rmqkit.checks import activity_of, judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
 from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
 from rmqkit.faults.registry import registered_faults
@@ -78,15 +78,15 @@ def test_concurrent_senders_do_not_share_the_refusals_that_make_a_client_give_up
     assert [client.send(body) for body in "abcabcaa"] == [BUSY, BUSY, BUSY, BUSY, OK, OK, BUSY, OK]
 
 
-@pytest.mark.parametrize(("backlog", "notes"), [(0, ["no-backlog"]), (1, [])])
-def test_no_offset_says_if_there_was_nothing_to_skip(backlog, notes) -> None:
+@pytest.mark.parametrize("backlog", [0, 1])
+def test_no_offset_says_if_there_was_nothing_to_skip(backlog) -> None:
     wire = Wire(create_fault("no-offset"))
     client = Client(wire).join()
     for _ in range(backlog):
         client.send()
     client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
     client.send()
-    assert [note.kind for note in judge_clients(wire.history).notes] == notes
+    assert len(activity_of(wire.history).hit_parties) == backlog
 
 
 @pytest.mark.parametrize("fields", [{"nth": 0}, {"times": -1}, {"delay_s": -1}, {"delay_s": float("nan")}])

@@ -9,13 +9,14 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from rmqkit.checks import Finding, Traffic, Verdict, VerdictStatus
+from rmqkit.checks import Activity, Effect, Finding, Incident, Party, Role, Traffic, Verdict, VerdictStatus
 from rmqkit.errors import BrokerExitedError, NotSupportedError
 from rmqkit.faults import DuplicateSend, Kill
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import ClientEvent, History
 from rmqkit.history.history import EventKind
-from rmqkit.services.results import Attempt, Trial, TrialResults, combine
+from rmqkit.services.judgement import assess
+from rmqkit.services.results import Attempt, Trial, TrialResults
 from rmqkit.services.trials import (
     LeftOutError,
     Observation,
@@ -29,9 +30,11 @@ from rmqkit.services.trials import (
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 BASELINE = Attempt(clients=CLEAN, traffic=Traffic(sends=3), send_requests=3)
 SILENT = Attempt(clients=replace(CLEAN, doubts=(Finding("no-client", 1, "no client"),)))
-GOOD = replace(BASELINE, hits=1)
+DESK = Party(Role.SENDER, "desk", "orders")
+HIT = Activity(incidents=(Incident(DESK, Effect.HIT, "busy"), Incident(DESK, Effect.HIT, "kill")))
+GOOD = replace(BASELINE, hits={"busy": 1, "kill": 1}, activity=HIT)
 BAD = replace(GOOD, failed_tests={"T.a": ""})
-MISSED = replace(GOOD, hits=0)
+MISSED = replace(GOOD, hits={"busy": 0})
 VIOLATION = replace(GOOD, clients=replace(CLEAN, violations=(Finding("duplicate-client-id", 1, "same id"),)))
 
 
@@ -57,29 +60,29 @@ def run(faults: str, *attempts: Attempt | Exception) -> TrialResults:
         ([BAD, BAD], "FAILED"),
         ([BAD, GOOD], "INCONCLUSIVE"),
         ([VIOLATION], "FAILED"),
-        ([replace(BAD, hits=0)], "INCONCLUSIVE"),
+        ([replace(BAD, hits={"busy": 0})], "INCONCLUSIVE"),
         ([BrokerExitedError("n0 exited")], "INCONCLUSIVE"),
     ],
 )
 def test_only_a_failed_test_gets_a_second_attempt(attempts: list[Attempt], status: str) -> None:
-    assert run("busy,kill", BASELINE, *attempts, GOOD).status == status
+    assert assess(run("busy,kill", BASELINE, *attempts, GOOD)).status == status
 
 
 @pytest.mark.parametrize(("attempts", "status"), [([BAD, BAD], "FAILED"), ([SILENT], "INCONCLUSIVE")])
 def test_no_fault_is_tried_without_a_good_baseline(attempts: list[Attempt], status: str) -> None:
     results = run("busy", *attempts)
-    assert (results.status, list(results.left_out)) == (status, ["busy"])
+    assert (assess(results).status, list(results.left_out)) == (status, ["busy"])
 
 
 def test_all_has_the_faults_that_fit_and_a_named_fault_is_always_tried() -> None:
     tried = ["redeliver", "deliver-concurrently", "lost-commit"]
     results = run("all,lost-commit", Attempt(clients=CLEAN, traffic=Traffic(deliveries=1)), GOOD, GOOD, GOOD)
-    assert [trial.fault for trial in results.trials[1:]] == tried
+    assert [trial.name for trial in results.trials[1:]] == tried
     assert results.left_out["busy"] == "it needs a send"
 
 
 def test_the_sends_of_a_test_carry_only_faults_that_reach_a_consumer() -> None:
-    baseline = Trial("none", [Attempt(clients=CLEAN, traffic=Traffic(deliveries=4), test_sends=4)])
+    baseline = Trial((), [Attempt(clients=CLEAN, traffic=Traffic(deliveries=4), test_sends=4)])
     choices = {choice.name: choice for choice in parse_faults("all", UnderTest.SERVICE)}
     assert plan_fault(choices["duplicate-send"], baseline).fault == DuplicateSend()
     assert plan_fault(choices["kill"], baseline).nth == 3
@@ -94,7 +97,7 @@ def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_si
         history.add_client_event(
             ClientEvent(number // batch_size, EventKind.SEND, topic="orders", queue=0, offset=number)
         )
-    baseline = Trial("none", [Observation(history).attempt()])
+    baseline = Trial((), [Observation(history).attempt()])
     assert plan_fault(FaultChoice.parse("kill"), baseline) == PlannedFault(Kill(), nth, 10)
     assert plan_fault(FaultChoice.parse("kill:nth=2:hold_s=3"), baseline) == PlannedFault(Kill(), 2, 3)
 
@@ -106,23 +109,6 @@ def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool,
     with pytest.raises(error, match="read-only") as raised, under_fault(sandbox, planned):
         pass
     assert raised.type is error
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "status", "hits"),
-    [
-        ([GOOD], [GOOD], "PASSED", 2),
-        ([MISSED], [GOOD], "PASSED", 1),
-        ([MISSED], [MISSED], "INCONCLUSIVE", 0),
-        ([GOOD], [BAD, BAD], "FAILED", 2),
-        ([GOOD], [BAD, GOOD], "INCONCLUSIVE", 2),
-        ([BAD, GOOD], [VIOLATION], "FAILED", 2),
-        ([GOOD], [BrokerExitedError("n0 exited")], "INCONCLUSIVE", 1),
-    ],
-)
-def test_separate_tests_get_one_verdict(first: list[Attempt], second: list[Attempt], status: str, hits: int) -> None:
-    suite = combine([run("busy", SILENT), run("busy", BASELINE, *first), run("busy", BASELINE, *second)])
-    assert (suite.status, suite.trials[1].hits, suite.left_out) == (status, hits, {})
 
 
 def test_an_attempt_counts_only_its_own_test_sends() -> None:

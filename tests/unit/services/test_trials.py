@@ -6,78 +6,29 @@ import json
 import shlex
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from trial_records import REFUSED, attempt, results_of, trial
 
 from rmqkit.bugs.matching import BugMatch, BugMatches
-from rmqkit.checks import Finding, Trace, Verdict, VerdictStatus
+from rmqkit.checks import Trace, Verdict, VerdictStatus
 from rmqkit.cli import main
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, NameServerKill
 from rmqkit.history import ClientEvent
 from rmqkit.history.history import EventKind
-from rmqkit.report.trials import render_markdown, render_page, row
+from rmqkit.report.assessment import render_markdown
+from rmqkit.report.trials import render_page, result_json
 from rmqkit.runs.options import NamespaceFaultOptions, declared_options
 from rmqkit.services.accepted import read_accepted
-from rmqkit.services.results import Attempt, Trial, TrialResults
+from rmqkit.services.judgement import assess
+from rmqkit.services.results import Attempt, TrialResults
 from rmqkit.services.runner import TrialPlan, repeat_command, shown_command
 from rmqkit.services.sandbox import SandboxPlan
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
-GOOD = Attempt(folder="busy", clients=CLEAN, hits=3)
-BAD = replace(GOOD, exit_code=1, failed_tests={"T.a": "twice"})
-MISSED = replace(GOOD, hits=0, clients=replace(CLEAN, doubts=(Finding("fault-without-hit", 1, "nothing"),)))
-NO_CLIENT = replace(GOOD, hits=0, clients=replace(CLEAN, doubts=(Finding("no-client", 1, "no client"),)))
-REJECTED = replace(CLEAN, doubts=(Finding("connection-rejected", 1, "TLS"),))
-VIOLATION = replace(GOOD, clients=replace(CLEAN, violations=(Finding("duplicate-client-id", 1, "same id"),)))
-
-
-def results_of(*trials: Trial, **fields: Any) -> TrialResults:
-    return TrialResults(command="mvn test", trials=[Trial("none", [replace(GOOD, hits=None)]), *trials], **fields)
-
-
-@pytest.mark.parametrize(
-    ("attempts", "fields", "status", "cell"),
-    [
-        ([GOOD], {}, "PASSED", "passed"),
-        ([BAD, BAD], {}, "FAILED", "FAILED  T.a"),
-        ([BAD, replace(BAD, failed_tests={"T.b": ""})], {}, "FAILED", "FAILED  T.a, T.b"),
-        ([BAD, GOOD], {}, "INCONCLUSIVE", "FLAKY  T.a"),
-        ([replace(BAD, exit_code=0)] * 2, {}, "FAILED", "FAILED  T.a"),
-        ([replace(GOOD, exit_code=2)] * 2, {}, "FAILED", "FAILED  (exit-code)"),
-        ([VIOLATION], {}, "FAILED", "FAILED  (duplicate-client-id)"),
-        ([BAD], {"accepted": {"T.a"}}, "PASSED", "accepted  T.a"),
-        ([replace(BAD, timed_out=True)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED  (time-limit)"),
-        ([replace(BAD, exit_code=137)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED  (exit-code)"),
-        ([replace(BAD, was_aborted=True)], {"accepted": {"T.a"}}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
-        ([BAD], {"error": "a broker exited"}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
-        ([replace(BAD, clients=REJECTED)], {}, "INCONCLUSIVE", "INCONCLUSIVE  T.a"),
-        ([MISSED], {}, "INCONCLUSIVE", "no hit"),
-        ([MISSED], {"is_optional": True}, "PASSED", "no hit"),
-        ([NO_CLIENT], {"is_optional": True}, "INCONCLUSIVE", "no hit"),
-        ([replace(BAD, hits=0)], {"is_optional": True}, "INCONCLUSIVE", "no hit  T.a"),
-        ([replace(GOOD, unread_reports=["cut"])], {}, "INCONCLUSIVE", "INCONCLUSIVE"),
-        ([GOOD], {"error": "interrupted"}, "INCONCLUSIVE", "INCONCLUSIVE"),
-        ([], {"is_optional": True}, "INCONCLUSIVE", "INCONCLUSIVE"),
-    ],
-)
-def test_the_verdict(attempts: list[Attempt], fields: dict[str, Any], status: str, cell: str) -> None:
-    trial = Trial("busy", attempts, **fields)
-    assert (results_of(Trial("kill", [GOOD]), trial).status, row(trial)[2]) == (status, cell)
-
-
-def test_faults_that_hit_nothing_are_not_counted_as_passed() -> None:
-    missed = Trial("busy", [MISSED], is_optional=True)
-    assert results_of(missed, Trial("kill", [GOOD])).reason == "your tests pass under 1 fault"
-    assert results_of(missed).status == results_of(left_out={"busy": "no send"}).status == "INCONCLUSIVE"
-
-
-def test_an_accepted_failure_is_stale_only_if_its_fault_was_tried_to_the_end() -> None:
-    trials = Trial("busy", [BAD]), Trial("kill", [MISSED]), Trial("stop", [replace(GOOD, timed_out=True)])
-    accepted = {fault: {"T.a", "T.b"} for fault in ("busy", "kill", "stop", "pause")}
-    assert results_of(*trials, accepted=accepted).stale == ["busy T.b"]
+BAD = Attempt(folder="busy", clients=CLEAN, hits={"busy": 3}, exit_code=1, failed_tests={"T.a": "twice"})
 
 
 @pytest.mark.parametrize("line", ["busy", "bussy T.a", "none (exit-code)"])
@@ -93,12 +44,12 @@ def test_an_invalid_accepted_failure_is_refused(tmp_path: Path, line: str) -> No
 def test_results_survive_json() -> None:
     trace = Trace("id", "orders", "key", "body", (ClientEvent(1, EventKind.SEND),))
     bugs = BugMatches([BugMatch("id", "title", "why", "workaround", "link")], [], [])
-    attempt = replace(VIOLATION, failed_tests={"T.a": "twice"}, tail=["end"], traces=[trace], known_bugs=bugs)
-    results = results_of(Trial("busy", [attempt], {"T.b"}), left_out={"kill": "why"}, accepted={"busy": {"T.b"}})
+    failed = attempt(REFUSED, failed={"T.a": "lost"}, tail=["end"], traces=[trace], known_bugs=bugs)
+    results = results_of(trial("busy", failed), left_out={"kill": "why"}, accepted={"busy": {"T.b"}})
     assert TrialResults.from_dict(json.loads(json.dumps(results.as_dict()))) == results
-    assert TrialResults.from_dict({**results.as_dict(traces=False), "status": "PASSED"}).status == "FAILED"
-    with pytest.raises(UsageError, match=r"trials\.0\.fault"):
-        TrialResults.from_dict({"trials": [{}]})
+    assert assess(TrialResults.from_dict({**result_json(results), "status": "PASSED"})).status == "FAILED"
+    with pytest.raises(UsageError, match=r"trials\.0\.attempts"):
+        TrialResults.from_dict({"trials": [{"attempts": [{}]}]})
 
 
 TEXTS = {"faults": "busy:times=5", "backend": "process", "mode": "dledger", "timing": "stock", "config": "a=b c"}
@@ -176,9 +127,9 @@ def test_a_mistake_is_refused_before_a_cluster_starts(
 
 def test_reports_escape_all_text() -> None:
     evil = "<img src=x>|\x1b"
-    attempt = replace(BAD, failed_tests={evil: evil}, timed_out=True, tail=[evil], traces=[Trace(*[evil] * 4, ())])
-    results = replace(results_of(Trial(evil, [attempt], repeat=f"a\n{evil}"), build=evil), command=evil)
-    page, markdown = render_page(results), render_markdown(results)
+    failed = replace(BAD, failed_tests={evil: evil}, timed_out=True, tail=[evil], traces=[Trace(*[evil] * 4, ())])
+    results = replace(results_of(trial("busy", failed, repeat=f"a\n{evil}"), build=evil), command=evil)
+    page, markdown = render_page(results), render_markdown(assess(results))
     prose = "".join(line for line in markdown.splitlines() if not line.startswith("    "))
     assert "&lt;img" in page
     assert "<img" not in page + prose

@@ -1,0 +1,142 @@
+"""An assessment of a service as text: for a terminal, and as Markdown."""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from rmqkit.artifacts.run_folder import escape_markdown
+from rmqkit.checks import Role
+from rmqkit.errors import printable
+from rmqkit.services.assessment import Assessment, Cell, Outcome, ServiceFinding
+
+_MAX_TRACE_LINES: Final = 8
+_INDENT: Final = "   "
+
+
+def tables(assessment: Assessment) -> tuple[list[list[list[str]]], list[str]]:
+    """Return the table of senders and that of handlers, each with its heading, and the footnotes of both."""
+    reasons: list[str] = []
+
+    def text_of(cell: Cell) -> str:
+        if cell.outcome is not Outcome.NOT_TESTED:
+            return str(cell.outcome)
+        return f"- ({reasons.index(cell.reason) + 1})"
+
+    found = []
+    for role in Role:
+        rows = [row for row in assessment.rows if row.party.role is role]
+        if not rows:
+            continue
+        table = [[role.capitalize(), *rows[0].cells]]
+        for row in rows:
+            for cell in row.cells.values():
+                if cell.outcome is Outcome.NOT_TESTED and cell.reason not in reasons:
+                    reasons.append(cell.reason)
+            table.append([str(row.party), *map(text_of, row.cells.values())])
+        found.append(table)
+    return found, [f"({number}) not tested: {reason}" for number, reason in enumerate(reasons, 1)]
+
+
+def _described(findings: Sequence[ServiceFinding]) -> Iterator[tuple[ServiceFinding, str, list[str], list[str]]]:
+    """Yield each finding with its heading, its facts and its advice. No advice is given twice."""
+    first_with: dict[str, int] = {}
+    for number, finding in enumerate(findings, 1):
+        facts = list(finding.evidence)
+        if finding.faults:
+            facts.append(f"faults: {', '.join(finding.faults)}")
+        advice = []
+        if finding.advice in first_with:
+            advice.append(f"what to do: as in finding {first_with[finding.advice]}")
+        elif finding.advice:
+            first_with[finding.advice] = number
+            advice.append(f"what to do: {finding.advice}")
+        yield finding, f"{number}. {finding.outcome}: {finding.title}", facts, advice
+
+
+def _trace_lines(finding: ServiceFinding) -> list[str]:
+    lines = finding.trace.lines() if finding.trace else []
+    if len(lines) > _MAX_TRACE_LINES:
+        return [*lines[: _MAX_TRACE_LINES - 3], "  …", *lines[-2:]]
+    return lines
+
+
+# ---- terminal --------------------------------------------------------------------------------------------------------
+
+
+def terminal_lines(assessment: Assessment, *, width: int | None, tails: bool = True) -> list[str]:
+    """Return the lines for a terminal of ``width`` columns. Commands and their output are not wrapped."""
+    width = width or sys.maxsize
+    lines = _wrapped([f"{assessment.status}: {assessment.reason}"], width)
+    found, footnotes = tables(assessment)
+    for table in found:
+        lines += ["", *_aligned(table, width)]
+    if footnotes:
+        lines += ["", *_wrapped(footnotes, width)]
+    for finding, heading, facts, advice in _described(assessment.findings):
+        lines += ["", *_wrapped([heading], width), *_wrapped([*facts, *_trace_lines(finding)], width, _INDENT)]
+        if tails:
+            lines += [f"{_INDENT}| {_one_line(line)}" for line in finding.tail]
+        lines += _wrapped(advice, width, _INDENT)
+        if finding.repeat:
+            lines.append(f"{_INDENT}to repeat: {printable(finding.repeat)}")
+    return [*lines, "", *_wrapped(assessment.notes, width)]
+
+
+def _one_line(text: str) -> str:
+    """Text from elsewhere must not begin a line of its own."""
+    return printable(text).replace("\n", " ")
+
+
+def _wrapped(texts: Iterable[str], width: int, indent: str = "") -> list[str]:
+    wrapper = textwrap.TextWrapper(width, indent, indent + _INDENT, break_on_hyphens=False, break_long_words=False)
+    return [line for text in texts for line in wrapper.wrap(_one_line(text))]
+
+
+def _aligned(table: Sequence[Sequence[str]], width: int) -> list[str]:
+    """A name that does not fit continues on the next line, so that the cells stay below their headings."""
+    name_width, *widths = (max(map(len, column)) for column in zip(*table, strict=True))
+    room = width - sum(widths) - len("  ") * len(widths)
+    name_width = min(name_width, max(room, 10))
+    lines = []
+    for name, *cells in table:
+        label = _one_line(name)
+        if len(label) > name_width:
+            group, _, topic = label.partition(" ")
+            fits = len(topic) + 2 <= name_width
+            lines.append(group if fits else label)
+            label = f"  {topic}" if fits else ""
+        lines.append("  ".join([label.ljust(name_width), *map(str.ljust, cells, widths)]).rstrip())
+    return lines
+
+
+# ---- Markdown --------------------------------------------------------------------------------------------------------
+
+
+def render_markdown(assessment: Assessment) -> str:
+    """Return the same content as :func:`terminal_lines`."""
+    blocks = [[f"## {assessment.status}: {escape_markdown(assessment.reason)}"]]
+    found, footnotes = tables(assessment)
+    for columns, *rows in found:
+        table = [columns, ["---"] * len(columns), *rows]
+        blocks.append([f"| {' | '.join(map(escape_markdown, cells))} |" for cells in table])
+    blocks.append(_bullets(footnotes))
+    for finding, heading, facts, advice in _described(assessment.findings):
+        blocks += [[f"### {escape_markdown(heading)}"], _bullets([*facts, *advice])]
+        blocks.append(_code("One of its messages:", _trace_lines(finding)))
+        blocks.append(_code("End of the output:", finding.tail))
+        blocks.append(_code("To repeat:", finding.repeat.splitlines()))
+    blocks += [["### About the run"], _bullets(assessment.notes)]
+    return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
+
+
+def _bullets(texts: Sequence[str]) -> list[str]:
+    return [f"- {escape_markdown(text)}" for text in texts]
+
+
+def _code(caption: str, lines: Sequence[str]) -> list[str]:
+    if not lines:
+        return []
+    return [caption, "", *(f"    {_one_line(line)}" for line in lines)]

@@ -1,0 +1,94 @@
+"""The answer about a service: a verdict, findings, and a table of senders and handlers. It knows nothing of trials."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
+from typing import Any
+
+from rmqkit.checks import Party, Trace, VerdictStatus
+
+
+class Outcome(StrEnum):
+    """The result of a finding or a cell, from the worst to the least informative. docs/run.md describes them."""
+
+    FAILED = "FAILED"
+    LOST = "LOST"
+    SUSPECT = "suspect"
+    FLAKY = "FLAKY"
+    INCONCLUSIVE = "INCONCLUSIVE"
+    REPORTED = "reported"
+    ACCEPTED = "accepted"
+    SURVIVED = "survived"
+    NOT_TESTED = "not tested"
+
+    @property
+    def rank(self) -> int:
+        """0 for the worst."""
+        return list(Outcome).index(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Cell:
+    """``reason`` says why something was not tested."""
+
+    outcome: Outcome
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A sender or handler, with a cell for each column. All rows of one role have the same columns."""
+
+    party: Party
+    cells: Mapping[str, Cell]
+
+    @property
+    def was_tested(self) -> bool:
+        return any(cell.outcome is not Outcome.NOT_TESTED for cell in self.cells.values())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceFinding:
+    """One mistake, or one reason why the run cannot pass."""
+
+    outcome: Outcome
+    title: str
+    parties: Sequence[Party] = ()
+    """The sender or handler that the evidence points to. If there are several, it is unknown which is to blame."""
+    faults: Sequence[str] = ()
+    failures: Sequence[str] = ()
+    """The names under which it can be accepted, such as those of tests."""
+    evidence: Sequence[str] = ()
+    advice: str = ""
+    trace: Trace | None = None
+    """A message that it is about."""
+    tail: Sequence[str] = ()
+    """The end of the command's output, if nothing else explains a failure."""
+    repeat: str = ""
+
+    def as_dict(self) -> dict[str, Any]:
+        trace = self.trace.as_dict() if self.trace else None
+        return {**asdict(replace(self, trace=None)), "trace": trace}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assessment:
+    """The ``findings`` begin with the worst. Accepted ones are not among them."""
+
+    status: VerdictStatus
+    reason: str
+    findings: Sequence[ServiceFinding] = ()
+    rows: Sequence[Row] = ()
+    notes: Sequence[str] = ()
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain values for JSON."""
+        return {
+            "status": str(self.status),
+            "reason": self.reason,
+            "findings": [finding.as_dict() for finding in self.findings],
+            "table": [asdict(row) for row in self.rows],
+            "notes": list(self.notes),
+        }

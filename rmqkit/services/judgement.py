@@ -1,0 +1,275 @@
+"""Decide what the trials say about a service: the verdict, the table of senders and handlers, and the notes."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from rmqkit.checks import Category, Effect, Finding, Party, Role, VerdictStatus, stable_name
+from rmqkit.checks.verdict import ADVICE
+from rmqkit.errors import plural
+from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
+from rmqkit.services.findings import findings_of, listed
+from rmqkit.services.results import (
+    EXIT_CODE,
+    FAILED,
+    INCONCLUSIVE,
+    NO_FAULT,
+    PASSED,
+    TIME_LIMIT,
+    Trial,
+    TrialResults,
+    TriedFault,
+    explain,
+)
+from rmqkit.services.symptoms import SEND_ERROR, Clue, Examination, Symptom, examine, symptoms_of
+
+_HINTS: Final = {"aborted": "let it run all tests"}
+"""Advice for the doubts that come from no rule."""
+_NO_CLIENT_HINTS: Final = {
+    "gradle": "if Gradle skipped the tests, add --rerun",
+    "pytest": "rmqkit's fixtures start their own cluster, so run tests that use them with `pytest --rmq-faults`",
+}
+_REMARKS: Final = {
+    Effect.UNCONFIRMED: "went on without SEND_OK for a message that happened to be stored",
+    Effect.DEAD_LETTER: "left a dead letter",
+}
+_INCOMPLETE: Final = Cell(Outcome.NOT_TESTED, "the run under this fault was incomplete")
+_WILDCARDS: Final = {SEND_ERROR, f"({Effect.NEVER_STORED})", f"({Effect.DEAD_LETTER})"}
+
+
+def assess(results: TrialResults) -> Assessment:
+    """Judge the results of trials."""
+    if not results.trials:
+        note = "only tests that use rmq_sandbox or rmq_service are repeated"
+        return Assessment(status=INCONCLUSIVE, reason="no test of a service was repeated", notes=[note])
+    runs = examine(results)
+    symptoms = symptoms_of(results)
+    tested = {fault.name for run in runs for fault in run.faults if run.reached_by(fault)}
+    untested = [fault for fault in _tried_faults(results) if fault.name not in tested]
+
+    findings = [*_doubts(results), *findings_of(symptoms)]
+    for fault in untested:
+        if not fault.is_optional and any(fault in run.trial.faults for run in runs):
+            title = f"{fault.name} tested nothing: {_need(fault)}"
+            findings.append(ServiceFinding(outcome=Outcome.INCONCLUSIVE, title=title))
+    findings.sort(key=lambda finding: finding.outcome.rank)
+
+    rows = _rows(results, runs, symptoms)
+    status, reason = _verdict(results, findings, symptoms, tested)
+    own_rows = [row for row in rows if not _belongs_to_tests(results, row.party)]
+    if tested:
+        reason += f"; senders and handlers tested: {sum(row.was_tested for row in own_rows)} of {len(own_rows)}"
+    notes = [*_traffic_notes(runs, symptoms), *_failure_notes(results, symptoms), *_run_notes(results, untested)]
+    return Assessment(status=status, reason=reason, findings=findings, rows=rows, notes=notes)
+
+
+def _verdict(
+    results: TrialResults, findings: Sequence[ServiceFinding], symptoms: Sequence[Symptom], tested: set[str]
+) -> tuple[VerdictStatus, str]:
+    if findings:
+        worst = findings[0]
+        status = FAILED if worst.outcome is Outcome.FAILED else INCONCLUSIVE
+        if not worst.faults and not tested:
+            return status, worst.title
+        return status, plural(len(findings), "finding")
+    if not tested and (results.left_out or _tried_faults(results)):
+        return INCONCLUSIVE, "no fault tested anything"
+    reason = f"your tests pass under {plural(len(tested), 'fault')}" if tested else "your tests pass without a fault"
+    if symptoms:
+        reason += f", except for {plural(len({symptom.name for symptom in symptoms}), 'accepted failure')}"
+    return PASSED, reason
+
+
+def _tried_faults(results: TrialResults) -> list[TriedFault]:
+    return list(dict.fromkeys(fault for trial in results.trials for fault in trial.faults))
+
+
+def _need(fault: TriedFault) -> str:
+    return f"it needs {fault.needs}"
+
+
+def _belongs_to_tests(results: TrialResults, party: Party) -> bool:
+    return party.role is Role.SENDER and party.group in results.test_groups
+
+
+def _doubts(results: TrialResults) -> Iterator[ServiceFinding]:
+    trials: dict[Finding, list[Trial]] = defaultdict(list)
+    for trial in results.trials:
+        doubts = results.doubts_of(trial)
+        has_no_tests = any(doubt.kind == "no-tests" for doubt in doubts)
+        for doubt in doubts:
+            if not (has_no_tests and doubt.kind == "no-client"):
+                trials[doubt].append(trial)
+    for doubt, where in trials.items():
+        yield ServiceFinding(
+            outcome=Outcome.INCONCLUSIVE,
+            title=doubt.text,
+            faults=list(dict.fromkeys(fault.name for trial in where for fault in trial.faults)),
+            evidence=doubt.examples,
+            advice=_advice_on(doubt, where[0], results.command),
+        )
+
+
+def _advice_on(doubt: Finding, trial: Trial, command: str) -> str:
+    advice = ADVICE.get(doubt.kind) or _HINTS.get(doubt.kind, "")
+    if doubt.kind != "no-client" or not command:
+        return advice
+    if trial.failures:
+        return "fix the failure first; if it is about RocketMQ's address, see --namesrv-env"
+    hints = [hint for tool, hint in _NO_CLIENT_HINTS.items() if tool in command]
+    return "; ".join([f"{advice}, or see --namesrv-env", *hints])
+
+
+# ---- the table -------------------------------------------------------------------------------------------------------
+
+
+def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> list[Row]:
+    cells: dict[tuple[Party, Category], list[Cell]] = defaultdict(list)
+    for symptom in symptoms:
+        cell = _cell_of(symptom)
+        for party, category in {_place_of(clue) for clue in symptom.clues if symptom.faults}:
+            cells[party, category].append(cell)
+    messages: Counter[Party] = Counter()
+    for run in runs:
+        messages.update(dict(run.attempt.activity.messages))
+        for fault in run.faults:
+            for party, cell in _cells_under(fault, run, results):
+                cells[party, fault.category].append(cell)
+
+    faults = _tried_faults(results)
+    parties = sorted({*messages, *(party for party, _ in cells)})
+    columns = {(party.role, category) for party, category in cells}
+    columns |= {(role, fault.category) for fault in faults for role in Role if fault.category.tests(role)}
+    rows = []
+    for party in parties:
+        row = {}
+        for category in Category:
+            if (party.role, category) in columns:
+                reason = _why_untested(results, party, category, has_messages=messages[party] > 0)
+                candidates = [*cells[party, category], Cell(Outcome.NOT_TESTED, reason)]
+                row[str(category)] = min(candidates, key=lambda cell: cell.outcome.rank)
+        if not row:
+            reason = _why_untested(results, party, None, has_messages=messages[party] > 0)
+            row["any fault"] = Cell(Outcome.NOT_TESTED, reason)
+        rows.append(Row(party, row))
+    return rows
+
+
+def _place_of(clue: Clue) -> tuple[Party, Category]:
+    party = clue.incident.party
+    return (party, clue.category) if clue.category.tests(party.role) else clue.cause
+
+
+def _cell_of(symptom: Symptom) -> Cell:
+    if symptom.outcome is Outcome.INCONCLUSIVE:
+        return _INCOMPLETE
+    if symptom.outcome in (Outcome.FAILED, Outcome.FLAKY) and len(symptom.parties) > 1:
+        return Cell(Outcome.SUSPECT)
+    return Cell(symptom.outcome)
+
+
+def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> Iterator[tuple[Party, Cell]]:
+    """Yield a cell for each party that a fault reached. It has survived unless a failed test could hide its mistake."""
+    is_incomplete = bool(results.doubts_of(run.trial)) or run.attempt.timed_out
+    hidden: set[Party] = set()
+    for name in run.attempt.failures.keys() - results.baseline_of(run.trial).failures.keys():
+        incidents = [clue.incident for clue in run.clues(name, [fault])]
+        hidden.update(incident.party for incident in run.attempt.during(name, incidents))
+    for party in {incident.party for incident in run.reached_by(fault)}:
+        if is_incomplete:
+            yield party, _INCOMPLETE
+        elif party in hidden:
+            yield party, Cell(Outcome.NOT_TESTED, "a test that may check it failed for another reason")
+        else:
+            yield party, Cell(Outcome.SURVIVED)
+
+
+def _why_untested(results: TrialResults, party: Party, category: Category | None, *, has_messages: bool) -> str:
+    if _belongs_to_tests(results, party):
+        return "this producer belongs to the tests"
+    if party.role is Role.HANDLER and not has_messages:
+        return "it subscribed, but got no message"
+    faults = [fault for fault in _tried_faults(results) if fault.category is category]
+    if not faults:
+        return "no such fault was tried"
+    if category is Category.OUTAGE:
+        return "none of its messages met the outage"
+    return f"{faults[0].name} did not reach it: {_need(faults[0])}"
+
+
+# ---- notes -----------------------------------------------------------------------------------------------------------
+
+
+def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> Iterator[str]:
+    """Yield each note once, with its faults if the baseline lacks it."""
+    in_findings = {(clue.incident.party, clue.incident.effect) for symptom in symptoms for clue in symptom.clues}
+    notes: dict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
+    for run in runs:
+        for note in run.attempt.clients.notes:
+            if note.kind not in ("send-given-up", "dead-letter"):  # the incidents say more
+                notes[note.kind, stable_name(note.about)].append((run.trial.name, explain(note)))
+        for incident in run.incidents:
+            party = incident.party
+            if incident.effect is Effect.OWN_CHECK_BACK:
+                text = f"{party} answered its own check-backs, so state that it keeps only in memory was not tested"
+                notes[incident.effect, str(party)].append((NO_FAULT, text))
+            elif incident.effect in _REMARKS and (party, incident.effect) not in in_findings:
+                text = f"{party} {_REMARKS[incident.effect]}: {incident.label}"
+                notes[incident.effect, str(party)].append((incident.fault or run.trial.name, text))
+    for sightings in notes.values():
+        faults = [fault for fault, _ in sightings]
+        when = "" if NO_FAULT in faults else f" under {listed(faults)}"
+        yield f"note{when}: {sightings[0][1]}"
+
+
+def _failure_notes(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
+    if _always_fails_alike(results):
+        yield "a test failed in the same way in every later run; does it leave data behind, such as in a database?"
+    for line in _stale_lines(results, symptoms):
+        yield f"accepted, but did not fail; remove the line if it is fixed: {line}"
+
+
+def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterator[str]:
+    hits: dict[str, dict[str, int]] = defaultdict(dict)
+    for trial in results.trials:
+        for attempt in trial.attempts:
+            for name, count in attempt.hits.items():
+                hits[name].setdefault(trial.scope, count)
+    if hits:
+        yield "hits: " + ", ".join(f"{fault} {sum(counts.values())}" for fault, counts in hits.items())
+    for fault in untested:
+        if fault.is_optional and fault.name in hits:
+            yield f"tested nothing: {fault.name} ({_need(fault)})"
+    left_out = defaultdict(list)
+    for name, reason in results.left_out.items():
+        left_out[reason].append(name)
+    for reason, names in left_out.items():
+        yield f"left out: {', '.join(names)} ({reason})"
+    if results.build:
+        yield f"build: {results.build}"
+        yield f"master address: {results.addressing}"
+
+
+def _always_fails_alike(results: TrialResults) -> bool:
+    """Faults of several categories would hardly cause the same failure."""
+    later = [attempt for trial in results.trials if trial.faults for attempt in trial.attempts]
+    alone = {trial.faults[0].category for trial in results.trials if len(trial.faults) == 1}
+    if len(alone) < 3 or not later:
+        return False
+    failures = [{(name, re.sub(r"\d+", "", text)) for name, text in each.failed_tests.items()} for each in later]
+    return any(name not in results.trials[0].failures for name, _ in set.intersection(*failures))
+
+
+def _stale_lines(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
+    """Yield the accepted failures that did not happen, although their fault was tried to the end."""
+    for fault, names in results.accepted.items():
+        trials = [trial for trial in results.trials if fault in trial.name.split(",")]
+        seen = {name for trial in trials for name in trial.failures}
+        seen |= {symptom.name for symptom in symptoms if fault in symptom.fault_names}
+        has_hit = fault == NO_FAULT or any(each.hits.get(fault) for trial in trials for each in trial.attempts)
+        is_complete = not any(map(results.doubts_of, trials)) and seen.isdisjoint({EXIT_CODE, TIME_LIMIT})
+        if has_hit and is_complete:
+            yield from (f"{fault} {name}" for name in sorted(names - seen - _WILDCARDS))

@@ -1,0 +1,47 @@
+"""Recognize a client's error about a send in the message of a failed test."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+_SEND_ERRORS: Final = (
+    # The broker's remarks, which most clients repeat
+    r"broker busy|service not available now|No topic route info",
+    # A status other than SEND_OK
+    r"(?i:SEND_?OK|FLUSH_?(DISK|SLAVE)_?TIMEOUT|SLAVE_?NOT_?AVAILABLE|SYSTEM_BUSY)|SendStatus",
+    # Java, and Spring's wrappers
+    r"MQ(Client|Broker)Exception|Remoting\w*Exception|ONSClientException|messaging\.Messag\w+Exception",
+    r"Send \[\d+\] times, still failed|send\w+Impl call timeout|wait response on the channel",
+    # Go
+    r"CODE: \d+,? +DESC|request timeout|topic not exist|route info not found",
+    # C++ and its Python binding
+    r"No route info|Producer\w*Send\w*Failed",
+    # gRPC
+    r"rocketmq\.(client\.java|v5)\.exception|TOO_MANY_REQUESTS|TooManyRequestsException|DEADLINE_EXCEEDED",
+    r"DeadlineExceeded|(MASTER|SLAVE)_PERSISTENCE_TIMEOUT|response-code=\d{5}",
+    # rmqkit's own producer
+    r"\b(Refused|Unknown)(\(|: )",
+    # A service that passes the error on without its cause
+    r"(?i:(failed to|could not|cannot|unable to) (send|publish)|(send|publish)(ing)? (message )?failed|send status)",
+    r"发送\w{0,4}(失败|异常)|系统繁忙",
+    r"(?i:(expected|want)\W{1,4}20[0-4]\b\D{1,30}50[0234]\b)|\b50[0234] == 20[0-4]\b|HttpServerErrorException",
+)
+_SEND_ERROR: Final = re.compile("|".join(_SEND_ERRORS))
+_WAITED: Final = re.compile(r"ConditionTimeoutException|Condition never satisfied|WaitTimeoutError")
+"""Awaitility, testify and rmqkit: the test went on after the send, and its result did not come."""
+_STACK_LINE: Final = re.compile(r"\s|$|goroutine \d|exit status \d|\S+\(.*\)$")
+
+
+def is_send_error(message: str) -> bool:
+    """Return whether a test's failure, with its causes, is the error or the status of a send."""
+    return bool(_SEND_ERROR.search(message)) and not _WAITED.search(message)
+
+
+def last_message(output: Sequence[str]) -> str:
+    """Return a program's last line that is not part of a stack trace. It may have handled any earlier error."""
+    for line in reversed(output):
+        if not _STACK_LINE.match(line):
+            return line
+    return ""

@@ -21,7 +21,7 @@ PROGRAM = Path(__file__).resolve().parent.parent / "tests" / "services" / "billi
 
 def overhead_s(version: str) -> float:
     """Return the mean time from the beginning of one fault to that of the next, without the command's own time."""
-    argv = [sys.executable, "-m", "rmqkit", "run", "--version", version, "--topic", "orders", "--json"]
+    argv = [sys.executable, "-m", "rmqkit", "run", "--version", version, "--json"]
     argv += ["--faults", "duplicate-send,busy,flush-timeout", "--", sys.executable, str(PROGRAM), "--idempotent"]
     with tempfile.TemporaryDirectory() as folder:
         done = subprocess.run(argv, cwd=folder, capture_output=True, text=True, check=True)

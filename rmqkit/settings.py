@@ -12,6 +12,8 @@ from rmqkit.errors import UsageError
 
 DEFAULT_VERSION = "store_with_dledger"
 """RocketMQ's development branch of DLedger mode. If it cannot be fetched or built, release 4.5.1 is used."""
+SERVICE_VERSION = "5.5.1"
+"""The default for tests of a service. Its jars are published, so it needs no compiling."""
 DEFAULT_MODE = "dledger"
 MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
 """The modes for help texts, repeated here so that help need not import ``rmqkit.replication``."""
@@ -29,6 +31,8 @@ class Settings:
     ``namesrv``: NameServers (``host:port;host:port``) of a running cluster to use instead of starting one.
     ``keep``: leave clusters running afterwards.
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
+    ``namesrv_port``, ``grpc_port``: the ports of a sandbox for its clients; None for free ones.
+    ``auto_create``: whether a sandbox creates topics on first use.
     ``timeout_s``: the limit of each wait for readiness or recovery.
     ``timing``: the timing profile of new clusters (``rmqkit.timing``); None for the command's own default.
     ``mode``: the replication mode of new clusters (docs/replication-modes.md).
@@ -47,6 +51,9 @@ class Settings:
     namesrv: str | None = None
     keep: bool = False
     proxy: bool = False
+    namesrv_port: int | None = None
+    grpc_port: int | None = None
+    auto_create: bool = True
     timeout_s: float = 90.0
     timing: str | None = None
     mode: str = DEFAULT_MODE
@@ -147,6 +154,7 @@ def _validated(name: str, source: str, value: object) -> Any:
     types: dict[str, Any] = {
         **get_type_hints(Settings),
         **dict.fromkeys(_FILES, Annotated[pydantic.FilePath, expanded]),
+        **dict.fromkeys(("namesrv_port", "grpc_port"), Annotated[int, pydantic.Field(ge=1, le=65535)]),
         "java": future_path,
         "cache": future_path,
         "backend": Literal[BACKENDS],

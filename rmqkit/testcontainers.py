@@ -26,9 +26,9 @@ from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.replication import DLEDGER
 from rmqkit.services.sandbox import Sandbox, open_sandbox
-from rmqkit.settings import Settings
+from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.spec.broker_conf import CONF
-from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS
+from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS, proxy_java_opts
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -41,14 +41,16 @@ NAMESRV_PORT: Final = 9876
 class RocketMQContainer(DockerContainer):
     """A container with a NameServer and a broker.
 
-    It is ready when :meth:`start` returns. The default of ``version`` is ``RMQKIT_VERSION``; its image is built from
-    source if it is missing. ``with_env("RMQ_CONF_<key>", value)`` sets a key of broker.conf.
+    It is ready when :meth:`start` returns. The default of ``version`` is ``RMQKIT_VERSION``, or 5.5.1; its image is
+    built if it is missing. ``with_env("RMQ_CONF_<key>", value)`` sets a key of broker.conf.
     """
 
     def __init__(
         self, version: str | None = None, *, docker_client_kw: Mapping[str, Any] | None = None, **kwargs: Any
     ) -> None:
-        self._settings = Settings.read(environ=os.environ, options={"version": version})
+        self._settings = Settings.read(
+            environ=os.environ, options={"version": version}, ini={"version": SERVICE_VERSION}
+        )
         image = image_name(self._settings.version)
         # testcontainers must start the container on the engine on which rmqkit builds its image.
         self._client_options = {**client_options(), **(docker_client_kw or {})}
@@ -78,7 +80,7 @@ class RocketMQContainer(DockerContainer):
     def with_proxy(self) -> Self:
         """Start a proxy for gRPC clients with the broker (RocketMQ 5). See :meth:`get_grpc_endpoint`."""
         self._proxy = True
-        return self
+        return self.with_env("RMQ_JAVA_OPTS", proxy_java_opts(self.env["RMQ_JAVA_OPTS"]))
 
     def get_container_host_ip(self) -> str:
         """Return the only address on which the container's ports are published, once it has started."""
@@ -108,14 +110,14 @@ class RocketMQContainer(DockerContainer):
             topics.create_topic(cluster, topic, queues=queues)
 
     @contextmanager
-    def sandbox(self, *, advertise: str = LOOPBACK) -> Iterator[Sandbox]:
+    def sandbox(self, **options: Any) -> Iterator[Sandbox]:
         """Put a sandbox around the running broker. Message faults hit the clients that use its ``namesrv_addr``.
 
-        ``advertise`` is the IPv4 address that the sandbox listens on. It has no proxy for gRPC clients.
+        ``options`` are those of ``open_sandbox``, such as ``namesrv_port``. It has no proxy for gRPC clients.
         """
         with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
             cluster.is_disposable = True
-            with open_sandbox(cluster, advertise=advertise) as sandbox:
+            with open_sandbox(cluster, **options) as sandbox:
                 yield sandbox
 
     def start(self) -> Self:

@@ -48,7 +48,7 @@ class NewTopic(Body):
 
 
 class NewConsumerGroup(Body):
-    name: str
+    name: str = Field(description="NAME, or NAME:FIFO for gRPC consumers that need their messages in order")
 
 
 class Wait(Body):
@@ -122,7 +122,8 @@ def create_topic(session: CurrentSession, topic: NewTopic) -> dict[str, Any]:
 @router.post("/consumer-groups")
 def create_consumer_group(session: CurrentSession, group: NewConsumerGroup) -> dict[str, Any]:
     """Create a consumer group unless it exists. Returns its `name`, and whether it was `created`."""
-    return {"name": group.name, "created": session.sandbox.create_consumer_group(group.name)}
+    name, _, _ = group.name.partition(":")
+    return {"name": name, "created": session.sandbox.create_consumer_group(group.name)}
 
 
 @router.get("/consumer-groups/{name}")

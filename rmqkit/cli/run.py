@@ -41,6 +41,7 @@ def run(
     """Starts a cluster, and passes its address in NAMESRV_ADDR and ROCKETMQ_NAME_SERVER. See docs/run.md.
     Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
+    sandbox_plan.check_ports()
     check_markdown_file(markdown)
     if report is not None:
         report = prepare_report(report)

@@ -31,6 +31,7 @@ def serve(
     ] = False,
 ) -> int:
     """Prints the addresses and the token as one line of JSON, and runs until Ctrl-C. See docs/http-api.md."""
+    plan.check_ports()
     ending = threading.Event()
     with sigterm_as_exception():
         if until_stdin_closes:

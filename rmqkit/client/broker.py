@@ -105,7 +105,9 @@ class RuntimeInfo:
             raise WireError(f"runtime info has {name}={text!r}, which is not a number") from None
 
 
-MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION")
+MIXED: Final = "MIXED"
+"""The type of a topic that accepts all messages. The broker needs ``enableMixedMessageType``."""
+MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION", MIXED)
 """The types of messages that a topic can accept (TopicMessageType, from 5.0 on)."""
 
 

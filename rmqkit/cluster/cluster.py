@@ -103,8 +103,8 @@ class Cluster:
         self.nameserver_hosts = {item.name: item.host for item in spec.nameservers} if spec else nameserver_hosts or {}
         self._process_ids = dict(process_ids or {})
         self.start_times: StartTimes | None = None
-        self.is_disposable = False
-        """Whether the cluster belongs to the test. Then message faults are allowed even if it is read-only."""
+        self.is_disposable = spec is not None and spec.topology is Topology.LOCAL
+        """Whether the cluster exists only for tests. Then a sandbox may create topics and inject message faults."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.expected_down: set[str] = set()

@@ -6,13 +6,15 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from ipaddress import IPv4Address
 from typing import Final
 
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.cluster.auto_topics import AutoTopics
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.ports import exposure_warning, reserve_block
+from rmqkit.cluster.ports import check_ports, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
@@ -39,14 +41,14 @@ def intercept(
     stable_address: bool = False,
     advertise: str = LOOPBACK,
     grpc: bool = False,
+    namesrv_port: int | None = None,
+    grpc_port: int | None = None,
+    auto_create: bool = False,
 ) -> Iterator[Interceptor]:
     """Run an interceptor in front of a cluster during the block. Tests of a service use ``open_sandbox``.
 
     The traffic of clients that use its ``namesrv_addr`` is recorded in ``history``, and message faults can hit it.
-    With ``stable_address``, each group has one address that always leads to its master.
-    ``advertise`` is the IPv4 address to listen on. ``grpc`` starts a proxy for gRPC clients in front of it.
-
-    Raises UsageError for an invalid address, and NotSupportedError for a cluster with TLS.
+    ``open_sandbox`` describes the other arguments and the errors.
     """
     if cluster.security.tls is not None:
         hint = "use a cluster without TLS for message faults"
@@ -56,27 +58,51 @@ def intercept(
     if not check_advertise(advertise).is_loopback:
         info = cluster.build_info()
         logger.warning(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
+    fixed_ports = check_fixed_ports(namesrv_port, grpc_port, host=advertise)
     servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
     for group in cluster.peer_set.groups:
         addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
         servers += [(addresses, group)] if stable_address else [((address,), group) for address in addresses]
     with ExitStack() as stack:
-        first_port = stack.enter_context(reserve_block(_PORTS_PER_SERVER * len(servers))).base + VIP_OFFSET
+        block = stack.enter_context(reserve_block(_PORTS_PER_SERVER * len(servers), taken=fixed_ports))
+        first_port = block.base + VIP_OFFSET
         endpoints = [
             Endpoint(
                 advertise, first_port + _PORTS_PER_SERVER * number, addresses, group, stable_address and bool(group)
             )
             for number, (addresses, group) in enumerate(servers)
         ]
-        has_acl = cluster.security.credentials is not None
+        if namesrv_port:
+            endpoints[0] = replace(endpoints[0], port=namesrv_port)
+        has_proxy = grpc or grpc_port is not None
+        creates_topics = auto_create and cluster.is_disposable
+        topics = AutoTopics(cluster, any_type=has_proxy)
+        stack.callback(topics.close)
         interceptor = stack.enter_context(
-            Interceptor(endpoints, history=history or History(), access_control=has_acl, tunnel=cluster.security.tunnel)
+            Interceptor(
+                endpoints,
+                history=history or History(),
+                access_control=cluster.security.credentials is not None,
+                tunnel=cluster.security.tunnel,
+                ensure_topic=topics.ensure if creates_topics else None,
+            )
         )
-        if any(len(endpoint.servers) > 1 for endpoint in endpoints):
-            stack.enter_context(_following_masters(cluster, interceptor))
-        if grpc:
-            interceptor.grpc_endpoint = stack.enter_context(_proxy(cluster, interceptor.namesrv_addr, advertise))
+        if len(cluster.peers) > 1 and (stable_address or creates_topics):
+            stack.enter_context(_following_masters(cluster, interceptor, topics))
+        if has_proxy:
+            proxy = _proxy(cluster, interceptor.namesrv_addr, advertise, grpc_port)
+            interceptor.grpc_endpoint = stack.enter_context(proxy)
         yield interceptor
+
+
+def check_fixed_ports(*ports: int | None, host: str) -> set[int]:
+    """Return the ports that are not None. Raises UsageError for an invalid one, and PortInUseError."""
+    fixed = [port for port in ports if port is not None]
+    for port in fixed:
+        if not 0 < port < 65536 or fixed.count(port) > 1:
+            raise UsageError(f"the sandbox cannot listen on port {port}", hint="use different ports from 1 to 65535")
+    check_ports(tuple(fixed), [host])
+    return set(fixed)
 
 
 def check_advertise(text: str) -> IPv4Address:
@@ -89,7 +115,7 @@ def check_advertise(text: str) -> IPv4Address:
 
 
 @contextmanager
-def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
+def _proxy(cluster: Cluster, namesrv_addr: str, host: str, port: int | None) -> Iterator[str]:
     """Run RocketMQ's proxy, and yield its address. One in the cluster's own network could not reach the interceptor."""
     backend = cluster.require(features.PROXY, to="start a proxy for gRPC clients")
     spec = cluster.spec
@@ -105,8 +131,10 @@ def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
         return Pending(error) if (error := proxy_error(endpoint)) else True
 
     with reserve_block(2, taken=set(spec.ports())) as ports, ExitStack() as stack:
-        endpoint = f"{host}:{ports.base}"
+        port = port or ports.base
+        endpoint = f"{host}:{port}"
         config = proxy_config(spec.replace(proxy_port=ports.base)) | {"namesrvAddr": namesrv_addr}
+        config["grpcServerPort"] = str(port)
         config["transactionHeartbeatPeriodSecond"] = "1"  # a producer gets no check-back before its first heartbeat
         with signals_deferred():
             proxy = backend.start_proxy(cluster.name, config, address=host)
@@ -117,17 +145,20 @@ def _proxy(cluster: Cluster, namesrv_addr: str, host: str) -> Iterator[str]:
 
 
 @contextmanager
-def _following_masters(cluster: Cluster, interceptor: Interceptor) -> Iterator[None]:
-    """During the block, point each stable address at the master that the first NameServer to answer lists."""
+def _following_masters(cluster: Cluster, interceptor: Interceptor, topics: AutoTopics) -> Iterator[None]:
+    """During the block, give each new master the topics that it has missed, and then its group's stable address."""
     stopping = threading.Event()
+    masters: dict[str, str | None] = {}
 
     def update() -> None:
         for address in cluster.nameservers:
             with suppress(RmqkitError):
                 brokers = NameServerClient(pool, address, timeout_s=1.0).cluster_info().brokers
                 for broker in brokers.values():
-                    if broker.master:
+                    if broker.master and broker.master != masters.get(broker.name):
+                        topics.restore(broker.master)
                         interceptor.set_master(broker.name, broker.master)
+                    masters[broker.name] = broker.master
                 if brokers:  # a NameServer that was restarted lists none
                     return
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from rmqkit.client.broker import MESSAGE_TYPES, BrokerClient
+from rmqkit.client.broker import MESSAGE_TYPES, MIXED, BrokerClient
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
@@ -69,6 +69,8 @@ def create_topic(
     configs = {key: leader.topic_configs().get(name) for key, leader in leaders.items()}
     existing = {key: config for key, config in configs.items() if config is not None}
     retyped = [key for key, config in existing.items() if _has_other_type(leaders[key], config, message_type)]
+    if not force:
+        retyped = [key for key in retyped if existing[key].message_type != MIXED]
     if retyped and not force:
         raise UsageError(
             f"topic {name} exists with the type {existing[retyped[0]].message_type or 'NORMAL'}, not {message_type}",

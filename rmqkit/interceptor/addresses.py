@@ -85,9 +85,13 @@ class RouteQuery(ClusterQuery):
         self.forward(self._on_route)
 
     def _on_route(self, answer: Frame) -> None:
-        if answer.command.code == ResponseCode.TOPIC_NOT_EXIST and self.topic.startswith(RETRY_PREFIX):
+        if answer.command.code != ResponseCode.TOPIC_NOT_EXIST:
+            self.reply(answer)
+        elif self.topic.startswith(RETRY_PREFIX):
             brokers = self.connection.renumbered(Frame.of(Command.request(RequestCode.GET_BROKER_CLUSTER_INFO)))
             self.connection.ask(brokers, lambda info: self.reply(_retry_route(info.command, missing=answer)))
+        elif self.shared.create_topic is not None and not self.is_internal:
+            self.shared.create_topic(self.topic, lambda: self.forward(self.reply))
         else:
             self.reply(answer)
 

@@ -54,6 +54,7 @@ class Interceptor(Closing):
         history: History,
         access_control: bool = False,
         tunnel: Tunnel | None = None,
+        ensure_topic: Callable[[str], None] | None = None,
     ) -> None:
         self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
         """The address to give to clients, in place of the NameServers'."""
@@ -66,6 +67,10 @@ class Interceptor(Closing):
         self._shared = self._dispatcher.shared
         self._groups = self._dispatcher.groups
         self._shared.checks_signatures = access_control
+        self.ensure_topic = ensure_topic
+        """Creates a topic unless it exists; None if topics are not created on first use."""
+        if ensure_topic is not None:
+            self._shared.create_topic = partial(self._in_background, ensure_topic)
         self._listeners = [_Listener(endpoint, self._dispatcher, tunnel) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
         self._thread.start()
@@ -213,6 +218,9 @@ class Interceptor(Closing):
 
         wait_until(lambda: self._call(probe), label=label, timeout_s=timeout_s, hint=hint)
 
+    def _in_background(self, function: Callable[[str], None], argument: str, then: Callable[[], None]) -> None:
+        self._loop.run_in_executor(None, function, argument).add_done_callback(lambda _future: then())
+
     def _call(self, function: Callable[[], T]) -> T:
         """Call a function in the interceptor's thread, which owns all state."""
 
@@ -311,7 +319,7 @@ class _Listener:
             await self._open_ports()
         except OSError as error:
             what = f"the interceptor cannot listen on {self.endpoint.address}: {error}"
-            raise MachineError(what, hint="advertise an address of this machine") from error
+            raise MachineError(what, hint="advertise an address of this machine, and use a port above 1023") from error
         self._start(self._close_ports_while_down())
 
     async def close(self) -> None:

@@ -8,10 +8,11 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final, Self
 
+from rmqkit.client.group import check_client_group
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import intercept
+from rmqkit.cluster.interception import check_fixed_ports, intercept
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
 from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
@@ -30,14 +31,12 @@ from rmqkit.runs.options import (
     broker_keys,
     reject_cluster_options,
 )
-from rmqkit.settings import Settings
+from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.spec.layout import LOOPBACK
+from rmqkit.spec.versions import release
 from rmqkit.timing import FAST, heartbeat_ms
 from rmqkit.waiting import Pending, wait_until
 
-VERSION: Final = "4.9.7"
-PROXY_VERSION: Final = "5.5.1"
-"""The default versions without and with the proxy. Their jars are published, so they need no compiling."""
 WAIT_S: Final = 60.0
 """The default limit of a wait for a service."""
 
@@ -86,9 +85,18 @@ class Sandbox:
         """
         return create_topic(self.cluster, topic, queues=queues)
 
-    def create_consumer_group(self, name: str) -> bool:
-        """Create a consumer group on every replica. Returns False if it existed."""
-        return create_consumer_group(self.cluster, name)
+    def use_topic(self, name: str) -> None:
+        """Count as the first use of a topic, for a client that goes straight to the brokers."""
+        if self.interceptor.ensure_topic is not None:
+            self.interceptor.ensure_topic(name)
+
+    def create_consumer_group(self, consumer_group: str) -> bool:
+        """Create the consumer group ``NAME[:FIFO]`` on every replica. Returns False if it existed; it stays as it is.
+
+        gRPC consumers get messages in order only in a FIFO group. Raises UsageError for an invalid name.
+        """
+        name, settings = _parse_consumer_group(consumer_group)
+        return create_consumer_group(self.cluster, name, settings=settings)
 
     def members(self, consumer_group: str) -> tuple[str, ...]:
         """Return the client ids of the connected members of a consumer group."""
@@ -123,6 +131,7 @@ class Sandbox:
         Raises ClusterError if it is not acknowledged.
         """
         self.test_sends += 1
+        self.use_topic(topic)
         nameservers = self.cluster.nameservers
         patience_s = 0.0
         if self.intercepts_test_sends:
@@ -149,6 +158,15 @@ class Sandbox:
             self.intercepts_test_sends = False
 
 
+def _parse_consumer_group(text: str) -> tuple[str, dict[str, object]]:
+    """Return the name in ``NAME[:FIFO]``, and the fields of its SubscriptionGroupConfig."""
+    name, _, order = text.partition(":")
+    check_client_group(name)
+    if order.upper() not in ("", "FIFO"):
+        raise UsageError(f"consumer group {text}: there is no type {order!r}", hint=f"write {name} or {name}:FIFO")
+    return name, {"consumeMessageOrderly": bool(order)}
+
+
 def parse_block_fault(text: str, /, **fields: object) -> Fault:
     """Read a fault that lasts for a block, such as ``busy:times=5``. ``fields`` take precedence. Raises UsageError."""
     choice = FaultChoice.parse(text)
@@ -159,30 +177,72 @@ def parse_block_fault(text: str, /, **fields: object) -> Fault:
 
 @contextmanager
 def open_sandbox(
-    cluster: Cluster, *, stable_address: bool | None = None, advertise: str = LOOPBACK, grpc: bool = False
+    cluster: Cluster,
+    *,
+    stable_address: bool | None = None,
+    advertise: str = LOOPBACK,
+    grpc: bool = False,
+    namesrv_port: int | None = None,
+    grpc_port: int | None = None,
+    auto_create: bool = True,
 ) -> Iterator[Sandbox]:
     """Put a sandbox around a running cluster during the block.
 
     With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
-    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients.
+    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients, and so does a
+    ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
+    its first use, but only on a test cluster of rmqkit.
 
-    Raises UsageError for an invalid address, and NotSupportedError for a cluster with TLS.
+    Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """
     if stable_address is None:
-        stable_address = has_stable_address(cluster)
+        stable_address = _has_stable_address(cluster)
     history = History()
     record_peers(history, cluster.peers)
     with intercept(
-        cluster, history=history, stable_address=stable_address, advertise=advertise, grpc=grpc
+        cluster,
+        history=history,
+        stable_address=stable_address,
+        advertise=advertise,
+        grpc=grpc,
+        namesrv_port=namesrv_port,
+        grpc_port=grpc_port,
+        auto_create=auto_create,
     ) as interceptor:
         yield Sandbox(cluster, interceptor)
 
 
-def has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
+def _has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
     """Return whether the timing is fast. Modes without elections have none, so there the user's ``timing`` decides."""
     if timing and cluster.peer_set.replication.no_election_reason:
         return timing == FAST
     return cluster.timing == FAST
+
+
+def open_configured_sandbox(cluster: Cluster, settings: Settings, *, advertise: str) -> AbstractContextManager[Sandbox]:
+    """Call :func:`open_sandbox` with the settings of a command or of pytest."""
+    return open_sandbox(
+        cluster,
+        stable_address=_has_stable_address(cluster, settings.timing or FAST),
+        advertise=advertise,
+        grpc=settings.proxy,
+        namesrv_port=settings.namesrv_port,
+        grpc_port=settings.grpc_port,
+        auto_create=settings.auto_create,
+    )
+
+
+def default_mode(version: str, *, breaks_brokers: bool) -> str:
+    """Return the cheapest replication mode for tests of a service.
+
+    On RocketMQ 5, a killed DLedger broker damages its queues (docs/known-bugs.md), and the service would get the blame.
+    """
+    if not breaks_brokers:
+        return "single"
+    number = release(version)
+    if number is not None and number >= (5,):
+        return "controller"
+    return "dledger"
 
 
 # ---- the sandbox of a command ----------------------------------------------------------------------------------------
@@ -196,14 +256,14 @@ class SandboxPlan(NamespaceFaultOptions):
     """
 
     version: Annotated[
-        str | None,
-        Option(f"RocketMQ version, such as 4.9.8 (default {VERSION}; with --proxy {PROXY_VERSION})", new_cluster=True),
+        str | None, Option(f"RocketMQ version, such as 4.9.8 (default {SERVICE_VERSION})", new_cluster=True)
     ] = None
     backend: Annotated[str | None, replace(BACKEND, new_cluster=True)] = None
     mode: Annotated[
         str | None,
         Option(
-            "replication mode: single (default), dledger (default for a broker fault), controller or master-slave",
+            "replication mode: single (default), controller or dledger (defaults of RocketMQ 5 and 4 for a broker "
+            "fault), or master-slave",
             new_cluster=True,
         ),
     ] = None
@@ -216,8 +276,19 @@ class SandboxPlan(NamespaceFaultOptions):
     ] = None
     topic: Annotated[
         tuple[str, ...],
-        Option("create this topic; repeatable. TYPE is DELAY, FIFO or TRANSACTION (RocketMQ 5)", metavar="NAME[:TYPE]"),
+        Option("create this topic beforehand; repeatable. TYPE is DELAY, FIFO or TRANSACTION", metavar="NAME[:TYPE]"),
     ] = ()
+    consumer_group: Annotated[
+        tuple[str, ...],
+        Option("create this group beforehand; repeatable. FIFO keeps the order for gRPC", metavar="NAME[:FIFO]"),
+    ] = ()
+    auto_create: Annotated[bool, Option("create each topic on its first use; never with --namespace")] = True
+    namesrv_port: Annotated[
+        int | None, Option("the NameServer's port, such as 9876 (default: a free one)", metavar="PORT")
+    ] = None
+    grpc_port: Annotated[
+        int | None, Option("the proxy's port, such as 8081; implies --proxy", metavar="PORT", new_cluster=True)
+    ] = None
     proxy: Annotated[bool, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = False
     advertise: Annotated[
         str, Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS")
@@ -233,6 +304,8 @@ class SandboxPlan(NamespaceFaultOptions):
         broker_keys(self.config)
         for topic in self.topic:
             parse_topic(topic)
+        for consumer_group in self.consumer_group:
+            _parse_consumer_group(consumer_group)
         heartbeat_ms(self.timing or FAST)
         mode_of(self.mode or "single")
 
@@ -241,28 +314,38 @@ class SandboxPlan(NamespaceFaultOptions):
         if self.namespace:
             return self
         settings = self.settings()
-        names = ("version", "backend", "mode", "timing", "proxy")
+        names = ("version", "backend", "mode", "timing", "proxy", "auto_create", "namesrv_port", "grpc_port")
         from_environment = {name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")}
         return replace(self, **from_environment)
 
     def settings(self, fault: Fault | None = None) -> Settings:
-        """Return the settings of the environment, overridden by this plan. Faults of brokers get a DLedger group."""
+        """Return the settings of the environment, overridden by this plan. Faults of brokers get a group of three."""
         options = {name: value for name, value in changed_fields(self).items() if hasattr(Settings, name)}
-        defaults = {
-            "version": PROXY_VERSION if Settings.read(environ=os.environ, options=options).proxy else VERSION,
-            "mode": "single" if fault is None or isinstance(fault, MessageFault | NameServerFault) else "dledger",
-            "timing": FAST,
-        }
+        defaults = {"version": SERVICE_VERSION, "timing": FAST}
+        version = Settings.read(environ=os.environ, options=options, ini=defaults).version
+        breaks_brokers = fault is not None and not isinstance(fault, MessageFault | NameServerFault)
+        defaults["mode"] = default_mode(version, breaks_brokers=breaks_brokers)
         return Settings.read(environ=os.environ, options=options, ini=defaults)
+
+    def check_ports(self) -> None:
+        """Raise PortInUseError if a fixed port is taken. Commands call this before the slow start of a cluster."""
+        settings = self.settings()
+        check_fixed_ports(settings.namesrv_port, settings.grpc_port, host=self.advertise)
 
 
 @contextmanager
 def start_sandbox(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[Sandbox]:
-    """Start a cluster in a sandbox with the plan's topics, and remove it at the end of the block.
+    """Run the cluster of a plan in a sandbox during the block."""
+    with sandbox_cluster(plan, fault) as cluster, sandbox_around(cluster, plan) as sandbox:
+        yield sandbox
 
-    ``fault`` is not injected: it chooses the default mode, and the disks and clocks of the brokers. As in production,
-    brokers do not create topics by themselves. Raises the errors of ``start_cluster``. If the plan names a namespace,
-    its cluster is used instead, and stays with its topics.
+
+@contextmanager
+def sandbox_cluster(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[Cluster]:
+    """Start a cluster with the plan's topics and groups, and remove it at the end of the block. It has no fixed port.
+
+    ``fault`` is not injected: it chooses the default mode, and the disks and clocks of the brokers. Raises the errors
+    of ``start_cluster``. If the plan names a namespace, its cluster is used instead, and stays with its topics.
     """
     settings = plan.settings(fault)
     if plan.namespace:
@@ -274,10 +357,14 @@ def start_sandbox(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[San
             config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
         )
     with starting as cluster:
-        for topic in plan.topic:  # all are created first, so that the followers copy them in one round
-            create_topic(cluster, topic, wait=False)
-        is_stable = has_stable_address(cluster, settings.timing)
-        with open_sandbox(cluster, stable_address=is_stable, advertise=plan.advertise, grpc=settings.proxy) as sandbox:
+        for wait in (False, True):  # all are created first, so that the followers copy them in one round
             for topic in plan.topic:
-                sandbox.create_topic(topic)
-            yield sandbox
+                create_topic(cluster, topic, wait=wait)
+            for name, fields in map(_parse_consumer_group, plan.consumer_group):
+                create_consumer_group(cluster, name, settings=fields, wait=wait)
+        yield cluster
+
+
+def sandbox_around(cluster: Cluster, plan: SandboxPlan) -> AbstractContextManager[Sandbox]:
+    """Put the sandbox of a plan around its cluster during a block. Raises the errors of :func:`open_sandbox`."""
+    return open_configured_sandbox(cluster, plan.settings(), advertise=plan.advertise)

@@ -151,9 +151,10 @@ def local_compose_file(
 
     def add(name: str, role: str, command: str, uid: int, config: Mapping[str, str], **own_labels: str) -> None:
         is_broker = role == layout.ROLE_BROKER
+        java_opts = layout.proxy_java_opts(spec.java_opts) if role == layout.ROLE_PROXY else spec.java_opts
         environment = {
             "RMQ_HEAP": spec.broker_heap if is_broker else spec.nameserver_heap,
-            "RMQ_JAVA_OPTS": with_tls(spec, spec.java_opts, broker=is_broker),
+            "RMQ_JAVA_OPTS": with_tls(spec, java_opts, broker=is_broker),
             "RMQ_TIMER_SLACK_MS": str(spec.timer_slack_ms or ""),
             "RMQ_TIMING": spec.timing if is_broker and spec.heartbeat_ms is not None else "",
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",

@@ -83,6 +83,10 @@ TEST_CONFIG: Final[Mapping[str, str]] = {
     "transactionMetricFlushInterval": "200",
     # Since 5.4.0, followers copy topics in pages by default, and may miss the newest one (rocketmq #11041).
     "enableSplitMetadata": "false",
+    # Without this key, a consumer with an SQL92 filter fails at its start.
+    "enablePropertyFilter": "true",
+    # Allows the type of the topics that a sandbox creates for gRPC clients.
+    "enableMixedMessageType": "true",
 }
 
 TEST_JAVA_OPTS: Final = (
@@ -105,6 +109,11 @@ TEST_TIMER_SLACK_MS: Final = 5
 A broker has a dozen loops that look for work every millisecond (ReputMessageService, DLedgerEntryPusher), which takes a
 third of a core when idle. With this value it takes less than a fifth, and sends are not slower. A higher value would
 save little more, and delay the delivery of messages."""
+
+
+def proxy_java_opts(java_opts: str) -> str:
+    """Let the JVM of a proxy also accept TLS, which the gRPC clients for Java and Go use by default."""
+    return java_opts.replace("-Dtls.server.mode=disabled", "-Dtls.server.mode=permissive")
 
 
 def controllers(nameservers: int) -> int:

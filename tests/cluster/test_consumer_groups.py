@@ -99,7 +99,7 @@ def test_a_healthy_group_shows_members_and_lag_and_then_its_retries_and_dead_let
 
         assert list(problems(wait_until(counted, label="both are counted", timeout_s=60))) == ["dead-letters"]
     remedies = {problem.kind: problem.remedy for problem in rmq_admin.consumer_group(shop).problems}
-    assert "enablePropertyFilter=true" in remedies["no-member"]
+    assert "enablePropertyFilter" not in remedies["no-member"]  # test clusters allow SQL92
 
 
 @pytest.mark.docker

@@ -282,7 +282,7 @@ def test_invalid_consumption_raises_a_specific_error(healthy_cluster: Cluster, r
     with pytest.raises(NotFoundError, match="no route for topic 'NoSuchTopic'"):
         enter(topics={rmq_topic: "*", "NoSuchTopic": "*"})
     with pytest.raises(UsageError, match="rejects the SQL92 expression"):
-        enter(topics={rmq_topic: Sql92("a > 1")})
+        enter(topics={rmq_topic: Sql92("a > > 1")})
     with pytest.raises(TransportError, match=r"127\.0\.0\.1:9"):
         enter(topics={rmq_topic: "*"}, nameservers=["127.0.0.1:9"])
     assert not [thread.name for thread in threading.enumerate() if group in thread.name]

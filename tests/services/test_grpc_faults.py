@@ -298,7 +298,7 @@ def test_a_service_goes_on_after_a_leader_kill(rmq_version: str, tmp_path: Path,
 @pytest.mark.long
 def test_rmqkit_run_finds_a_send_that_is_not_repeated(tmp_path: Path) -> None:
     test = f"echo order | HOME=. {shlex.join(PROGRAM)} orders push | grep sent"
-    options = ["--proxy", "--backend", "process", "--topic", "orders", "--faults", "busy"]
+    options = ["--proxy", "--backend", "process", "--faults", "busy"]
     command = [sys.executable, "-m", "rmqkit", "run", *options, "--", "sh", "-c", test]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.returncode, "fail under 1 of 1" in result.stdout) == (1, True), result.stdout + result.stderr

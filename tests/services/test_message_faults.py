@@ -110,7 +110,7 @@ def sandbox(rmq_version: str) -> Iterator[Sandbox]:
     config = {"autoCreateTopicEnable": "false"}
     with (
         start_cluster(version=rmq_version, backend="process", mode="single", config=config) as cluster,
-        open_sandbox(cluster) as new,
+        open_sandbox(cluster, auto_create=False) as new,
     ):
         yield new
 

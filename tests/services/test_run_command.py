@@ -21,7 +21,7 @@ from rmqkit.services.command import Command, uncached_environment
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
-RUN = (sys.executable, "-m", "rmqkit", "run", "--topic", "orders")
+RUN = (sys.executable, "-m", "rmqkit", "run")
 BILLING = shlex.join([sys.executable, str(Path(__file__).with_name("billing_program.py"))])
 
 
@@ -45,7 +45,7 @@ def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.Captur
     out = run(f"{options} --report out --markdown summary.md", BILLING, expect=1)
     assert out.startswith("FAILED: your tests fail under 1 of 1 fault\n")
     assert "duplicate-send:times=2     2  FAILED  BillingTest.chargesOnce\n" in out
-    assert f"--topic orders {options} -- sh -c " in out
+    assert f" {options} -- sh -c " in out
     assert Path("out/duplicate-send-2/output.log").read_text() == "5 charges via MQ_ADDRESS\n"
     page = Path("out/index.html").read_text()
     assert all(text in page for text in ("sent by desk", "committed by billing", "&lt;script&gt;order-3"))

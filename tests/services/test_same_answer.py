@@ -47,7 +47,7 @@ def answer_of(*arguments: str) -> list[str]:
 
 
 def answer_of_run(service: list[str], faults: str) -> list[str]:
-    return answer_of("rmqkit", "run", "--topic", "orders", "--faults", faults, "--", *service)
+    return answer_of("rmqkit", "run", "--faults", faults, "--", *service)
 
 
 def answer_of_pytest(service: list[str], faults: str, cluster_option: str) -> list[str]:

@@ -89,6 +89,7 @@ from rmqkit.spec.layout import (
     LABEL_VERSION,
     LOOPBACK,
     PROXY_UID,
+    proxy_java_opts,
 )
 from rmqkit.spec.rules import store_limit
 from rmqkit.spec.spec import NET_SERVICE, ClusterSpec, Topology
@@ -700,7 +701,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
                 f"the proxy of image {spec.image_ref} would listen on all addresses of this machine",
                 hint=f"build the image again: rmqkit build {spec.version}",
             )
-        variables = [f"RMQ_LISTEN_ON={address}", f"RMQ_HEAP={spec.nameserver_heap}", f"RMQ_JAVA_OPTS={spec.java_opts}"]
+        java_opts = proxy_java_opts(spec.java_opts)
+        variables = [f"RMQ_LISTEN_ON={address}", f"RMQ_HEAP={spec.nameserver_heap}", f"RMQ_JAVA_OPTS={java_opts}"]
         variables += [f"{CONF}{key}={value}" for key, value in config.items()]
         task = SidecarSpec(purpose=PROXY_PURPOSE, user=str(PROXY_UID))
         script = f"exec env {shlex.join(variables)} rmq proxy"

@@ -67,7 +67,7 @@ from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred
 from rmqkit.spec import rules
 from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
-from rmqkit.spec.layout import LOOPBACK, PROXY_UID
+from rmqkit.spec.layout import LOOPBACK, PROXY_UID, proxy_java_opts
 from rmqkit.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
 
 RECORD_FILE: Final = "run.json"
@@ -402,6 +402,7 @@ def _conf_file(role: str, data: Path) -> Path:
 def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, locale: JvmLocale) -> dict[str, Any]:
     """Return the part of a process's plan that depends on its version."""
     java, home, listen_on, launcher = programs
+    java_opts = proxy_java_opts(spec.java_opts) if role == "proxy" else spec.java_opts
     argv = jvm_command(
         role,
         java=java,
@@ -409,7 +410,7 @@ def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, loca
         data=data,
         home=home,
         conf=_conf_file(role, data),
-        more=spec.java_opts.split(),
+        more=java_opts.split(),
         launcher=launcher if role == "broker" else None,
         listen_on=(listen_on, LOOPBACK) if spec.advertise == LOOPBACK else None,
         heartbeat_ms=spec.heartbeat_ms,
@@ -623,7 +624,7 @@ class ProcessBackend(Launcher, Sidecars):
         data.chmod(0o700)
         conf.write_text(json.dumps(dict(config)), encoding="ascii")
         heap = heap_mb(spec.nameserver_heap)
-        more = spec.java_opts.split()
+        more = proxy_java_opts(spec.java_opts).split()
         argv = jvm_command(
             "proxy", java=java, heap=heap, data=data, home=home, conf=conf, more=more, listen_on=(listen_on, address)
         )

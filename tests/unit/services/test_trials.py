@@ -95,8 +95,9 @@ def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyP
     for name in ("VERSION", "MODE", "PROXY"):
         monkeypatch.delenv(f"RMQKIT_{name}", raising=False)
     modes = [SandboxPlan().settings(fault).mode for fault in (Busy(), NameServerKill(), Kill())]
-    assert modes == ["single", "single", "dledger"]
-    assert [SandboxPlan(proxy=proxy).settings().version for proxy in (False, True)] == ["4.9.7", "5.5.1"]
+    assert modes == ["single", "single", "controller"]
+    assert SandboxPlan().settings().version == "5.5.1"
+    assert SandboxPlan(version="4.9.8").settings(Kill()).mode == "dledger"
     monkeypatch.setenv("RMQKIT_VERSION", "4.9.8")
     assert (SandboxPlan().complete().version, SandboxPlan().complete().mode) == ("4.9.8", None)
 
@@ -111,6 +112,8 @@ def test_the_sandbox_is_as_small_as_its_faults_allow(monkeypatch: pytest.MonkeyP
         ("--faults=busy:hold_s=1", "no field"),
         ("--faults=kill:nth=0", "positive"),
         ("--topic=a:b", "no message type"),
+        ("--consumer-group=a:DELAY", "a:FIFO"),
+        ("--namesrv-port=70000", "65535"),
         ("--topic=a,b", "not a topic name"),
         ("--namesrv-env=A=b", "not the name of a variable"),
         ("--time-limit=0", "not between"),

@@ -19,7 +19,7 @@ import rmqkit.junit5.RmqkitTest;
 /** Spring comes first, and with one instance per class it starts before any beforeAll callback. */
 @SpringBootTest(classes = {RocketMQAutoConfiguration.class, BootTest.Billing.class})
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
-@RmqkitTest(topics = "orders")
+@RmqkitTest
 class BootTest {
     @RocketMQMessageListener(topic = "orders", consumerGroup = "billing")
     static class Billing implements RocketMQListener<String> {

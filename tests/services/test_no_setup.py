@@ -1,0 +1,107 @@
+"""The usual service needs no set-up: topics, filters, ports and delays."""
+
+from __future__ import annotations
+
+import secrets
+
+import pytest
+from official_clients import CPP, GO, JAVA, SEND_OK, Client
+
+import rmqkit
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.group import Sql92
+from rmqkit.client.nameserver import NameServerClient
+from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ports import reserve_block
+from rmqkit.errors import NotFoundError, PortInUseError
+from rmqkit.faults import Kill
+from rmqkit.services.sandbox import Sandbox, SandboxPlan, open_sandbox, start_sandbox
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def topic() -> str:
+    """The name of a topic that does not exist."""
+    return f"new-{secrets.token_hex(4)}"
+
+
+def queues_of(sandbox: Sandbox, topic: str) -> int:
+    return NameServerClient(sandbox.cluster.pool, sandbox.namesrv_addr).topic_route(topic).queues[0].read_queues
+
+
+# -- Topics
+
+
+@pytest.mark.parametrize("language", [GO, *(pytest.param(name, marks=pytest.mark.long) for name in (JAVA, CPP))])
+def test_no_client_waits_for_a_new_topic(rmq_sandbox: Sandbox, rmq_version: str, topic: str, language: str) -> None:
+    with Client(language, rmq_sandbox.namesrv_addr, topic, version=rmq_version) as client:
+        client.consume()
+        rmq_sandbox.wait_consuming(topic, timeout_s=15)
+        assert client.produce("fail-1") == SEND_OK
+        client.wait_handled("fail-1", "fail-1", timeout_s=15)
+        client.name = f"{topic}-unread"
+        assert client.produce("order") == SEND_OK
+
+
+def test_the_clients_of_a_test_create_topics_too(rmq_sandbox, rmq_producer, rmq_make_consumer, topic: str) -> None:
+    assert not rmq_make_consumer(topic=f"{topic}-read").drain()
+    rmq_producer.send_acked(f"{topic}-sent", b"order")
+    assert rmq_sandbox.send(topic, b"order").queue_offset == 0
+
+
+def test_no_topic_is_created_if_switched_off_or_on_a_foreign_cluster(rmq_cluster: Cluster, topic: str) -> None:
+    with open_sandbox(rmq_cluster, auto_create=False) as sandbox, pytest.raises(NotFoundError):
+        queues_of(sandbox, topic)
+    with Cluster.attach(rmq_cluster.namesrv_addr) as foreign, open_sandbox(foreign) as sandbox:
+        sandbox.use_topic(topic)
+        with pytest.raises(NotFoundError):
+            queues_of(sandbox, topic)
+
+
+def test_an_existing_topic_stays_as_it_is(rmq_sandbox: Sandbox, topic: str) -> None:
+    rmq_sandbox.create_topic(topic, queues=2)
+    rmq_sandbox.use_topic(topic)
+    assert queues_of(rmq_sandbox, topic) == 2
+
+
+def test_an_invalid_topic_has_no_route(rmq_sandbox: Sandbox, caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(NotFoundError):
+        queues_of(rmq_sandbox, "order.created")
+    assert "not a topic name: 'order.created'" in caplog.text
+
+
+@pytest.mark.long
+def test_a_topic_survives_a_kill_before_any_follower_has_copied_it(rmq_version: str, topic: str) -> None:
+    plan = SandboxPlan(version=rmq_version, backend="process", timing="stock", timeout_s=300)
+    with start_sandbox(plan, Kill()) as sandbox:
+        cluster = sandbox.cluster
+        sandbox.create_topic("copied")  # the followers copy again in 10 s
+        sandbox.send(topic, b"before")
+        with sandbox.inject(Kill(), failover=True, wait=False):
+            with rmqkit.RmqProducer(cluster.nameservers, patience_s=30) as producer:
+                producer.send_acked(topic, b"after")
+            with rmqkit.RmqConsumer(cluster.nameservers, topic=topic) as consumer:
+                assert {message.body for message in consumer.drain()} == {b"before", b"after"}
+
+
+# -- Filters and ports
+
+
+def test_sql92_filters_work(rmq_sandbox: Sandbox, topic: str) -> None:
+    with GroupConsumer([rmq_sandbox.namesrv_addr], topic, topics={topic: Sql92("price > 10")}) as consumer:
+        for price in ("5", "50"):
+            rmq_sandbox.send(topic, price.encode(), properties={"price": price}, sharding_key="one queue")
+        assert [message.body for message in consumer.poll(20)] == [b"50"]
+
+
+def test_a_fixed_port_serves_one_sandbox_after_another(rmq_cluster: Cluster, topic: str) -> None:
+    with reserve_block(1) as free:
+        for _ in range(2):
+            with (
+                open_sandbox(rmq_cluster, namesrv_port=free.base),
+                rmqkit.RmqProducer([f"localhost:{free.base}"]) as producer,
+            ):
+                producer.send_acked(topic, b"order")
+                with pytest.raises(PortInUseError, match=f"port {free.base} on 127.0.0.1 already taken"):
+                    open_sandbox(rmq_cluster, namesrv_port=free.base).__enter__()

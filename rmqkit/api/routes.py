@@ -81,6 +81,12 @@ class NewMessage(Body):
     sharding_key: str = ""
 
 
+class DueMessages(Body):
+    topic: str | None = Field(default=None, description="by default all topics")
+    key: str | None = Field(default=None, description="the id of a message, one of its keys, or a word in its body")
+    timeout_s: float = Field(default=WAIT_S, gt=0, le=3600, description="how long to wait for such a message")
+
+
 class Error(BaseModel):
     """What went wrong, what was seen, what to do, and all of that as one text."""
 
@@ -181,6 +187,12 @@ def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]
     """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
     outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
     return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}
+
+
+@router.post("/messages/due")
+def make_due(session: CurrentSession, messages: DueMessages | None = None) -> dict[str, Any]:
+    """Deliver the delayed messages that were sent since the reset now instead of later. Returns their `count`."""
+    return {"count": session.sandbox.make_due(**(messages or DueMessages()).model_dump())}
 
 
 @router.get("/messages")

@@ -89,6 +89,7 @@ def describe_event(event: ClientEvent) -> str:
     parts = {
         EventKind.SEND: (f"sent by {group}", _describe_storage(event), answer),
         EventKind.LATE_ANSWER: (f"the answer to the send reached {group}",),
+        EventKind.MADE_DUE: ("made due by the test",),
         EventKind.DELIVER: (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
         EventKind.COMMIT: (f"committed by {group}",),
         EventKind.ACK: (f"acknowledged by {group}", answer),
@@ -136,7 +137,8 @@ WITH chosen AS (
   ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit),
 own AS (
   FROM client_events JOIN chosen USING (message_id, checksum)
-  WHERE kind IN ('send', 'late-answer', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back')),
+  WHERE kind IN ('send', 'late-answer', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back',
+    'made-due')),
 commits AS (
   SELECT first_seq, min(later.seq) AS seq
   FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)

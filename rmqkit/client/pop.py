@@ -118,22 +118,31 @@ class PopConsumer(GroupProgress):
         request_all(self._pool, acks, timeout_s=_TIMEOUT_S)  # if one fails, its message comes again
 
     def _ack(self, broker_name: str, answer: Command, message: StoredMessage) -> tuple[str, Command]:
-        """Return the address and the request for an acknowledgement (MQClientAPIImpl.processPopResponse)."""
-        handle = message.properties.get("POP_CK")
-        if not handle:  # only retries come with their receipt handle
-            kind = 0
-            if message.topic.startswith(RETRY_PREFIX):
-                kind = 2 if "+" in message.topic else 1  # the version of the retry topic's name
-            starts = dict(entry.rsplit(" ", 1) for entry in answer.ext["startOffsetInfo"].split(";"))
-            start = starts[f"{kind} {message.queue_id}"]
-            pop = "{popTime} {invisibleTime} {reviveQid}".format_map(answer.ext)
-            handle = f"{start} {pop} {kind} {broker_name} {message.queue_id} {message.queue_offset}"
-        retry = int(handle.split()[4])
-        ext = {
-            "consumerGroup": self.consumer_group,
-            "topic": pop_retry_topic(self.consumer_group, self.topic, v2=retry == 2) if retry else self.topic,
-            "queueId": message.queue_id,
-            "offset": message.queue_offset,
-            "extraInfo": handle,
-        }
-        return self._masters[broker_name], Command.request(RequestCode.ACK_MESSAGE, ext=ext)
+        ack = ack_command(
+            answer, message, broker_name=broker_name, consumer_group=self.consumer_group, topic=self.topic
+        )
+        return self._masters[broker_name], ack
+
+
+def ack_command(
+    answer: Command, message: StoredMessage, *, broker_name: str, consumer_group: str, topic: str
+) -> Command:
+    """Return the request that acknowledges a message of a POP's answer (MQClientAPIImpl.processPopResponse)."""
+    handle = message.properties.get("POP_CK")
+    if not handle:  # only retries come with their receipt handle
+        kind = 0
+        if message.topic.startswith(RETRY_PREFIX):
+            kind = 2 if "+" in message.topic else 1  # the version of the retry topic's name
+        starts = dict(entry.rsplit(" ", 1) for entry in answer.ext["startOffsetInfo"].split(";"))
+        start = starts[f"{kind} {message.queue_id}"]
+        pop = "{popTime} {invisibleTime} {reviveQid}".format_map(answer.ext)
+        handle = f"{start} {pop} {kind} {broker_name} {message.queue_id} {message.queue_offset}"
+    retry = int(handle.split()[4])
+    ext = {
+        "consumerGroup": consumer_group,
+        "topic": pop_retry_topic(consumer_group, topic, v2=retry == 2) if retry else topic,
+        "queueId": message.queue_id,
+        "offset": message.queue_offset,
+        "extraInfo": handle,
+    }
+    return Command.request(RequestCode.ACK_MESSAGE, ext=ext)

@@ -195,6 +195,7 @@ class EventKind(StrEnum):
     ROUTE = "route"
     SEND = "send"
     LATE_ANSWER = "late-answer"
+    MADE_DUE = "made-due"
     END_TRANSACTION = "end-transaction"
     CHECK_BACK = "check-back"
     SUBSCRIBE = "subscribe"

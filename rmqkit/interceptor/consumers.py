@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from rmqkit.errors import DamagedMessageError
@@ -270,6 +270,10 @@ class Pull(Delivery, _QueueExchange):
             self.progress.delivered_end = self.records[-1].message.queue_offset + 1
             self.progress.delivered_at = self._clock.time()
             self._note_deliveries(self.records)
+
+    def _leave_out(self, replaced: Sequence[Record]) -> None:  # noqa: ARG002 - the offset moves past them
+        code = ResponseCode.SUCCESS if self.records else ResponseCode.PULL_RETRY_IMMEDIATELY
+        self._answer = self._answer.changed(code=int(code), body=body_of(self.records))
 
     def _note_deliveries(self, records: Iterable[Record]) -> None:
         if self.is_internal:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from typing import Final
 
 from rmqkit.history import EventKind
 from rmqkit.interceptor.addresses import with_own_store_host
@@ -13,6 +14,9 @@ from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import message_fields
 from rmqkit.interceptor.triggers import EventFields, Hit
 from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
+
+MADE_DUE: Final = "RMQKIT_MADE_DUE"
+"""The property of a message that a test has made due. It has the born time, because a handler may send it anew."""
 
 
 def fields_of(message: StoredMessage) -> EventFields:
@@ -77,6 +81,20 @@ class Delivery(Exchange):
         self._answer = with_own_store_host(answer, self.connection.endpoint)
         parts = split_records(self._answer.command.body)
         self.records = [Record(message, raw) for raw in parts for message in decode_messages(raw)]
+        replaced = [record for record in self.records if self._was_replaced(record.message)]
+        if replaced:
+            self.records = [record for record in self.records if record not in replaced]
+            self._leave_out(replaced)
+
+    def _was_replaced(self, message: StoredMessage) -> bool:
+        """Return whether this is the broker's own delivery of a message that a test has made due."""
+        if (message.topic, message.unique_key, message.born_ms) not in self.shared.made_due:
+            return False
+        return message.properties.get(MADE_DUE) != str(message.born_ms)
+
+    def _leave_out(self, replaced: Sequence[Record]) -> None:
+        """Change the answer as if a filter had kept only ``self.records``."""
+        raise NotImplementedError
 
     def _offer(self) -> None:
         """Hand the messages to the first trigger for which any is due, or else to the client."""

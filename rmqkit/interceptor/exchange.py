@@ -72,6 +72,8 @@ class Shared:
         """The least number of messages that each queue is known to have."""
         self.server_names: set[str] = set()
         """The names of clusters and broker groups. They are also topics, whose routes the proxy asks for."""
+        self.made_due: set[tuple[str, str, int]] = set()
+        """The topic, id and born time of each delayed message that a test has made due."""
         self.create_topic: Callable[[str, Callable[[], None]], None] | None = None
         """Creates a topic in the background, and then calls a function; None if no topics are created."""
         self.checks_signatures = True

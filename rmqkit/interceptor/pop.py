@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from cachetools import LRUCache, TTLCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
+from rmqkit.client.pop import ack_command
 from rmqkit.errors import DamagedMessageError, plural
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
@@ -248,6 +249,21 @@ class Pop(Delivery, _GroupExchange):
             return
         self._drop_revived_leases()
         self._offer()
+
+    def _leave_out(self, replaced: Sequence[Record]) -> None:
+        for record in replaced:
+            ack = ack_command(
+                self._answer.command,
+                record.message,
+                broker_name=self.queue.broker_group,
+                consumer_group=self.client_group,
+                topic=self.topic,
+            )
+            self.connection.ask(self.connection.renumbered(Frame.of(ack)), lambda _answer: None)
+        if self.records:
+            self._answer = _with_messages(self._answer, self.records)
+        else:
+            self._answer = self._answer.changed(code=_NOTHING_NEW, body=b"")
 
     def _drop_revived_leases(self) -> None:
         """Forget the expired leases of messages that have come again, from the retry queue."""

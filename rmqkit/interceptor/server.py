@@ -15,12 +15,14 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from rmqkit.errors import ConnectFailedError, MachineError, UsageError, WaitTimeoutError, WireError, printable
-from rmqkit.history import EventKind, History
+from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
 from rmqkit.interceptor.consumers import COMMIT_TIMEOUT_S
 from rmqkit.interceptor.dispatcher import Dispatcher
-from rmqkit.interceptor.producers import Send
+from rmqkit.interceptor.exchange import Queue
+from rmqkit.interceptor.producers import Send, message_fields
 from rmqkit.interceptor.triggers import Trigger
+from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.signals import signals_deferred
 from rmqkit.transport.connect import Tunnel, parse_address
@@ -116,6 +118,17 @@ class Interceptor(Closing):
         for listener in self._listeners:
             if listener.endpoint.group == group and address in listener.endpoint.servers:
                 self._call(partial(listener.switch_to, address))
+
+    def note_made_due(self, message: StoredMessage, queue: Queue, *, end: int) -> None:
+        """Keep the broker's own delivery of a delayed message from consumers. ``end`` includes its replacement."""
+        fields = message_fields(message.stored_body, message.properties, message.sys_flag) | queue._asdict()
+
+        def note() -> None:
+            self._shared.made_due.add((message.topic, message.unique_key, message.born_ms))
+            self._shared.note_end(queue, end)
+            self.history.add_client_event(ClientEvent(time.monotonic_ns(), EventKind.MADE_DUE, 0, **fields))
+
+        self._call(note)
 
     def members(self, consumer_group: str) -> tuple[str, ...]:
         """Return the client ids of the connected members of a consumer group."""

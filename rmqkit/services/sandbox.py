@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -31,6 +32,7 @@ from rmqkit.runs.options import (
     broker_keys,
     reject_cluster_options,
 )
+from rmqkit.services.delays import DelayedMessages
 from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.versions import release
@@ -58,6 +60,8 @@ class Sandbox:
         """How clients find a new master, as a line for results."""
         self.whole_history = interceptor.history
         """The events of clients and faults in all tests."""
+        self._delayed = DelayedMessages(cluster, interceptor)
+        self._test_began_ms = 0
         self.test_sends = 0
         """How often :meth:`send` was called."""
         self.intercepts_test_sends = False
@@ -74,6 +78,7 @@ class Sandbox:
 
     def begin_test(self, history: History | None = None) -> None:
         """Let ``history``, or a new one, be that of the present test. It begins with the members of consumer groups."""
+        self._test_began_ms = time.time_ns() // 1_000_000
         history = history or History()
         history.parent = self.whole_history
         self.interceptor.record_to(history)
@@ -115,6 +120,21 @@ class Sandbox:
         Raises WaitTimeoutError, also if no consumer connects.
         """
         self.interceptor.wait_consumed(consumer_group, timeout_s=timeout_s)
+
+    def make_due(self, topic: str | None = None, *, key: str | None = None, timeout_s: float = WAIT_S) -> int:
+        """Deliver the delayed messages of the present test now instead of later, and return their number.
+
+        ``key`` is the id of a message, one of its keys, or a word in its body. Waits until there is such a message.
+        Raises WaitTimeoutError, and NotSupportedError unless the cluster is a test cluster.
+        """
+
+        def try_now() -> int | Pending:
+            count = self._delayed.make_due(topic=topic, key=key, since_ms=self._test_began_ms)
+            return count or Pending("the brokers hold no such message")
+
+        label = f"this test has sent a delayed message to {topic or 'any topic'}"
+        hint = "check the topic and the key, and that the message has a delay that is not over yet"
+        return wait_until(try_now, label=label, timeout_s=timeout_s, interval_s=0.2, hint=hint)
 
     def inject(self, fault: Fault | str, **options: Any) -> AbstractContextManager[Injection]:
         """Inject a fault during a block. A text is an item of ``--faults``, such as ``busy:times=5``.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import shlex
 import subprocess
@@ -13,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from official_clients import QUICK_START
 
 import rmqkit
 from rmqkit.checks import judge_clients, traffic_of
@@ -32,6 +34,8 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.proxy]
 
 PROGRAM = (sys.executable, str(Path(__file__).with_name("grpc_shop.py")))
+CLIENTS = Path(__file__).with_name("grpc_clients")
+JAVA_CLIENT = "org.apache.rocketmq:rocketmq-client-java:5.0.8"
 ORDERS = [f"order-{number}" for number in range(6)]
 
 
@@ -202,6 +206,40 @@ def test_later_fifo_messages_do_not_overtake_a_copy(sandbox: Sandbox, tmp_path: 
         wait_until(lambda: shop.printed("began") or Pending("nothing"), label="a delivery", timeout_s=30)
         shop.send("fifo-next")
         assert shop.handled() == ["fifo-slow", "fifo-slow", "fifo-next"]
+
+
+def test_a_timer_that_was_made_due_arrives_at_once_and_not_again(sandbox: Sandbox, tmp_path: Path) -> None:
+    topic = f"new-{secrets.token_hex(4)}"
+    sandbox.create_consumer_group(f"{topic}:FIFO")  # here, a message without an acknowledgement blocks its queue
+
+    def send(body: bytes, delay_s: int, **properties: str) -> str:
+        properties["TIMER_DELAY_SEC"] = str(delay_s)
+        return sandbox.send(topic, body, tags="order", properties=properties, sharding_key="one queue").message_id
+
+    with open_shop(sandbox, tmp_path, topic) as shop:
+        send(b"recall", 1800, TIMER_DEL_UNIQKEY=send(b"recalled", 1800))
+        send(b"late", 1800)
+        send(b"early", 4)
+        assert sandbox.make_due(topic) == 2
+        send(b"on-time", 5)
+        wait_until(lambda: "on-time" in shop.printed("handled") or Pending("not yet"), label="a timer", timeout_s=30)
+        assert sorted(shop.handled()) == ["early", "late", "on-time"]
+
+
+@pytest.mark.parametrize("language", ["java", pytest.param("go", marks=pytest.mark.long)])
+def test_a_client_with_its_defaults_sends_every_type_to_a_new_topic(
+    sandbox: Sandbox, tmp_path: Path, language: str
+) -> None:
+    if language == "java":
+        build = ["mvn", "-q", "-B", "dependency:copy", f"-Dartifact={JAVA_CLIENT}", f"-DoutputDirectory={tmp_path}"]
+        command = ["java", *QUICK_START, f"-Duser.home={tmp_path}", "-cp", "*", str(CLIENTS / "Defaults.java")]
+    else:
+        build = ["go", "build", "-buildvcs=false", "-o", str(tmp_path / "defaults"), "."]
+        command = ["./defaults"]
+    subprocess.run(build, cwd=CLIENTS, check=True)
+    env = os.environ | sandbox.environment() | {"TOPIC": f"new-{secrets.token_hex(4)}", "rocketmq.client.logRoot": "."}
+    done = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, timeout=180, check=True)
+    assert set(re.findall(r"handled (\w+)", done.stdout)) == {"normal", "fifo", "delay", "transaction"}
 
 
 def test_a_send_fails_without_a_route(sandbox: Sandbox, rmq_topic: str, request: pytest.FixtureRequest) -> None:

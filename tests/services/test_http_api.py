@@ -185,7 +185,7 @@ def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) ->
 
 def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:
     output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", **environment)
-    assert "Tests run: 4, Failures: 0, Errors: 0, Skipped: 0" in output
+    assert "Tests run: 5, Failures: 0, Errors: 0, Skipped: 0" in output
     assert output.count("ready; master address") == 1
 
 

@@ -13,7 +13,7 @@ from rmqkit.client.group import Sql92
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import reserve_block
-from rmqkit.errors import NotFoundError, PortInUseError
+from rmqkit.errors import NotFoundError, NotSupportedError, PortInUseError, WaitTimeoutError
 from rmqkit.faults import Kill
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, open_sandbox, start_sandbox
 
@@ -105,3 +105,43 @@ def test_a_fixed_port_serves_one_sandbox_after_another(rmq_cluster: Cluster, top
                 producer.send_acked(topic, b"order")
                 with pytest.raises(PortInUseError, match=f"port {free.base} on 127.0.0.1 already taken"):
                     open_sandbox(rmq_cluster, namesrv_port=free.base).__enter__()
+
+
+# -- Delayed messages
+
+
+@pytest.mark.parametrize("language", [GO, *(pytest.param(name, marks=pytest.mark.long) for name in (JAVA, CPP))])
+def test_a_message_that_was_made_due_arrives_at_once_and_not_again(
+    rmq_sandbox: Sandbox, rmq_version: str, topic: str, language: str
+) -> None:
+    with Client(language, rmq_sandbox.namesrv_addr, topic, version=rmq_version) as client:
+        client.consume()
+        rmq_sandbox.wait_consuming(topic)
+        rmq_sandbox.send(topic, b"fail-1", delay_level=16)  # 30 minutes
+        rmq_sandbox.send(topic, b"fail-10", delay_level=16)
+        assert rmq_sandbox.make_due(key="fail-1") == 1
+
+        for body in (b"early", b"on-time"):
+            rmq_sandbox.send(topic, body, delay_level=2, sharding_key="one queue")
+        assert rmq_sandbox.make_due(topic, key="early") == 1
+        client.wait_handled("on-time")  # the broker has released "early" before it
+        rmq_sandbox.wait_consumed(topic)
+        assert client.bodies == ["early", "fail-1", "fail-1", "on-time"]
+        assert not rmqkit.judge_clients(rmq_sandbox.history).violations
+
+
+def test_only_the_waiting_messages_of_this_test_are_made_due(rmq_sandbox: Sandbox, topic: str) -> None:
+    rmq_sandbox.send(topic, b"earlier test", delay_level=16)
+    rmq_sandbox.send(f"{topic}-other", b"not delayed")
+    rmq_sandbox.begin_test()
+    rmq_sandbox.send(f"{topic}-other", b"other topic", delay_level=16)
+    rmq_sandbox.send(topic, b"order", delay_level=16)
+    assert rmq_sandbox.make_due(topic) == 1
+    with pytest.raises(WaitTimeoutError, match="no such message"):
+        rmq_sandbox.make_due(topic, timeout_s=0.1)
+    with (
+        Cluster.attach(rmq_sandbox.cluster.namesrv_addr) as foreign,
+        open_sandbox(foreign) as sandbox,
+        pytest.raises(NotSupportedError, match="not a test cluster"),
+    ):
+        sandbox.make_due()

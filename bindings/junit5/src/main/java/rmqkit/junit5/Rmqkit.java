@@ -70,6 +70,16 @@ public final class Rmqkit {
         return (String) call("POST", "/messages", concat(fields, "topic", topic, "body", body)).get("message_id");
     }
 
+    /** Waits until the test has a delayed message in the topic, delivers all of them now, and returns their number. */
+    public int makeDue(String topic) {
+        return ((Number) call("POST", "/messages/due", "topic", topic).get("count")).intValue();
+    }
+
+    /** Does the same for the messages with this id, key or word in the body. */
+    public int makeDue(String topic, String key) {
+        return ((Number) call("POST", "/messages/due", "topic", topic, "key", key).get("count")).intValue();
+    }
+
     /** Returns what happened to the messages with this id, key or word in the body. */
     public String trace(String key) {
         return (String) call("GET", "/messages", "key", key).get("text");

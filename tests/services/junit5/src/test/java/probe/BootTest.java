@@ -5,9 +5,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.spring.annotation.RocketMQMessageListener;
 import org.apache.rocketmq.spring.autoconfigure.RocketMQAutoConfiguration;
 import org.apache.rocketmq.spring.core.RocketMQListener;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -32,6 +35,31 @@ class BootTest {
     }
 
     @Autowired Billing billing;
+
+    @BeforeEach
+    void forgetCharges() {
+        billing.charged.clear();
+    }
+
+    @Test
+    void aDelayedOrderArrivesWhenItIsMadeDue(Rmqkit rmq) throws Exception {
+        DefaultMQProducer producer = new DefaultMQProducer("desk");
+        producer.setSendMsgTimeout(30_000);
+        producer.start();
+        for (String order : List.of("first", "second")) {
+            Message message = new Message("orders", order.getBytes());
+            message.setDelayTimeLevel(16);
+            producer.send(message);
+        }
+        producer.shutdown();
+        assertEquals(1, rmq.makeDue("orders", "second"));
+        rmq.waitConsumed("billing");
+        assertEquals(1, rmq.makeDue("orders"));
+        rmq.waitConsumed("billing");
+        assertEquals(List.of("second", "first"), billing.charged);
+        assertTrue(rmq.trace("first").contains("made due"), () -> rmq.trace("first"));
+        rmq.assertPassed();
+    }
 
     @Test
     void aRedeliveredOrderArrivesTwice(Rmqkit rmq) {

@@ -19,6 +19,7 @@ _STRICT: dict[Any, Any] = {
     bool: StrictBool,
     int: _Int,
     float: _Float,
+    bool | None: StrictBool | None,
     int | None: _Int | None,
     float | None: _Float | None,
 }
@@ -31,10 +32,11 @@ def defaults_of(cls: type) -> dict[str, Any]:
     return {field.name: field.default for field in fields(cls) if field.default is not MISSING}
 
 
-def changed_fields(instance: object) -> dict[str, Any]:
-    """Return the fields of a dataclass that differ from their defaults."""
+def changed_fields(instance: object, other_defaults: Mapping[str, object] | None = None) -> dict[str, Any]:
+    """Return the fields of a dataclass that differ from their defaults, which ``other_defaults`` override."""
     defaults = defaults_of(type(instance))
     values = {name: getattr(instance, name) for name in defaults}
+    defaults.update(other_defaults or {})
     return {name: value for name, value in values.items() if value != defaults[name]}
 
 

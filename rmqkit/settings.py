@@ -93,7 +93,7 @@ class Settings:
             if text:
                 values[key] = (f"ini option rmq_{key.removesuffix('_s')}", text)
         for key in cls.__dataclass_fields__:
-            name = f"RMQKIT_{key.removesuffix('_s').upper()}"
+            name = variable_of(key)
             if environ.get(name):
                 values[key] = (f"environment variable {name}", environ[name])
         for key, value in (options or {}).items():
@@ -103,6 +103,11 @@ class Settings:
         valid = {name: _validated(name, source, value) for name, (source, value) in values.items()}
         valid.setdefault("ca_bundle", _ca_bundle_of_other_tools(environ))
         return cls(**valid)
+
+
+def variable_of(name: str) -> str:
+    """Return the environment variable of a field of :class:`Settings`."""
+    return f"RMQKIT_{name.removesuffix('_s').upper()}"
 
 
 def _ca_bundle_of_other_tools(environ: Mapping[str, str]) -> Path | None:

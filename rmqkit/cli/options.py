@@ -172,7 +172,7 @@ def _parameters(group: Any) -> Iterator[inspect.Parameter]:
         if item.name in declared:
             kind, option = declared[item.name]
             name = option_name(item.name)
-            if default is True:
+            if default is True or kind == bool | None:
                 name += "/" + option_name(f"no_{item.name}")
             if isinstance(default, tuple):
                 kind = list[str] | None

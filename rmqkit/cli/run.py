@@ -12,6 +12,7 @@ import typer
 from rmqkit.api import serve_api
 from rmqkit.artifacts.collect import artifact_folder
 from rmqkit.cli.options import AsJson
+from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_trials
 from rmqkit.report import prepare_report
@@ -39,13 +40,16 @@ def run(
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="with --faults: show the command's output")] = False,
 ) -> int:
     """Starts a cluster, and passes its address in NAMESRV_ADDR and ROCKETMQ_NAME_SERVER. See docs/run.md.
-    Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    Options can stand in rmqkit.toml. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
+    from_file = read_options_file(new_cluster=not sandbox_plan.namespace)
+    plan = with_file_options(plan, from_file, context)
+    sandbox_plan = with_file_options(sandbox_plan, from_file, context)
     sandbox_plan.check_ports()
     check_markdown_file(markdown)
     if report is not None:
         report = prepare_report(report)
-    shows_output = verbose or not plan.faults
+    shows_output = verbose or not plan.choices()
     # The files go to their folder at the end, because the command may delete it, as `mvn clean` does.
     with (
         sigterm_as_exception(),
@@ -56,6 +60,7 @@ def run(
             argv=command,
             sandbox_plan=sandbox_plan,
             plan=plan,
+            from_file=from_file,
             folder=files.folder,
             start_sandbox=start_sandbox,
             serve=_serve,

@@ -15,6 +15,7 @@ from typing import Annotated
 import typer
 
 from rmqkit.api import serve_api
+from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import sigterm_as_exception
@@ -24,6 +25,7 @@ logger = logging.getLogger(__name__)
 
 def serve(
     *,
+    context: typer.Context,
     plan: SandboxPlan,
     port: Annotated[int, typer.Option(min=0, max=65535, help="port of the API on 127.0.0.1; 0 is any free port")] = 0,
     until_stdin_closes: Annotated[
@@ -31,6 +33,7 @@ def serve(
     ] = False,
 ) -> int:
     """Prints the addresses and the token as one line of JSON, and runs until Ctrl-C. See docs/http-api.md."""
+    plan = with_file_options(plan, read_options_file(new_cluster=not plan.namespace), context)
     plan.check_ports()
     ending = threading.Event()
     with sigterm_as_exception():

@@ -22,13 +22,15 @@ class Option:
 
     The field is a ``str``, ``int``, ``float`` or ``bool``, which may be optional, or a ``tuple[str, ...]`` for a
     repeatable option. A name that ends in ``_s`` takes a duration such as ``2m``. An option for a ``new_cluster``
-    cannot be used with a running one.
+    cannot be used with a running one. Without ``in_file``, rmqkit.toml cannot set it: it gives consent, opens a port to
+    others, or writes to a path.
     """
 
     help: str
     short: str = ""
     metavar: str | None = None
     new_cluster: bool = False
+    in_file: bool = True
 
 
 BACKEND: Final = Option("docker, process (plain Java), or auto (default): Docker if it is running")
@@ -41,10 +43,14 @@ MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15
 class NamespaceOptions:
     """The options that name a cluster on Kubernetes. No variable sets them, so that nobody uses one by accident."""
 
-    namespace: Annotated[str | None, Option("use the cluster in this Kubernetes namespace (docs/kubernetes.md)")] = None
-    kube_context: Annotated[str | None, Option("with --namespace: the context (default: the current one)")] = None
+    namespace: Annotated[
+        str | None, Option("use the cluster in this Kubernetes namespace (docs/kubernetes.md)", in_file=False)
+    ] = None
+    kube_context: Annotated[
+        str | None, Option("with --namespace: the context (default: the current one)", in_file=False)
+    ] = None
     selector: Annotated[
-        str | None, Option("with --namespace: the labels of the pods, if there are several clusters")
+        str | None, Option("with --namespace: the labels of the pods, if there are several clusters", in_file=False)
     ] = None
 
     def __post_init__(self) -> None:
@@ -62,7 +68,9 @@ class NamespaceOptions:
         return attach_namespace(self.namespace, context=self.kube_context, selector=self.selector, **options)
 
 
-ALLOW_FAULTS: Final = Option("with --namespace: allow faults; the cluster must also be labelled as staging")
+ALLOW_FAULTS: Final = Option(
+    "with --namespace: allow faults; the cluster must also be labelled as staging", in_file=False
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,10 +55,10 @@ class TrialPlan:
         float | None,
         Option("the command fails if it takes longer (default, under a fault: 2m plus three times its first run)"),
     ] = None
-    accepted: Annotated[str | None, Option(f"file of accepted failures (default {ACCEPTED_FILE})", metavar="FILE")] = (
-        None
-    )
-    accept: Annotated[bool, Option("add the failures of this run to that file")] = False
+    accepted: Annotated[
+        str | None, Option(f"file of accepted failures (default {ACCEPTED_FILE})", metavar="FILE", in_file=False)
+    ] = None
+    accept: Annotated[bool, Option("add the failures of this run to that file", in_file=False)] = False
 
     def __post_init__(self) -> None:
         for name in self.namesrv_env:
@@ -70,7 +70,7 @@ class TrialPlan:
 
     def choices(self) -> list[FaultChoice]:
         """Return the faults to try."""
-        if self.faults is None:
+        if self.faults is None or self.faults == NO_FAULT:
             return []
         return parse_faults(self.faults, UnderTest.SERVICE)
 
@@ -81,10 +81,18 @@ def shown_command(argv: Sequence[str]) -> str:
     return shlex.join(map(hide_secrets, words))
 
 
-def repeat_command(argv: Sequence[str], plan: TrialPlan, sandbox_plan: SandboxPlan, *, fault: str) -> str:
-    """Return the command line that repeats one trial."""
-    one_trial = replace(plan, faults=None if fault == NO_FAULT else fault, accept=False)
-    options = changed_fields(sandbox_plan.complete()) | changed_fields(one_trial)
+def repeat_command(
+    argv: Sequence[str],
+    plan: TrialPlan,
+    sandbox_plan: SandboxPlan,
+    *,
+    fault: str,
+    from_file: Mapping[str, object] | None = None,
+) -> str:
+    """Return the command line that repeats one trial, in a project whose rmqkit.toml sets ``from_file``."""
+    defaults = {"faults": NO_FAULT, **(from_file or {})}
+    one_trial = replace(plan, faults=fault, accept=False)
+    options = changed_fields(sandbox_plan.complete(), defaults) | changed_fields(one_trial, defaults)
     return f"{command_line('run', **options)} -- {shown_command(argv)}"
 
 
@@ -99,6 +107,7 @@ class CommandRunner:
     argv: Sequence[str]
     plan: TrialPlan
     sandbox_plan: SandboxPlan
+    from_file: Mapping[str, object] | None = None
     folder: Path
     start_sandbox: Callable[[SandboxPlan, Fault | None], AbstractContextManager[Sandbox]]
     serve: Callable[[Sandbox], AbstractContextManager[Mapping[str, str]]]
@@ -107,7 +116,7 @@ class CommandRunner:
         if not shutil.which(self.argv[0]):
             hint = "give a program and its arguments after --, without quotes around them: rmqkit run -- mvn -q test"
             raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
-        if self.plan.faults:
+        if self.plan.choices():
             self.sandbox_plan.require_consent()
         self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
         accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
@@ -133,7 +142,9 @@ class CommandRunner:
             accept_findings(self.results, self._accepted_file)
 
     def _make_attempt(self, trial: Trial, planned: PlannedFault | None) -> None:
-        trial.repeat = repeat_command(self.argv, self.plan, self.sandbox_plan, fault=trial.name)
+        trial.repeat = repeat_command(
+            self.argv, self.plan, self.sandbox_plan, fault=trial.name, from_file=self.from_file
+        )
         fault = planned.fault if planned else None
         folder = create_folder(self.folder / (fault.kind if fault else NO_FAULT))
         with self.start_sandbox(self.sandbox_plan, fault) as sandbox:

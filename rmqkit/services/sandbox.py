@@ -33,7 +33,7 @@ from rmqkit.runs.options import (
     reject_cluster_options,
 )
 from rmqkit.services.delays import DelayedMessages
-from rmqkit.settings import SERVICE_VERSION, Settings
+from rmqkit.settings import SERVICE_VERSION, Settings, variable_of
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.versions import release
 from rmqkit.timing import FAST, heartbeat_ms
@@ -302,16 +302,19 @@ class SandboxPlan(NamespaceFaultOptions):
         tuple[str, ...],
         Option("create this group beforehand; repeatable. FIFO keeps the order for gRPC", metavar="NAME[:FIFO]"),
     ] = ()
-    auto_create: Annotated[bool, Option("create each topic on its first use; never with --namespace")] = True
+    auto_create: Annotated[
+        bool | None, Option("create each topic on its first use (default, except with --namespace)")
+    ] = None
     namesrv_port: Annotated[
         int | None, Option("the NameServer's port, such as 9876 (default: a free one)", metavar="PORT")
     ] = None
     grpc_port: Annotated[
         int | None, Option("the proxy's port, such as 8081; implies --proxy", metavar="PORT", new_cluster=True)
     ] = None
-    proxy: Annotated[bool, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = False
+    proxy: Annotated[bool | None, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = None
     advertise: Annotated[
-        str, Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS")
+        str,
+        Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS", in_file=False),
     ] = LOOPBACK
     timeout_s: Annotated[float | None, Option(f"longest wait for the cluster (default {Settings().timeout_s:g} s)")] = (
         None
@@ -335,7 +338,7 @@ class SandboxPlan(NamespaceFaultOptions):
             return self
         settings = self.settings()
         names = ("version", "backend", "mode", "timing", "proxy", "auto_create", "namesrv_port", "grpc_port")
-        from_environment = {name: getattr(settings, name) for name in names if os.getenv(f"RMQKIT_{name.upper()}")}
+        from_environment = {name: getattr(settings, name) for name in names if os.getenv(variable_of(name))}
         return replace(self, **from_environment)
 
     def settings(self, fault: Fault | None = None) -> Settings:

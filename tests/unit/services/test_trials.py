@@ -61,7 +61,7 @@ def other_value(plan: type, name: str) -> object:
     default = getattr(plan(), name)
     kind = declared_options(plan)[name][0]
     text = TEXTS.get(name, "-text")
-    if isinstance(default, bool):
+    if kind in (bool, bool | None):
         return not default
     if isinstance(default, tuple):
         return text, f"{text}2"

@@ -1,0 +1,110 @@
+"""``rmqkit.toml``: the options of ``run`` and ``serve`` for a project.
+
+The file may come from anybody, so it chooses no code and no path to write to, and gives no consent.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import typer
+
+from rmqkit.errors import RmqkitError, UsageError
+from rmqkit.fields import read_fields
+from rmqkit.runs.options import broker_keys, declared_options, option_name
+from rmqkit.runs.trust import is_harmless_key
+from rmqkit.services.runner import TrialPlan
+from rmqkit.services.sandbox import SandboxPlan
+from rmqkit.settings import Settings, parse_duration, variable_of
+from rmqkit.spec.versions import release
+
+OPTIONS_FILE: Final = "rmqkit.toml"
+_USE_OPTION: Final = "give it on the command line instead"
+
+Plan = TypeVar("Plan", TrialPlan, SandboxPlan)
+
+
+def read_options_file(*, new_cluster: bool) -> dict[str, Any]:
+    """Return the fields of both plans that the file in the current folder sets, if there is one. Raises UsageError.
+
+    This leaves out those that a variable overrides, and without ``new_cluster`` those that only a new cluster has.
+    """
+    try:
+        table = tomllib.loads(Path(OPTIONS_FILE).read_text(encoding="utf-8-sig"))
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError) as error:
+        raise UsageError(f"cannot read {OPTIONS_FILE}: {error}", hint="see the example in docs/run.md") from error
+    fields = {}
+    for key, value in table.items():
+        try:
+            plan, name = _find_field(key)
+            checked = _read_value(plan, name, value)
+        except RmqkitError as error:
+            raise UsageError(f"{OPTIONS_FILE}: {key}: {error.what}", hint=error.hint) from error
+        _, option = declared_options(plan)[name]
+        has_variable = hasattr(Settings, name) and bool(os.getenv(variable_of(name)))
+        if not has_variable and (new_cluster or not option.new_cluster):
+            fields[name] = checked
+    return fields
+
+
+def with_file_options(plan: Plan, from_file: Mapping[str, Any], context: typer.Context) -> Plan:
+    """Return a plan with the fields of the file that the command line has not set."""
+    fields = {}
+    for name in from_file.keys() & declared_options(type(plan)):
+        source = context.get_parameter_source(name)
+        if source is None or source.name != "COMMANDLINE":  # the class of `source` depends on the version of typer
+            fields[name] = from_file[name]
+    return replace(plan, **fields)
+
+
+def _find_field(key: str) -> tuple[type, str]:
+    allowed = []
+    for plan in (TrialPlan, SandboxPlan):
+        for name, (_, option) in declared_options(plan).items():
+            if option_name(name) == f"--{key}":
+                if not option.in_file:
+                    raise UsageError("a file cannot set this option", hint=_USE_OPTION)
+                return plan, name
+            if option.in_file:
+                allowed.append(option_name(name).removeprefix("--"))
+    similar = get_close_matches(key, allowed, n=1, cutoff=0.8)
+    hint = f"did you mean {similar[0]}?" if similar else f"the keys are {', '.join(sorted(allowed))}"
+    raise UsageError("there is no such key", hint=hint)
+
+
+def _read_value(plan: type, name: str, value: object) -> Any:
+    kind, _ = declared_options(plan)[name]
+    if isinstance(value, str) and kind == tuple[str, ...]:
+        value = [value]
+    if isinstance(value, str) and name.endswith("_s"):
+        try:
+            value = parse_duration(value)
+        except ValueError as error:
+            raise UsageError(str(error)) from error
+    fields = read_fields(plan, {name: value}, owner="this file")
+    _refuse_code(fields)
+    plan(**fields)
+    if hasattr(Settings, name):
+        Settings.read(environ={}, options=fields)
+    return fields[name]
+
+
+def _refuse_code(fields: Mapping[str, Any]) -> None:
+    versions = re.findall(r"version\s*=([^:,]*)", fields.get("faults", ""))
+    if "version" in fields:
+        versions.append(fields["version"])
+    for version in versions:
+        if release(version) is None:
+            raise UsageError(f"a file can name only a release, such as 4.9.8, not {version!r}", hint=_USE_OPTION)
+    for key, value in broker_keys(fields.get("config")).items():
+        if not is_harmless_key(key, value):
+            raise UsageError(f"a file can set only known numbers and flags, not this value of {key}", hint=_USE_OPTION)

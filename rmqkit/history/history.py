@@ -196,6 +196,7 @@ class EventKind(StrEnum):
     SEND = "send"
     LATE_ANSWER = "late-answer"
     MADE_DUE = "made-due"
+    REPLY = "reply"
     END_TRANSACTION = "end-transaction"
     CHECK_BACK = "check-back"
     SUBSCRIBE = "subscribe"

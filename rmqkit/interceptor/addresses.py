@@ -79,7 +79,8 @@ class RouteQuery(ClusterQuery):
 
     @property
     def is_internal(self) -> bool:
-        return super().is_internal or self.topic in self.shared.server_names
+        clusters = self.shared.clusters  # their names and those of broker groups are topics, which the proxy asks for
+        return super().is_internal or self.topic in clusters or self.topic in clusters.values()
 
     def proceed(self) -> None:
         self.forward(self._on_route)
@@ -88,6 +89,9 @@ class RouteQuery(ClusterQuery):
         if answer.command.code != ResponseCode.TOPIC_NOT_EXIST:
             self.reply(answer)
         elif self.topic.startswith(RETRY_PREFIX):
+            if not self.shared.shortcuts:
+                self.reply(answer)
+                return
             brokers = self.connection.renumbered(Frame.of(Command.request(RequestCode.GET_BROKER_CLUSTER_INFO)))
             self.connection.ask(brokers, lambda info: self.reply(_retry_route(info.command, missing=answer)))
         elif self.shared.create_topic is not None and not self.is_internal:
@@ -99,7 +103,7 @@ class RouteQuery(ClusterQuery):
         if answer.command.code == ResponseCode.SUCCESS:
             route = parse_route(answer.command.body)
             for broker in route.brokers:
-                self.shared.server_names |= {broker.cluster, broker.name}
+                self.shared.clusters[broker.name] = broker.cluster
             self.shared.queues[self.topic] = [
                 Queue(data.broker_name, self.topic, number)
                 for data in route.queues

@@ -18,6 +18,7 @@ MAX_WAITING_BYTES: Final = 256 << 20
 """The memory that the unanswered requests of one connection may take."""
 _BYTES_PER_REQUEST: Final = 4096
 """The memory that a request takes in addition to its bytes."""
+_MAX_QUESTIONS: Final = 1024
 _TLS_HANDSHAKE: Final = b"\x16"
 
 Write = Callable[[bytes], None]
@@ -106,6 +107,10 @@ class Connection:
         self.heartbeat: Frame | None = None
         self.is_open = True
         self.has_server = False
+        self.server_losses = 0
+        self.is_rejoining = False
+        """Whether the broker has yet to answer a heartbeat that the interceptor repeated for this client."""
+        self._questions: dict[int, OnAnswer] = {}
         self._to_server: Write = _discard
         self._client_frames = _FrameReader()
         self._server_frames = _FrameReader()
@@ -122,6 +127,9 @@ class Connection:
                 yield frame
             elif frame.command.opaque >= 0:  # the others answer requests of the interceptor
                 self._to_server(frame.raw)
+            elif frame.command.opaque in self._questions:
+                then = self._questions.pop(frame.command.opaque)
+                then(frame)
 
     def from_server(self, data: bytes) -> Iterator[Frame]:
         """Pass the server's answers to the functions that wait for them, and yield its requests."""
@@ -146,6 +154,13 @@ class Connection:
         """Send a one-way request to the client, as a broker does."""
         self.to_client(encode(replace(request, opaque=next(self._own_numbers), flag=FLAG_ONEWAY)))
 
+    def ask_client(self, request: Command, then: OnAnswer) -> None:
+        """Send a request to the client, as a broker does. ``then`` is called only if the client answers."""
+        if len(self._questions) < _MAX_QUESTIONS:
+            number = next(self._own_numbers)
+            self._questions[number] = then
+            self.to_client(encode(request, opaque=number))
+
     def server_connected(self, to_server: Write) -> None:
         """Use a new connection to the server. A new master first gets the last heartbeat, or it would refuse pulls."""
         self._to_server = to_server
@@ -163,6 +178,7 @@ class Connection:
         """Fail the requests that wait for the server, and all further ones until :meth:`server_connected`."""
         self._to_server = _discard
         self.has_server = False
+        self.server_losses += 1
         for request, _ in list(self._waiting.values()):
             self._on_answer(self._failure(request))
 

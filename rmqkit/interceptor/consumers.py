@@ -6,22 +6,27 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from rmqkit.errors import DamagedMessageError
+from rmqkit.client.pull import READER_GROUP
+from rmqkit.errors import DamagedMessageError, WireError
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Delivery, Record, body_of
 from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
 from rmqkit.interceptor.groups import ConsumerGroups, Copies, Delivered, Rewind, identity_of
-from rmqkit.protocol.bodies import parse_consumer_ids
-from rmqkit.protocol.codes import ResponseCode
+from rmqkit.protocol.bodies import parse_cached_messages, parse_consumer_ids
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command
 
 COMMIT_TIMEOUT_S: Final = 10.0
 """How long a copy waits for the commit of its original. It holds up its queue meanwhile."""
 _WITHOUT_COMMIT_S: Final = 0.3
-"""The same for broadcast and pull consumers, which commit never or only every few seconds."""
+"""The same if the end of a handler shows only after some seconds, as with pull consumers, or never."""
 _REFUSAL_S: Final = 0.2
 """A broker that has not refused a pull after this time is waiting for messages."""
+_HELD_S: Final = 1.0
+"""A broker that holds a pull for this long seems to have no messages for it."""
 _HAS_COMMIT: Final = 1  # PullSysFlag
+_HAS_SUBSCRIPTION: Final = 4
 _INVENTED_MEMBERS: Final = [f"!rebalance-{number:03}" for number in range(256)]
 """They sort before all real members, and so get all queues."""
 
@@ -49,6 +54,11 @@ class _QueueExchange(Exchange):
         if progress.position >= 0:
             reached = max(progress.reached, self.groups.looked_up.get(self.queue, 0))
         self.record(EventKind.COMMIT, queue=self.queue.queue, offset=offset, reached=reached)
+        self._time_copy()
+
+    def _time_copy(self) -> None:
+        """Once an original is finished, give the copy that was delivered before that some more time."""
+        progress = self.progress
         if progress.doubled_at is not None and not progress.is_handling:
             self.group.allow_for_copy(self.shared.clock.time() - progress.doubled_at)
             progress.doubled_at = None
@@ -125,6 +135,14 @@ def _with_members(answer: Frame, client_ids: Iterable[str]) -> Frame:
     return answer.changed(code=int(ResponseCode.SUCCESS), remark="", body=body)
 
 
+def _unhandled_messages(running_info: bytes, queue: Queue) -> int | None:
+    """Return how many messages of a queue a client has not finished; None if it does not tell."""
+    try:
+        return parse_cached_messages(running_info).get((queue.topic, queue.broker_group, queue.queue))
+    except WireError:
+        return None
+
+
 class Pull(Delivery, _QueueExchange):
     """A pull of one queue. A push consumer sends the next one at once, with its commit, and the broker holds it."""
 
@@ -134,7 +152,7 @@ class Pull(Delivery, _QueueExchange):
         self._clock = self.shared.clock
         # After a rebalance, Java announces its unchanged subscription under a new version. It skips that heartbeat if
         # another is under way (sendHeartbeatToAllBrokerWithLock), and the broker then refuses its pulls for 30 s.
-        if self.ext.get("subVersion", "") == self.progress.unknown_version and not self.is_signed:
+        if self.ext.get("subVersion", "") == self.progress.unknown_version and self.can_shorten:
             self.request = request.with_ext(subVersion="0")
         previous = self.progress.pulls.get(connection)
         self._accepted_at = self._clock.time()
@@ -156,6 +174,10 @@ class Pull(Delivery, _QueueExchange):
     # -- The request
 
     def proceed(self) -> None:
+        self._recognize_member()
+        if self.connection.is_rejoining:
+            self.call_later(0.1, self.end_wait)
+            return
         self._note_position()
         copies = self.progress.copies
         if copies is not None and copies.next_offset == self._offset:
@@ -171,6 +193,22 @@ class Pull(Delivery, _QueueExchange):
         if not self.is_answered and not self.taken:  # a fault may be holding its messages back
             self._answer_here(ResponseCode.PULL_NOT_FOUND, "OFFSET_OVERFLOW_ONE")
 
+    def _recognize_member(self) -> None:
+        """Let a member that has a new connection join again at once, and not with its next heartbeat in up to 30 s.
+
+        Java closes its connection after a send has timed out, even if consumers share it (NettyRemotingClient). The
+        version of a subscription is a time in milliseconds, so together with the queue it identifies the member.
+        """
+        version = self.ext.get("subVersion", "0")
+        if version == "0" or not self.shared.shortcuts:
+            return
+        if self.connection.client_id:
+            self.group.readers[self.queue, version] = self.connection
+            return
+        former = self.group.readers.get((self.queue, version))
+        if former is not None and not former.is_open and former.heartbeat is not None:
+            self.groups.rejoin(self.connection, former.heartbeat)
+
     def _note_position(self) -> None:
         progress = self.progress
         if progress.has_no_offset:
@@ -179,14 +217,42 @@ class Pull(Delivery, _QueueExchange):
         if progress.rewind and progress.rewind.is_known:
             progress.rewind.hit.count()
             progress.rewind = None
+        goes_back = self._offset < progress.position
         progress.position = self._offset
         progress.reached = max(progress.reached, self._offset)
         progress.pulls[self.connection] = self
-        if int(self.ext["sysFlag"]) & _HAS_COMMIT:
+        flags = int(self.ext["sysFlag"])
+        if flags & _HAS_COMMIT:
             self.note_commit()
+        if goes_back:  # after a seek, or in a topic that was created anew
+            progress.committed = min(progress.committed, self._offset)
+            progress.delivered_end = min(progress.delivered_end, self._offset)
+        if flags & _HAS_SUBSCRIPTION and self.client_group != READER_GROUP and not self.is_internal:
+            self.group.note_own_queue(self.connection, self.queue)
+        if self.group.is_broadcast and not progress.is_asked:
+            self._ask_about_handlers()
+
+    def _ask_about_handlers(self) -> None:
+        """Ask a broadcast consumer which messages it still has, as ``mqadmin consumerStatus`` does."""
+        progress = self.progress
+        position = progress.position  # a client pulls again only after it has queued the last messages
+        progress.is_asked = progress.is_handling and self.connection in self.group.members
+
+        def on_answer(answer: Frame) -> None:
+            count = _unhandled_messages(answer.command.body, self.queue)
+            progress.is_unknown = count is None
+            if count == 0:
+                progress.committed = position
+                self._time_copy()
+            self.call_later(min(0.02 + self._since_delivery_s / 10, 2.0), self._ask_about_handlers)
+
+        if progress.is_asked:
+            ext = {"consumerGroup": self.client_group, "clientId": self.connection.client_id, "jstackEnable": False}
+            self.connection.ask_client(Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext), on_answer)
 
     def _must_wait(self, copies: Copies) -> bool:
-        timeout_s = COMMIT_TIMEOUT_S if self.group.commits_in_pulls else _WITHOUT_COMMIT_S
+        shows_end = self.group.is_push and not self.progress.is_unknown
+        timeout_s = COMMIT_TIMEOUT_S if shows_end else _WITHOUT_COMMIT_S
         return copies.waits_for_commit and self.progress.is_handling and self._since_delivery_s < timeout_s
 
     def _deliver_copies(self, copies: Copies) -> None:
@@ -194,15 +260,33 @@ class Pull(Delivery, _QueueExchange):
         records = [record for record in copies.records if identity_of(record.fields) not in self.group.retrying]
         if records:
             self.group.allow_for_copy(self._since_delivery_s)
+            if self.progress.is_handling and self.progress.doubled_at is None:
+                self.progress.doubled_at = self.progress.delivered_at
             self._note_deliveries(records)
             self._answer_here(ResponseCode.SUCCESS, "FOUND", body_of(records))
 
     def _ask_broker(self) -> None:
         self.forward(self._on_answer)
         is_idle = self._offset >= self.shared.ends.get(self.queue, 0)
-        if is_idle and self.progress.is_handling and self.group.commits_in_pulls:
+        if not is_idle:
+            self.call_later(_HELD_S, self._verify_end)
+        elif self.progress.is_handling and self.group.commits_in_pulls and self.shared.shortcuts:
             # In an idle queue, the next commit would take 5 to 10 s.
             self.call_later(min(0.05 + self._since_delivery_s / 4, 1.0), self.end_wait)
+
+    def _verify_end(self) -> None:
+        """Ask the broker for the end of the queue. It is lower in a topic that was created anew, or after a loss."""
+        assumed = self.shared.ends.get(self.queue, 0)
+
+        def on_answer(answer: Frame) -> None:
+            if answer.command.code == ResponseCode.SUCCESS and self.shared.ends.get(self.queue) == assumed:
+                self.shared.ends[self.queue] = int(answer.command.ext["offset"])
+
+        if not self.is_answered and not self.records:
+            request = Command.request(
+                RequestCode.GET_MAX_OFFSET, ext={"topic": self.topic, "queueId": self.queue.queue}
+            )
+            self.connection.ask(self.connection.renumbered(Frame.of(request)), on_answer)
 
     def _answer_here(self, code: int, remark: str, body: bytes = b"") -> None:
         end = max(self._offset, self.shared.ends.get(self.queue, 0))
@@ -236,8 +320,7 @@ class Pull(Delivery, _QueueExchange):
         self.reply(self._answer)
 
     def deliver_with_copies(self) -> None:
-        if self.group.is_push:
-            self.progress.doubled_at = self._clock.time()
+        self.progress.doubled_at = self._clock.time()
         if self.request.language == "CPP":  # it handles a whole answer in one thread
             self._keep_copies(waits_for_commit=False)
             self.deliver()

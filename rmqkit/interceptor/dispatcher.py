@@ -14,7 +14,7 @@ from rmqkit.interceptor import addresses, consumers, deliveries, pop, producers,
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, Write
 from rmqkit.interceptor.exchange import Clock, Exchange, Shared
 from rmqkit.interceptor.groups import ConsumerGroups
-from rmqkit.protocol.bodies import parse_heartbeat
+from rmqkit.interceptor.triggers import Trigger
 from rmqkit.protocol.codes import RequestCode, request_name
 from rmqkit.protocol.messages import decode_messages
 
@@ -38,6 +38,8 @@ class Dispatcher:
             RequestCode.SEND_MESSAGE: self._send,
             RequestCode.SEND_MESSAGE_V2: self._send,
             RequestCode.SEND_BATCH_MESSAGE: self._send,
+            RequestCode.SEND_REPLY_MESSAGE: partial(producers.Reply, shared),
+            RequestCode.SEND_REPLY_MESSAGE_V2: partial(producers.Reply, shared),
             RequestCode.END_TRANSACTION: partial(producers.EndTransaction, self.transactions),
             RequestCode.HEART_BEAT: self._heartbeat,
             RequestCode.UNREGISTER_CLIENT: self._unregister,
@@ -87,15 +89,29 @@ class Dispatcher:
 
     def _forward_check_back(self, connection: Connection, request: Frame) -> None:
         for message in decode_messages(request.command.body):
+            if self.transactions.is_checked_here(message.unique_key):
+                return
             group = message.properties.get("PGROUP", "")
             self.shared.record(EventKind.CHECK_BACK, connection, client_group=group, **deliveries.fields_of(message))
         connection.to_client(addresses.with_own_store_host(request, connection.endpoint).raw)
 
     def record_to(self, history: History) -> None:
         self.shared.history = history
-        for group in self.groups.select(None):
-            for connection in group.members:
-                group.record_member(connection)
+        self.shared.ends.clear()  # a test may create a topic anew
+        self.transactions.forget_abandoned()
+        for group in self.groups:
+            group.begin_test()
+
+    def undo(self, trigger: Trigger) -> None:
+        """Remove a trigger, with the copies that it has not delivered yet."""
+        self.stop(trigger)
+        for group in self.groups:
+            group.drop_copies(trigger)
+
+    def stop(self, trigger: Trigger) -> None:
+        """Let a trigger take nothing more."""
+        if trigger in self.shared.triggers:
+            self.shared.triggers.remove(trigger)
 
     def unfinished(self, consumer_group: str | None) -> Iterator[str]:
         """Describe everything that keeps a group, or with None any group, from having consumed all messages."""
@@ -121,11 +137,7 @@ class Dispatcher:
         return retries.SendBack(self.groups, connection, request)
 
     def _heartbeat(self, connection: Connection, request: Frame) -> Exchange:
-        heartbeat = parse_heartbeat(request.command.body)
-        connection.client_id = heartbeat.client_id
-        connection.producer_groups = heartbeat.producer_groups
-        connection.heartbeat = request
-        self.groups.on_heartbeat(connection, heartbeat)
+        self.groups.on_heartbeat(connection, request)
         return self._other(connection, request)
 
     def _unregister(self, connection: Connection, request: Frame) -> Exchange:

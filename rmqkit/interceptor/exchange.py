@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -70,14 +70,18 @@ class Shared:
         """The readable queues of each topic, according to its last route."""
         self.ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The least number of messages that each queue is known to have."""
-        self.server_names: set[str] = set()
-        """The names of clusters and broker groups. They are also topics, whose routes the proxy asks for."""
         self.made_due: set[tuple[str, str, int]] = set()
         """The topic, id and born time of each delayed message that a test has made due."""
         self.create_topic: Callable[[str, Callable[[], None]], None] | None = None
         """Creates a topic in the background, and then calls a function; None if no topics are created."""
+        self.clusters: dict[str, str] = {}
+        """The name of each broker group's cluster."""
         self.checks_signatures = True
         """Whether the brokers have access control. A service may sign its requests anyway."""
+        self.shortcuts = True
+        """Whether RocketMQ's long waits are shortened. Otherwise only faults and addresses change the traffic."""
+        self.broker_config: Mapping[str, str] = {}
+        """The keys of broker.conf that are known to be set."""
         self.active_at = 0.0
         """When the last message was sent or delivered."""
 
@@ -120,6 +124,11 @@ class Exchange:
     def is_signed(self) -> bool:
         """Whether a broker would refuse a changed request. Without an account, the C++ client signs with empty keys."""
         return self.shared.checks_signatures and bool(self.ext.get(ACCESS_KEY))
+
+    @property
+    def can_shorten(self) -> bool:
+        """Whether a shortcut may change this request."""
+        return self.shared.shortcuts and not self.is_signed
 
     @property
     def is_internal(self) -> bool:

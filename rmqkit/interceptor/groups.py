@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
 from cachetools import LRUCache
@@ -11,11 +12,11 @@ from cachetools import LRUCache
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
 from rmqkit.errors import plural
 from rmqkit.history import EventKind
-from rmqkit.interceptor.connection import Connection
+from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Record
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Queue, Shared, is_internal
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
-from rmqkit.protocol.bodies import ConsumerData, Heartbeat
+from rmqkit.protocol.bodies import ConsumerData, parse_heartbeat
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
@@ -78,6 +79,10 @@ class Progress:
     unknown_version: str | None = None
     """The last version of the subscription that the broker did not know."""
     copies: Copies | None = None
+    is_asked: bool = False
+    """Whether a broadcast consumer is being asked about its handlers."""
+    is_unknown: bool = False
+    """Whether its answer did not tell."""
     pulls: dict[Connection, OpenPull] = field(default_factory=dict)
 
     @property
@@ -98,12 +103,21 @@ def identity_of(message: EventFields) -> tuple[str, int]:
     return message["message_id"], message["checksum"]
 
 
+def is_hit_of(hit: Hit | None, trigger: Trigger | None) -> bool:
+    """Return whether there is a hit, and it belongs to ``trigger``. None stands for any trigger."""
+    return hit is not None and trigger in (None, hit.trigger)
+
+
 class ConsumerGroup:
     """A consumer group. A client is a member once for each broker that it is connected to."""
 
     def __init__(self, name: str, shared: Shared) -> None:
         self.name = name
         self.members: dict[Connection, ConsumerData] = {}
+        self.assigned: dict[Connection, set[Queue]] = {}
+        """The queues that pull consumers have chosen themselves. They subscribe to nothing, and need no heartbeat."""
+        self.readers: LRUCache[tuple[Queue, str], Connection] = LRUCache(MAX_ENTRIES)
+        """The member that last pulled each queue with each version of its subscription."""
         self.is_push = False
         self.is_broadcast = False
         self.is_rebalancing = False
@@ -120,7 +134,7 @@ class ConsumerGroup:
 
     @property
     def is_connected(self) -> bool:
-        return bool(self.members)
+        return bool(self.members or self.assigned)
 
     @property
     def commits_in_pulls(self) -> bool:
@@ -138,7 +152,7 @@ class ConsumerGroup:
             return
         if self.members and connection.client_id not in self.client_ids:
             # Members discard the answers for queues that they gave up, which would be recorded as deliveries.
-            self._shared.clock.call_later(0.5, self.end_waits)
+            self._shared.clock.call_later(0.5, self._end_waits_after_change)
         self.members[connection] = data
         self.is_push = data.is_push
         self.is_broadcast = data.is_broadcast
@@ -150,11 +164,46 @@ class ConsumerGroup:
         self._shared.record(EventKind.SUBSCRIBE, connection, client_group=self.name, **_subscription_of(data))
 
     def leave(self, connection: Connection) -> None:
+        was_connected = self.is_connected
+        self.assigned.pop(connection, None)
         for progress in self._progress.values():
             progress.pulls.pop(connection, None)
+            if not progress.pulls:
+                progress.is_asked = False
         if connection in self.members:
             del self.members[connection]
             self._shared.record(EventKind.LEAVE, connection, client_group=self.name)
+            self._end_waits_after_change()
+        is_last = was_connected and not self.is_connected
+        if is_last:  # the next member may belong to another test
+            self.drop_copies()
+
+    def note_own_queue(self, connection: Connection, queue: Queue) -> None:
+        """Note a pull that carries its own subscription. Unless the group divides the topic, the client chose it."""
+        if queue.topic not in self._topics() and not queue.topic.startswith(RETRY_PREFIX):
+            self.assigned.setdefault(connection, set()).add(queue)
+
+    def drop_copies(self, trigger: Trigger | None = None) -> None:
+        """Forget what a trigger, or with None any trigger, would still deliver again."""
+        for progress in self._progress.values():
+            if progress.rewind and is_hit_of(progress.rewind.hit, trigger):
+                progress.rewind = None
+            if progress.copies:
+                kept = [record for record in progress.copies.records if not is_hit_of(record.hit, trigger)]
+                progress.copies = replace(progress.copies, records=kept) if kept else None
+
+    def begin_test(self) -> None:
+        """Record the members again. Without any, wait for nothing that earlier ones left unfinished."""
+        for connection in self.members:
+            self.record_member(connection)
+        if not self.is_connected:
+            self.drop_copies()
+            self.retrying.clear()
+            self.busy_until = 0.0
+
+    def _end_waits_after_change(self) -> None:
+        # A pull consumer may take "nothing new" for the end of its queue.
+        if self.is_push and self._shared.shortcuts:
             self.end_waits()
 
     def end_waits(self) -> None:
@@ -197,9 +246,14 @@ class ConsumerGroup:
 
     def unread(self, *, members: int = 1) -> Iterator[str]:
         """Describe why fewer than ``members`` members read, or why a queue has no reader."""
-        if len(self.client_ids) < members:
-            yield f"{self.name} has {plural(len(self.client_ids), 'member')}"
+        # Without a heartbeat, a client has no id, but it has one connection to each broker.
+        anonymous = Counter(connection.endpoint for connection in self.assigned if connection not in self.members)
+        count = len(self.client_ids) + max(anonymous.values(), default=0)
+        if count < members:
+            yield f"{self.name} has {plural(count, 'member')}"
         topics = self._topics()
+        if not topics and not self.assigned and not self.is_push:
+            yield f"{self.name} has neither subscribed to a topic nor pulled a queue"
         for topic in topics:
             if topic not in self._shared.queues:
                 yield f"{self.name} subscribes to {topic}, which has no route"
@@ -235,11 +289,18 @@ class ConsumerGroup:
         yield from self.unread()
         yield from self.undelivered(dict(self._shared.ends))
         for queue, progress in self._queues([*self._topics(), retry_topic(self.name)]):
-            if progress.is_handling and not self.is_broadcast:
-                yield f"{self.name} has not committed offset {max(progress.committed, 0)} in {queue}"
+            if progress.is_handling:
+                yield self._describe_handling(queue, progress)
         if self.retrying:
             yield f"{self.name} waits for the retry of {plural(len(self.retrying), 'message')}"
         yield from self.under_fault()
+
+    def _describe_handling(self, queue: Queue, progress: Progress) -> str:
+        if not self.is_broadcast:
+            return f"{self.name} has not committed offset {max(progress.committed, 0)} in {queue}"
+        if progress.is_unknown:
+            return f"it cannot be known when {self.name} is done: its client reports nothing about a broadcast"
+        return f"{self.name} is handling messages of {queue}"
 
     def _topics(self) -> list[str]:
         topics = {item.topic for data in self.members.values() for item in data.subscriptions}
@@ -253,6 +314,10 @@ class ConsumerGroup:
             for topic in topics:
                 for queue in self._shared.queues.get(topic, ()):
                     yield queue, self.progress(queue, member)
+        for connection, queues in self.assigned.items():
+            for queue in sorted(queues):
+                if queue.topic not in topics:
+                    yield queue, self.progress(queue, connection)
 
 
 def _subscription_of(data: ConsumerData) -> EventFields:
@@ -273,6 +338,9 @@ class ConsumerGroups:
         """The highest offset that any client has looked up, for example to seek to it."""
         self._groups: LRUCache[tuple[type, str], ConsumerGroup] = LRUCache(_MAX_GROUPS)
 
+    def __iter__(self) -> Iterator[ConsumerGroup]:
+        return iter(list(self._groups.values()))
+
     def get(self, name: str) -> ConsumerGroup:
         return self.get_as(ConsumerGroup, name)
 
@@ -289,7 +357,11 @@ class ConsumerGroups:
         parts = [group for group in self._groups.values() if group.name == name and group.client_ids]
         return parts or [self.get(name)]
 
-    def on_heartbeat(self, connection: Connection, heartbeat: Heartbeat) -> None:
+    def on_heartbeat(self, connection: Connection, request: Frame) -> None:
+        heartbeat = parse_heartbeat(request.command.body)
+        connection.client_id = heartbeat.client_id
+        connection.producer_groups = heartbeat.producer_groups
+        connection.heartbeat = request
         listed = {data.consumer_group: data for data in heartbeat.consumers if not is_internal(data.consumer_group)}
         for name, data in listed.items():
             self.get(name).join(connection, data)
@@ -297,6 +369,16 @@ class ConsumerGroups:
             if connection in group.members and group.name not in listed:
                 group.leave(connection)
 
+    def rejoin(self, connection: Connection, heartbeat: Frame) -> None:
+        """Repeat the last heartbeat of a client on its new connection."""
+
+        def done(_answer: Frame) -> None:
+            connection.is_rejoining = False
+
+        connection.is_rejoining = True
+        self.on_heartbeat(connection, heartbeat)
+        connection.ask(connection.renumbered(heartbeat), done)
+
     def on_close(self, connection: Connection) -> None:
-        for group in list(self._groups.values()):
+        for group in self:
             group.leave(connection)

@@ -18,8 +18,8 @@ from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Delivery, Record, body_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
-from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups
-from rmqkit.interceptor.triggers import EventFields
+from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups, is_hit_of
+from rmqkit.interceptor.triggers import EventFields, Trigger
 from rmqkit.protocol.codes import ResponseCode
 from rmqkit.protocol.messages import StoredMessage
 
@@ -27,6 +27,8 @@ HEARTBEAT_TOPIC: Final = "DefaultHeartBeatSyncerTopic"
 """Proxies tell each other about their consumers in this topic (HeartbeatSyncer)."""
 _NOTHING_NEW: Final = 210  # POLLING_TIMEOUT
 _RETRY_MS: Final = 1000
+_DEFAULT_POLICY: Final = {"type": "CUSTOMIZED"}  # GroupRetryPolicy
+_SHORT_POLICY: Final = {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [_RETRY_MS] * 18}}
 _POLL_MS: Final = 1000
 """How long a push consumer's POP waits, instead of 20 s. A killed consumer is noticed when no further POP comes."""
 _POLL_FOR_COPY_MS: Final = 100
@@ -58,6 +60,7 @@ class _Lease:
     is_acked: bool = False
     blocks_queue: bool = False
     """Whether the broker gets only the acknowledgement of a copy, so that later FIFO messages cannot overtake it."""
+    withheld_ack: Exchange | None = None
 
     def is_being_handled(self, now: float) -> bool:
         return self.handlers > 0 and self.until > now
@@ -95,6 +98,16 @@ class PopGroup(ConsumerGroup):
 
     def advance(self, queue: Queue, position: int) -> None:
         self.positions[queue] = max(position, self.positions.get(queue, 0))
+
+    def begin_test(self) -> None:
+        super().begin_test()
+        self.positions.clear()
+        if not self.is_connected:
+            self.leases.clear()
+
+    def drop_copies(self, trigger: Trigger | None = None) -> None:
+        for pop in list(self.copies):
+            pop.drop_copies(trigger)
 
     def unread(self, *, members: int = 1) -> Iterator[str]:
         if len(self.client_ids) < members:
@@ -135,6 +148,8 @@ def note_heartbeat(groups: ConsumerGroups, body: bytes) -> None:
         group.subscribed[data["clientId"]] = {item["topic"] for item in data.get("subscriptionDataSet", ())}
     else:
         group.subscribed.pop(data["clientId"], None)
+        if not group.subscribed:
+            group.drop_copies()
 
 
 class _GroupExchange(Exchange):
@@ -152,8 +167,10 @@ class GroupQuery(_GroupExchange):
         if answer.command.code == ResponseCode.SUCCESS:
             config = json.loads(answer.command.body)
             self.group.max_retries = config["retryMaxTimes"]
-            config["groupRetryPolicy"] = {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [_RETRY_MS] * 18}}
-            answer = answer.changed(body=json.dumps(config).encode())
+            is_default = config.get("groupRetryPolicy") in (None, _DEFAULT_POLICY)
+            if is_default and self.shared.shortcuts:
+                config["groupRetryPolicy"] = _SHORT_POLICY
+                answer = answer.changed(body=json.dumps(config).encode())
         super().reply(answer)
 
 
@@ -176,16 +193,17 @@ class Pop(Delivery, _GroupExchange):
     def proceed(self) -> None:
         group = self.group
         group.open_pops.add(self)
-        open_together = sum(pop.queue == self.queue for pop in group.open_pops)
-        group.recent_pops[self.queue, open_together] = None
+        self._note_reader()
         originals = [pop for pop in group.copies if pop.queue == self.queue]
         for original in originals:
             original.repeat_to(self)
             if self.is_answered:
                 return
         self._skip_filtered()
-        if group.is_push and not self.is_signed:
-            self.request = self.request.with_ext(pollTime=str(_POLL_FOR_COPY_MS if originals else _POLL_MS))
+        if group.is_push and originals and not self.is_signed:
+            self.request = self.request.with_ext(pollTime=str(_POLL_FOR_COPY_MS))
+        elif group.is_push and self.can_shorten:
+            self.request = self.request.with_ext(pollTime=str(_POLL_MS))
         self.forward(self._on_answer)
 
     def reply(self, answer: Frame) -> None:
@@ -209,6 +227,17 @@ class Pop(Delivery, _GroupExchange):
         for copy in self._copies:
             self._lease_of(copy).blocks_queue = self._is_orderly
 
+    def drop_copies(self, trigger: Trigger | None) -> None:
+        """Forget the copies of a trigger, or all, and pass on the acknowledgements that were waiting for them."""
+        if not any(is_hit_of(copy.hit, trigger) for copy in self._copies):
+            return
+        del self.group.copies[self]
+        for copy in self._copies:
+            lease = self._lease_of(copy)
+            lease.blocks_queue = False
+            if lease.withheld_ack is not None:
+                lease.withheld_ack.forward(lambda _answer: None)
+
     def repeat_to(self, other: Pop) -> None:
         """Answer a later POP with the copies, if the handlers of their originals have succeeded."""
         now = self._clock.time()
@@ -225,6 +254,14 @@ class Pop(Delivery, _GroupExchange):
         answer = _with_messages(self._answer, copies).with_ext(popTime=str(pop_ms))
         other._lend(copies)
         other.reply(answer.changed(opaque=other.request.command.opaque))
+
+    def _note_reader(self) -> None:
+        """Count the consumer as a reader for as long as this POP is open."""
+        if self.is_answered:
+            return
+        open_together = sum(pop.queue == self.queue for pop in self.group.open_pops)
+        self.group.recent_pops[self.queue, open_together] = None
+        self.call_later(_IDLE_S / 2, self._note_reader)
 
     def _skip_filtered(self) -> None:
         """Skip the messages that the broker has not delivered since the last call: they were filtered out."""
@@ -323,6 +360,8 @@ class Ack(Exchange):
     def proceed(self) -> None:
         leases = [group.leases.get(place) for group, place in self._places]
         if all(lease is not None and lease.blocks_queue for lease in leases):
+            for lease in filter(None, leases):
+                lease.withheld_ack = self
             self.answer(ResponseCode.SUCCESS)
         else:
             super().proceed()
@@ -369,7 +408,7 @@ class InvisibleTimeChange(_GroupExchange):
         self._delay_ms = parse_int(self.ext["invisibleTime"])
         # With "suspend", the proxy returns a message that it could not pass to its client.
         self._has_failed = self._delay_ms <= _RETRY_MS and self.ext.get("suspend") != "true"
-        if self._has_failed and self.group.is_push and not self.is_signed:  # the broker adds 2 s
+        if self._has_failed and self.group.is_push and self.can_shorten:  # the broker adds 2 s
             self.request = self.request.with_ext(invisibleTime="1")
         super().proceed()
 

@@ -12,28 +12,32 @@ from typing import Final
 
 from cachetools import LRUCache
 
+from rmqkit.errors import WireError
 from rmqkit.history import NO_ANSWER, EventKind, TransactionEnd
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
-from rmqkit.interceptor.exchange import Exchange, Queue, Shared, parse_int
+from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
 from rmqkit.interceptor.triggers import EventFields
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import (
     FLAG_COMPRESSED,
     KEYS,
-    MAX_BODY_BYTES,
     UNIQUE_KEY,
     decode_batch,
     decode_properties,
+    decompress,
     encode_batch,
+    encode_properties,
     encode_record,
 )
 
 BODY_CHARACTERS: Final = 200
 """How much of a body is recorded."""
 CHECK_BACK_S: Final = 1.0
-_MAX_CHECK_BACKS: Final = 15  # the default of transactionCheckMax
+_BROKER_DEFAULTS: Final = {"transactionTimeOut": 6000, "transactionCheckMax": 15, "transactionCheckInterval": 60_000}
+"""BrokerConfig of RocketMQ 4. RocketMQ 5 checks every 30 s."""
+_TRANSACTION_FLAGS: Final = 0xC  # MessageSysFlag
 _CHECK_TIMEOUT_S: Final = 5.0
 _MAX_HALF_BYTES: Final = 64 << 20
 _SHORT_NAMES: Final = {
@@ -42,12 +46,14 @@ _SHORT_NAMES: Final = {
     "queueId": "e",
     "sysFlag": "f",
     "bornTimestamp": "g",
+    "flag": "h",
     "properties": "i",
     "reconsumeTimes": "j",
     "maxReconsumeTimes": "l",
     "batch": "m",
 }
 """The names of fields in SendMessageRequestHeaderV2."""
+_WITH_LONG_NAMES: Final = (RequestCode.SEND_MESSAGE, RequestCode.SEND_REPLY_MESSAGE)
 _DECISIONS: Final = {"8": TransactionEnd.COMMIT, "12": TransactionEnd.ROLLBACK}  # MessageSysFlag
 _END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
 
@@ -55,8 +61,8 @@ _END_OF_ID = re.compile("(UNIQ_KEY\x01[^\x02]*?)[^\x02]{0,16}(?=\x02|$)")
 def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) -> EventFields:
     """Return the fields that describe a message. ``body`` may be compressed."""
     if sys_flag & FLAG_COMPRESSED:  # the checksum must not change if a client compresses a retry
-        with suppress(zlib.error):  # LZ4 or ZSTD
-            body = zlib.decompressobj().decompress(body, MAX_BODY_BYTES)
+        with suppress(WireError):
+            body = decompress(body, sys_flag, properties.get(UNIQUE_KEY, ""))
     return {
         "message_id": properties.get(UNIQUE_KEY, "")[:BODY_CHARACTERS],
         "keys": properties.get(KEYS, "").strip()[:BODY_CHARACTERS],
@@ -70,6 +76,7 @@ class SendFields:
 
     def __init__(self, request: Frame) -> None:
         self._request = request
+        self._has_long_names = request.command.code in _WITH_LONG_NAMES
         self.topic = self.get("topic")
         self.queue_id = parse_int(self.get("queueId"))
         self.sys_flag = parse_int(self.get("sysFlag"))
@@ -97,7 +104,7 @@ class SendFields:
         return request.changed(body=encode_batch((body, renew(text)) for body, text in parts))
 
     def _key(self, name: str) -> str:
-        return name if self._request.command.code == RequestCode.SEND_MESSAGE else _SHORT_NAMES[name]
+        return name if self._has_long_names else _SHORT_NAMES[name]
 
 
 class Send(Exchange):
@@ -133,7 +140,7 @@ class Send(Exchange):
                 self.reply(answer)
                 return
             if self.is_half:
-                self._transactions.open(self)
+                self._transactions.open(self, self._receipt)
             self._hits = hits
             self._count_hits()
             then(answer)
@@ -206,26 +213,71 @@ class Send(Exchange):
             )
 
 
+class Reply(Exchange):
+    """The reply to a request. No fault hits it: the broker passes it on once, and promises no more."""
+
+    def __init__(self, shared: Shared, connection: Connection, request: Frame) -> None:
+        super().__init__(shared, connection, request)
+        fields = SendFields(request)
+        self.topic = fields.topic
+        self.client_group = fields.get("producerGroup")
+        self.about = fields.messages[0]
+
+    def reply(self, answer: Frame) -> None:
+        self.record(EventKind.REPLY, code=answer.command.code, **self.about)
+        super().reply(answer)
+
+
 @dataclass
 class _Half:
     send: Send
+    receipt: Mapping[str, str]
+    stored_at: float
     check_backs: int = 0
     awaited_until: float = 0.0
+
+    @property
+    def immunity_s(self) -> int | None:
+        """The time before the first check-back, if the producer has chosen one."""
+        text = self.send.fields.properties.get("CHECK_IMMUNITY_TIME_IN_SECONDS", "")
+        return parse_int(text) if text.isdecimal() else None
 
 
 class Transactions:
     """The half messages whose transactions are open.
 
     Brokers check them back after 30 to 60 s, and create duplicates with much shorter intervals. So the interceptor asks
-    the producer itself.
+    the producer itself, and keeps the broker from asking as well.
     """
 
     def __init__(self, shared: Shared) -> None:
         self.shared = shared
         self.halves: LRUCache[str, _Half] = LRUCache(_MAX_HALF_BYTES, lambda half: len(half.send.request.raw) + 4096)
+        self.decided: LRUCache[str, tuple[Connection, int]] = LRUCache(MAX_ENTRIES)
+        """The connection that answered each of our check-backs, and how often it had lost its broker until then."""
 
-    def open(self, send: Send) -> None:
-        self.halves[send.about["message_id"]] = _Half(send)
+    def setting(self, key: str) -> int:
+        return int(self.shared.broker_config.get(key, _BROKER_DEFAULTS[key]))
+
+    def open(self, send: Send, receipt: Mapping[str, str]) -> None:
+        self.halves[send.about["message_id"]] = _Half(send, receipt, self.shared.clock.time())
+
+    def is_checked_here(self, message_id: str) -> bool:
+        """Return whether a check-back of the broker would repeat ours. A second commit stores the message again."""
+        if not self.shared.shortcuts:
+            return False
+        if message_id in self.halves:
+            return self.halves[message_id].awaited_until > self.shared.clock.time()
+        if message_id not in self.decided:
+            return False
+        connection, server_losses = self.decided[message_id]
+        return connection.server_losses == server_losses  # otherwise the decision may be lost
+
+    def forget_abandoned(self) -> None:
+        """Leave the transactions of producers that have gone to the broker."""
+        for message_id, half in list(self.halves.items()):
+            if not half.send.connection.is_open:
+                del self.halves[message_id]
 
     def unfinished(self) -> Iterator[str]:
         """Describe the transactions that wait for a check-back or its answer."""
@@ -239,6 +291,7 @@ class EndTransaction(Exchange):
 
     def __init__(self, transactions: Transactions, connection: Connection, request: Frame) -> None:
         super().__init__(transactions.shared, connection, request)
+        self._transactions = transactions
         self._halves = transactions.halves
         self._message_id = self.ext.get("msgId", "")
         self.half = self._halves.get(self._message_id)
@@ -259,6 +312,8 @@ class EndTransaction(Exchange):
 
     def _close(self) -> None:
         half = self._halves.pop(self._message_id, None)
+        if half is not None and half.check_backs:
+            self._transactions.decided[self._message_id] = (self.connection, self.connection.server_losses)
         if half is not None and self.decision is TransactionEnd.COMMIT:
             queue = Queue(self.connection.endpoint.group, self.topic, half.send.fields.queue_id)
             self.shared.note_end(queue, self.shared.ends.get(queue, 0) + 1)
@@ -269,10 +324,25 @@ class EndTransaction(Exchange):
         self._schedule_check()
 
     def _schedule_check(self) -> None:
-        if self.half is not None and self.half.check_backs < _MAX_CHECK_BACKS:
-            self.half.check_backs += 1
-            self.half.awaited_until = self.shared.clock.time() + CHECK_BACK_S + _CHECK_TIMEOUT_S
-            self.call_later(CHECK_BACK_S, self._check_back)
+        half = self.half
+        if half is None or half.check_backs >= self._transactions.setting("transactionCheckMax"):
+            return
+        now = self.shared.clock.time()
+        delay_s = max(CHECK_BACK_S, half.stored_at + self._immunity_s(half) - now)
+        if self.shared.shortcuts:
+            self.call_later(delay_s, self._check_back)
+        else:
+            delay_s += self._transactions.setting("transactionCheckInterval") / 1000
+        half.check_backs += 1
+        half.awaited_until = now + delay_s + _CHECK_TIMEOUT_S
+
+    def _immunity_s(self, half: _Half) -> float:
+        """Return for how long after its send a transaction is not checked (TransactionalMessageServiceImpl.check)."""
+        if half.immunity_s is not None:
+            return half.immunity_s
+        if self.decision is not TransactionEnd.UNKNOWN and self.shared.shortcuts:
+            return 0  # this time protects a transaction that is still running
+        return self._transactions.setting("transactionTimeOut") / 1000
 
     def _check_back(self) -> None:
         half = self._halves.get(self._message_id)
@@ -286,11 +356,13 @@ class EndTransaction(Exchange):
         host = producer.endpoint.packed
         record = encode_record(
             half.send.request.command.body,
-            fields.get("properties"),
+            self._stored_properties(half),
             topic=self.topic,
             queue_id=fields.queue_id,
             physical_offset=self._position["commitLogOffset"],
-            sys_flag=fields.sys_flag,
+            queue_offset=self._position["tranStateTableOffset"],
+            flag=int(fields.get("flag") or 0),
+            sys_flag=fields.sys_flag & ~_TRANSACTION_FLAGS,
             born_ms=int(fields.get("bornTimestamp")),
             host=host,
         )
@@ -306,6 +378,19 @@ class EndTransaction(Exchange):
             EventKind.CHECK_BACK, producer, topic=self.topic, client_group=self.client_group, **self.about
         )
         producer.notify(Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=record))
+
+    def _stored_properties(self, half: _Half) -> str:
+        """Return the properties of a half message with those that a broker adds (TransactionalMessageBridge)."""
+        added = {
+            "REAL_TOPIC": self.topic,
+            "REAL_QID": half.receipt["queueId"],
+            "TRANSACTION_CHECK_TIMES": str(half.check_backs),
+            "CLUSTER": self.shared.clusters.get(self.connection.endpoint.group, ""),
+        }
+        if "transactionId" in half.receipt:  # RocketMQ 5
+            added["__transactionId__"] = self._message_id
+            added |= {name: half.receipt[name] for name in ("MSG_REGION", "TRACE_ON") if name in half.receipt}
+        return encode_properties(added) + half.send.fields.get("properties")
 
     def _choose_producer(self) -> Connection | None:
         """Prefer another producer of the group: a broker asks any of them (ProducerManager.getAvailableChannel)."""

@@ -15,7 +15,8 @@ from rmqkit.interceptor.producers import SendFields
 from rmqkit.protocol.codes import ResponseCode
 
 _FIRST_LEVEL: Final = "1"
-"""The delay level of every retry: 1 s, instead of 10 s to 2 h."""
+"""The delay level of a retry whose delay the service did not choose: 1 s, instead of 10 s to 2 h."""
+_DEFAULT_FIRST_LEVEL: Final = 3
 _DELAY_LEVEL: Final = re.compile(r"(?<=\bDELAY\x01)\d+")
 _DEFAULT_MAX_RETRIES: Final = 16
 
@@ -60,10 +61,11 @@ class SendBack(_Retry):
             self.topic = delivered.original_topic
             self.about = delivered.fields
 
-        gives_up = int(self.ext["delayLevel"]) < 0
+        level = int(self.ext["delayLevel"])  # 0 leaves the choice to the broker
+        gives_up = level < 0
         max_retries = int(self.ext.get("maxReconsumeTimes", _DEFAULT_MAX_RETRIES))
         self._is_last = gives_up or self.about.get("attempt", 1) > max_retries
-        if not gives_up and not self.is_signed:
+        if level == 0 and self.can_shorten:
             self.request = request.with_ext(delayLevel=_FIRST_LEVEL)
 
 
@@ -81,5 +83,6 @@ class RetrySend(_Retry):
         retries = int(fields.get("reconsumeTimes") or 0)
         max_retries = int(fields.get("maxReconsumeTimes") or _DEFAULT_MAX_RETRIES)
         self._is_last = retries >= max_retries
-        if not self.is_signed:
+        has_default_level = fields.properties.get("DELAY") == str(_DEFAULT_FIRST_LEVEL + retries - 1)
+        if has_default_level and self.can_shorten:
             self.request = fields.with_properties(_DELAY_LEVEL.sub(_FIRST_LEVEL, fields.get("properties")))

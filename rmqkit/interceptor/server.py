@@ -159,7 +159,7 @@ class Interceptor(Closing):
 
         This includes retries, check-backs and the copies of faults, but not delayed messages. No commit shows the end
         of a copy, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
-        A client that has lost its connection joins its group again only with its next heartbeat, up to 30 s later.
+        A broadcast consumer commits nothing, so its client is asked whether it still has messages.
         """
         began = time.monotonic()
 
@@ -178,9 +178,8 @@ class Interceptor(Closing):
         self._call(lambda: self._shared.triggers.append(trigger))
 
     def remove_trigger(self, trigger: Trigger) -> None:
-        """Let a trigger take nothing more. Does nothing if it was removed before."""
-        with suppress(ValueError):
-            self._call(lambda: self._shared.triggers.remove(trigger))
+        """Remove a trigger, with the copies that it still owes. Does nothing if it was removed before."""
+        self._call(lambda: self._dispatcher.undo(trigger))
 
     def finish_trigger(self, trigger: Trigger) -> None:
         """Give connected consumers some seconds to get what was sent so far, and what the trigger then owes them."""
@@ -199,7 +198,7 @@ class Interceptor(Closing):
 
         with suppress(WaitTimeoutError):  # the number of hits shows what did not happen
             self._wait(undelivered, "deliveries", COMMIT_TIMEOUT_S)
-        self.remove_trigger(trigger)
+        self._call(lambda: self._dispatcher.stop(trigger))
         with suppress(WaitTimeoutError):
             self._wait(under_fault, "copies", COMMIT_TIMEOUT_S + 1)
 

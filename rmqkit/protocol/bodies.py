@@ -366,6 +366,16 @@ def parse_running_info(value: Any) -> RunningInfo:
     )
 
 
+@_parser("running info")
+def parse_cached_messages(value: Any) -> Mapping[tuple[str, str, int], int]:
+    """Parse the body of 307: (topic, broker name, queue id) to the number of messages that are not yet handled."""
+    # An orderly consumer counts those in its handler separately (ProcessQueue.fillProcessQueueInfo).
+    return {
+        _queue(key): int(item["cachedMsgCount"]) + int(item.get("transactionMsgCount", 0))
+        for key, item in value["mqTable"].items()
+    }
+
+
 @_parser("consumer offsets")
 def parse_consumer_offsets(value: Any) -> Mapping[tuple[str, str], Mapping[int, int]]:
     """Parse the body of 43 GET_ALL_CONSUMER_OFFSET: (topic, group) to queue id to offset."""

@@ -54,6 +54,8 @@ class RequestCode(IntEnum):
     GET_NAMESRV_CONFIG = 319
     SEND_BATCH_MESSAGE = 320
     QUERY_CONSUME_QUEUE = 321
+    SEND_REPLY_MESSAGE = 324  # since 4.6, as is the next
+    SEND_REPLY_MESSAGE_V2 = 325
     GET_SUBSCRIPTIONGROUP_CONFIG = 352  # since 5.0
     LITE_PULL_MESSAGE = 361  # since 5.0
     GET_BROKER_HA_STATUS = 907  # since 5.0

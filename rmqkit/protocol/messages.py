@@ -7,6 +7,7 @@ SendMessageRequestHeaderV2.
 from __future__ import annotations
 
 import json
+import mmap
 import re
 import struct
 import zlib
@@ -88,16 +89,10 @@ class StoredMessage:
 
     @property
     def body(self) -> bytes:
-        """The body, decompressed. Raises :class:`WireError` for a compression other than zlib."""
+        """The body, decompressed. Raises :class:`WireError` if that fails."""
         if not self.sys_flag & FLAG_COMPRESSED:
             return self.stored_body
-        kind = _COMPRESSIONS.get(self.sys_flag >> 8 & 0x7, "an unknown method")
-        if kind != "zlib":
-            raise WireError(
-                f"the body of {self.broker_message_id} is compressed with {kind}; rmqkit reads only zlib",
-                hint="set the producer's compression type to ZLIB",
-            )
-        return _inflate(self.stored_body, self.broker_message_id)
+        return decompress(self.stored_body, self.sys_flag, self.broker_message_id)
 
     @property
     def body_is_intact(self) -> bool:
@@ -135,6 +130,24 @@ class StoredMessage:
     def broker_message_id(self) -> str:
         """The broker's address and the position in its log, in hex (MessageDecoder.createMessageId)."""
         return (self.store_host_bytes + self.physical_offset.to_bytes(8, "big", signed=True)).hex().upper()
+
+
+def decompress(body: bytes, sys_flag: int, message_id: str) -> bytes:
+    """Decompress a body with the method that its flags name. Raises :class:`WireError`, which names the message."""
+    kind = _COMPRESSIONS.get(sys_flag >> 8 & 0x7)
+    if kind is None:
+        raise WireError(f"the body of {message_id} is compressed with an unknown method")
+    if kind == "zlib":
+        return _inflate(body, message_id)
+    import cramjam  # noqa: PLC0415 - few producers change the default, zlib
+
+    codec = cramjam.lz4 if kind == "LZ4" else cramjam.zstd
+    with mmap.mmap(-1, MAX_BODY_BYTES) as output:  # it limits the size, and takes memory only where it is written
+        try:
+            size = codec.decompress_into(body, output)
+        except cramjam.DecompressionError as error:
+            raise WireError(f"the {kind} body of {message_id} cannot be decompressed: {error}") from error
+        return output[:size]
 
 
 def _inflate(data: bytes, broker_message_id: str) -> bytes:
@@ -259,6 +272,7 @@ def encode_record(
     queue_id: int,
     queue_offset: int = 0,
     physical_offset: int,
+    flag: int = 0,
     sys_flag: int = 0,
     born_ms: int = 0,
     host: bytes,
@@ -268,7 +282,7 @@ def encode_record(
     text = properties.encode()
     rest = b"".join((body, bytes([len(name)]), name, _SHORT.pack(len(text)), text))
     start = (_FIXED_V4.size + len(rest), MAGIC_V1, zlib.crc32(body) & 0x7FFFFFFF)
-    place = (queue_id, 0, queue_offset, physical_offset, sys_flag & ~_HOST_FLAGS_V6)
+    place = (queue_id, flag, queue_offset, physical_offset, sys_flag & ~_HOST_FLAGS_V6)
     return _FIXED_V4.pack(*start, *place, born_ms, host, born_ms, host, 0, 0, len(body)) + rest
 
 

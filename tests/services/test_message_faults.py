@@ -185,8 +185,7 @@ def test_redeliver_hands_each_message_over_again_after_its_end(service: Service,
         service.send(*ORDERS)
     service.assert_handled(*ORDERS * 2)
     assert fault.hits == len({call.message_id for call in service.client.handled}) == len(ORDERS)
-    if mode != "broadcast":  # no commit shows the end of its handler
-        assert all(steps_of(service.client, body) == ["begin", "end", "begin", "end"] for body in ORDERS)
+    assert all(steps_of(service.client, body) == ["begin", "end", "begin", "end"] for body in ORDERS)
 
 
 @pytest.mark.long
@@ -348,14 +347,14 @@ def test_only_cpp_sends_again_after_a_status(service: Service, kind: str, status
 
 
 @with_clients(JAVA, GO)  # the Python package of the C++ client has no transactions
-def test_a_lost_commit_and_an_undecided_transaction_are_checked_back_after_a_second(service: Service) -> None:
+def test_a_lost_commit_is_checked_back_after_a_second(service: Service) -> None:
     service.consume()
     with service.fault("lost-commit", nth=2) as fault:
         began = time.monotonic()
-        service.send("committed", "lost", "undecided", mode="transaction")
-    service.assert_handled("committed", "lost", "undecided")
+        service.send("committed", "lost", mode="transaction")
+    service.assert_handled("committed", "lost")
     assert (fault.hits, steps_of(service.client, "committed")) == (1, ["begin", "end"])
-    assert steps_of(service.client, "lost") == steps_of(service.client, "undecided") == ["check", "begin", "end"]
+    assert steps_of(service.client, "lost") == ["check", "begin", "end"]
     assert all(1 <= call.at_s - began < PROMPT_S for call in service.client.calls if call.kind == "check")
 
 

@@ -310,6 +310,6 @@ def test_an_undecided_transaction_is_checked_back_as_often_as_a_broker_does() ->
     client = begin_transaction(wire)
     for _ in range(20):
         end_transaction(client, UNDECIDED)
-        wire.advance(1)
+        wire.advance(6)
     assert len(check_backs(client)) == 15
     assert [event.kind for event in wire.history.client_events()].count(EventKind.CHECK_BACK) == 15

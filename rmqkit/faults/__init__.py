@@ -17,11 +17,13 @@ from rmqkit.faults.injection import kill_leader as kill_leader
 from rmqkit.faults.injection import record_peers as record_peers
 from rmqkit.faults.injection import recording_restarts as recording_restarts
 from rmqkit.faults.injection import stop_leader as stop_leader
+from rmqkit.faults.message import Batch as Batch
 from rmqkit.faults.message import Busy as Busy
 from rmqkit.faults.message import ConsumerFault as ConsumerFault
 from rmqkit.faults.message import DeliverConcurrently as DeliverConcurrently
 from rmqkit.faults.message import DuplicateSend as DuplicateSend
 from rmqkit.faults.message import DuplicateSendNewId as DuplicateSendNewId
+from rmqkit.faults.message import ErrorAfterStore as ErrorAfterStore
 from rmqkit.faults.message import FlushTimeout as FlushTimeout
 from rmqkit.faults.message import LostAck as LostAck
 from rmqkit.faults.message import LostCommit as LostCommit
@@ -32,6 +34,8 @@ from rmqkit.faults.message import ProducerFault as ProducerFault
 from rmqkit.faults.message import Rebalance as Rebalance
 from rmqkit.faults.message import Redeliver as Redeliver
 from rmqkit.faults.message import RefuseSendBack as RefuseSendBack
+from rmqkit.faults.message import Reorder as Reorder
+from rmqkit.faults.message import ReorderSends as ReorderSends
 from rmqkit.faults.message import ReplicaTimeout as ReplicaTimeout
 from rmqkit.faults.message import SlowAck as SlowAck
 from rmqkit.faults.network import CutClients as CutClients

@@ -5,7 +5,7 @@ from __future__ import annotations
 import abc
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Final, Self
 
 from rmqkit.checks import Category, Traffic
 from rmqkit.client.message import RETRY_PREFIX
@@ -18,18 +18,22 @@ from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import OffsetQuery, Pull
 from rmqkit.interceptor.deliveries import Delivery
 from rmqkit.interceptor.exchange import Exchange
+from rmqkit.interceptor.pacing import Delays, EachMessage, EachParty, FailedCalls, Failures, Pacing
 from rmqkit.interceptor.producers import EndTransaction, Send
 from rmqkit.interceptor.retries import SendBack
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.interceptor.triggers import Trigger
+from rmqkit.interceptor.triggers import Stage, Trigger
 from rmqkit.protocol.codes import ResponseCode
+
+_ANSWER_S: Final = 0.8
+"""The longest delay of an answer by default. Some services shorten their timeout for sends to 1 s."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageFault(Fault):
     """A fault that hits ``times`` requests or messages, from the ``nth`` on. With 0, it hits all until it is undone.
 
-    Only those of ``topic`` count; None stands for every topic.
+    With None, its :meth:`pacing` chooses them. Only those of ``topic`` count; None stands for every topic.
     """
 
     in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.SERVICE,)
@@ -38,14 +42,18 @@ class MessageFault(Fault):
     """The kind of request that :meth:`hit` gets."""
     outlasts_block: ClassVar[bool] = False
     """Whether it hits after a call of the client has returned. If so, the revert waits for what was sent until then."""
+    stage: ClassVar[Stage] = Stage.OUTCOME
+    """Faults of different stages can hit the same request."""
+    copies_take_s: ClassVar[float] = 0.0
+    """Without ``times``, how long the answer to a send may wait until consumers have handled this fault's copies."""
     topic: str | None = None
     nth: int = 1
-    times: int = 0
+    times: int | None = None
 
     def __post_init__(self) -> None:
         if self.nth < 1:
             raise UsageError(f"nth={self.nth} of fault {self.kind!r} is less than 1", hint="1 hits the next request")
-        if self.times < 0:
+        if self.times is not None and self.times < 0:
             hint = "0 hits every request until the fault is undone"
             raise UsageError(f"times={self.times} of fault {self.kind!r} is negative", hint=hint)
 
@@ -59,6 +67,10 @@ class MessageFault(Fault):
     def can_hit(self, _exchange: Any, /) -> bool:
         """Return whether a request of the type ``subject`` counts."""
         return True
+
+    def pacing(self) -> Pacing:
+        """Return a new object that chooses the requests to hit if ``times`` is None. By default, these are all."""
+        return Pacing()
 
     @property
     def client_group(self) -> str | None:
@@ -76,6 +88,9 @@ class MessageFault(Fault):
             client_group=self.client_group,
             nth=self.nth,
             times=self.times,
+            pacing=self.pacing(),
+            stage=self.stage,
+            copies_take_s=self.copies_take_s if self.times is None else 0.0,
         )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -151,15 +166,52 @@ class ProducerFault(MessageFault):
         return self.producer_group
 
 
+# After a failure, the faults of a round run alone, in this order. Duplicates delay answers, so slow-ack is first.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SlowAck(ProducerFault):
+    """Store a message, and answer after ``delay_s`` seconds; by default, when its consumers have handled it."""
+
+    kind: ClassVar[str] = "slow-ack"
+    round: ClassVar[str] = "duplicates"
+    category: ClassVar[Category] = Category.DELAY
+    advice: ClassVar[str] = (
+        "A consumer can get a message before its send returns. Commit your own data before you send, or use a "
+        "transactional message or an outbox. Wait for asynchronous sends before you exit."
+    )
+    stage: ClassVar[Stage] = Stage.ANSWER
+    delay_s: float | None = None
+
+    def __post_init__(self) -> None:
+        MessageFault.__post_init__(self)
+        if self.delay_s is not None and not 0 < self.delay_s <= 60:
+            hint = "clients time out after 3 s by default; lost-ack never answers"
+            raise UsageError(f"delay_s={self.delay_s:g} of fault 'slow-ack' is not between 0 and 60", hint=hint)
+
+    def can_hit(self, send: Send, /) -> bool:
+        return not send.is_oneway
+
+    def pacing(self) -> Pacing:
+        return Delays(per_burst=3)
+
+    def hit(self, send: Send, /) -> None:
+        send.answer_late(min_s=self.delay_s or 0.1, max_s=self.delay_s or _ANSWER_S)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Redeliver(ConsumerFault):
     """Deliver a message a second time, after the consumer has committed it."""
 
     kind: ClassVar[str] = "redeliver"
+    round: ClassVar[str] = "duplicates"
     category: ClassVar[Category] = Category.DUPLICATE
     advice: ClassVar[str] = (
         "RocketMQ delivers a message again after a rebalance or a failover. Make the handler idempotent."
     )
+    stage: ClassVar[Stage] = Stage.LATER_COPY
+    copies_take_s: ClassVar[float] = _ANSWER_S
+
+    def pacing(self) -> Pacing:
+        return EachMessage()
 
     def hit(self, delivery: Delivery, /) -> None:
         delivery.deliver_again_later()
@@ -170,11 +222,17 @@ class DeliverConcurrently(ConsumerFault):
     """Deliver two copies of a message at the same time. An orderly consumer usually drops one of them."""
 
     kind: ClassVar[str] = "deliver-concurrently"
+    round: ClassVar[str] = "duplicates"
     category: ClassVar[Category] = Category.DUPLICATE
     advice: ClassVar[str] = (
         "During a rebalance, two handlers can have the same message at the same time. Check for a duplicate and do the "
         "work in one atomic step, for example with a unique key."
     )
+    stage: ClassVar[Stage] = Stage.COPY
+    copies_take_s: ClassVar[float] = _ANSWER_S
+
+    def pacing(self) -> Pacing:
+        return EachMessage()
 
     def hit(self, delivery: Delivery, /) -> None:
         delivery.deliver_with_copies()
@@ -185,12 +243,16 @@ class DuplicateSend(ProducerFault):
     """Store a message twice, with the same id."""
 
     kind: ClassVar[str] = "duplicate-send"
+    round: ClassVar[str] = "duplicates"
+    covered_by: ClassVar[str] = "duplicate-send-new-id"
     category: ClassVar[Category] = Category.DUPLICATE
     needs: ClassVar[str] = "a send outside a transaction, and a consumer that gets it"
     advice: ClassVar[str] = (
         "A client sends again if an answer is lost or is an error, so a message can be stored twice. Make the handler "
         "idempotent."
     )
+    stage: ClassVar[Stage] = Stage.COPY
+    copies_take_s: ClassVar[float] = _ANSWER_S
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:
@@ -198,6 +260,9 @@ class DuplicateSend(ProducerFault):
 
     def can_hit(self, send: Send, /) -> bool:
         return not send.is_half
+
+    def pacing(self) -> Pacing:
+        return EachMessage()
 
     def hit(self, send: Send, /) -> None:
         send.store_twice(new_ids=False)
@@ -208,6 +273,7 @@ class DuplicateSendNewId(DuplicateSend):
     """Store a message twice, with different ids."""
 
     kind: ClassVar[str] = "duplicate-send-new-id"
+    covered_by: ClassVar[str] = ""
     advice: ClassVar[str] = (
         "If a service or the C++ client sends a message again, the copy has a new message id. Recognize duplicates by "
         "a business key, such as the order number."
@@ -223,48 +289,104 @@ class DuplicateSendNewId(DuplicateSend):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class _HoldsDeliveries(ConsumerFault):
+    pause_s: float = 0.32
+    """The pause in the traffic that ends the wait. The default ends just after a test that polls has looked."""
+
+    def __post_init__(self) -> None:
+        MessageFault.__post_init__(self)
+        if not 0 < self.pause_s <= 8:
+            what = f"pause_s={self.pause_s:g} of fault {self.kind!r} is not between 0 and 8"
+            raise UsageError(what, hint="a consumer gives up a request that takes much longer")
+
+    def pacing(self) -> Pacing:
+        return Delays()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batch(_HoldsDeliveries):
+    """Let a backlog form until the traffic pauses for ``pause_s`` seconds, and deliver it at once."""
+
+    kind: ClassVar[str] = "batch"
+    round: ClassVar[str] = "order"
+    category: ClassVar[Category] = Category.BATCH
+    needs: ClassVar[str] = "several messages for one handler in quick succession"
+    advice: ClassVar[str] = (
+        "After a pause or under load, a consumer gets many messages at once. Handle every message of the list, and "
+        "expect other threads to handle their neighbours at the same time."
+    )
+    stage: ClassVar[Stage] = Stage.BATCH
+
+    def hit(self, delivery: Delivery, /) -> None:
+        delivery.deliver_with_later_ones(self.pause_s)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reorder(_HoldsDeliveries):
+    """Hold deliveries until the traffic pauses for ``pause_s`` seconds, and deliver the newest first.
+
+    Within a queue, only the messages of concurrent consumers change places.
+    """
+
+    kind: ClassVar[str] = "reorder"
+    round: ClassVar[str] = "order"
+    category: ClassVar[Category] = Category.ORDER
+    needs: ClassVar[str] = "messages in quick succession whose order RocketMQ does not guarantee"
+    advice: ClassVar[str] = (
+        "RocketMQ keeps the order only within one queue, and only for an orderly consumer. Send related messages to "
+        "one queue and consume it orderly, or let the handler compare versions and retry a message that is early."
+    )
+    stage: ClassVar[Stage] = Stage.ORDER
+
+    def hit(self, delivery: Delivery, /) -> None:
+        delivery.deliver_after_later_ones(self.pause_s)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReorderSends(ProducerFault):
+    """Let the next sends overtake one whose answer the producer has not waited for."""
+
+    kind: ClassVar[str] = "reorder-sends"
+    round: ClassVar[str] = "order"
+    category: ClassVar[Category] = Category.DELAY
+    needs: ClassVar[str] = "a send that begins before the previous one is answered"
+    advice: ClassVar[str] = (
+        "Asynchronous and one-way sends can be stored in any order, even in one queue. Wait for the answer to each "
+        "send before you send the next message with the same key."
+    )
+    stage: ClassVar[Stage] = Stage.ORDER
+
+    def can_hit(self, send: Send, /) -> bool:
+        return send.is_delivered_at_once and not send.overtakes()
+
+    def pacing(self) -> Pacing:
+        return Delays(per_burst=1)
+
+    def hit(self, send: Send, /) -> None:
+        send.store_after_later_ones(_ANSWER_S)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LostAck(ProducerFault):
     """Store a message, and drop the answer."""
 
     kind: ClassVar[str] = "lost-ack"
+    round: ClassVar[str] = "unknown"
+    covered_by: ClassVar[str] = "error-after-store"
     category: ClassVar[Category] = Category.TIMEOUT
     advice: ClassVar[str] = (
         "A send can time out although the message is stored. Do not treat a timeout as a refusal: send again, and make "
         "the handler idempotent. A rollback does not take a message back, so send after the commit, from an outbox."
     )
-    times: int = 1
 
     def can_hit(self, send: Send, /) -> bool:
         return not send.is_oneway
+
+    def pacing(self) -> Pacing:
+        return Failures()
 
     def hit(self, send: Send, /) -> None:
         send.store(send.drop_answer)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SlowAck(ProducerFault):
-    """Store a message, and answer ``delay_s`` seconds later. Consumers get it at once."""
-
-    kind: ClassVar[str] = "slow-ack"
-    category: ClassVar[Category] = Category.DELAY
-    advice: ClassVar[str] = (
-        "A consumer can get a message before its send returns. Commit your own data before you send, or use a "
-        "transactional message or an outbox. Wait for asynchronous sends before you exit."
-    )
-    times: int = 3
-    delay_s: float = 1.0
-
-    def __post_init__(self) -> None:
-        MessageFault.__post_init__(self)
-        if not 0 < self.delay_s <= 60:
-            hint = "clients time out after 3 s by default; lost-ack never answers"
-            raise UsageError(f"delay_s={self.delay_s:g} of fault 'slow-ack' is not between 0 and 60", hint=hint)
-
-    def can_hit(self, send: Send, /) -> bool:
-        return not send.is_oneway
-
-    def hit(self, send: Send, /) -> None:
-        send.store(lambda answer: send.reply_after(self.delay_s, answer))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -275,19 +397,49 @@ class Busy(ProducerFault):
     """
 
     kind: ClassVar[str] = "busy"
+    round: ClassVar[str] = "refusal"
     category: ClassVar[Category] = Category.REFUSAL
     advice: ClassVar[str] = (
         "An overloaded broker refuses sends, and clients give up after at most three attempts. Send again after a "
         "pause, or let the handler fail before it marks its message as done. If the message belongs to a database "
         "write, store both in one transaction and send it from there (an outbox)."
     )
-    times: int = 3
 
     def trigger(self) -> Trigger:
         return replace(MessageFault.trigger(self), follows_first_message=True)
 
+    def pacing(self) -> Pacing:
+        return FailedCalls()
+
     def hit(self, send: Send, /) -> None:
         send.answer(ResponseCode.SYSTEM_BUSY, "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ErrorAfterStore(ProducerFault):
+    """Store a message, but answer with SYSTEM_BUSY. The send fails as with ``lost-ack``, without the wait."""
+
+    kind: ClassVar[str] = "error-after-store"
+    round: ClassVar[str] = "unknown"
+    category: ClassVar[Category] = Category.TIMEOUT
+    advice: ClassVar[str] = (
+        "A send can fail or time out although the message is stored. Send it again with the same business key, and "
+        "make the handler idempotent. A rollback does not take a message back, so send after the commit, from an "
+        "outbox."
+    )
+
+    def can_hit(self, send: Send, /) -> bool:
+        return not send.is_oneway
+
+    def pacing(self) -> Pacing:
+        return FailedCalls()
+
+    def hit(self, send: Send, /) -> None:
+        remark = "[PC_SYNCHRONIZED]broker busy, start flow control for a while"
+        if send.own_retries:
+            send.answer(ResponseCode.SYSTEM_BUSY, remark)
+        else:
+            send.store(lambda _receipt: send.answer(ResponseCode.SYSTEM_BUSY, remark))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -295,17 +447,21 @@ class FlushTimeout(ProducerFault):
     """Answer a send with the status FLUSH_DISK_TIMEOUT. With ``lost``, the message is gone, as after a crash."""
 
     kind: ClassVar[str] = "flush-timeout"
+    round: ClassVar[str] = "unknown"
+    covered_by: ClassVar[str] = "error-after-store"
     category: ClassVar[Category] = Category.TIMEOUT
     code: ClassVar[int] = ResponseCode.FLUSH_DISK_TIMEOUT
     advice: ClassVar[str] = (
         "A broker with a slow disk answers FLUSH_DISK_TIMEOUT, and usually keeps the message. Send again unless the "
         "status is SEND_OK, and make the handler idempotent."
     )
-    times: int = 1
     lost: bool = False
 
     def can_hit(self, send: Send, /) -> bool:
         return self.lost or not send.is_oneway
+
+    def pacing(self) -> Pacing:
+        return Failures()
 
     def hit(self, send: Send, /) -> None:
         if self.lost:
@@ -319,6 +475,8 @@ class ReplicaTimeout(FlushTimeout):
     """Answer a send with the status FLUSH_SLAVE_TIMEOUT. With ``lost``, the message is gone, as after a failover."""
 
     kind: ClassVar[str] = "replica-timeout"
+    round: ClassVar[str] = "loss"
+    covered_by: ClassVar[str] = ""
     category: ClassVar[Category] = Category.REFUSAL
     code: ClassVar[int] = ResponseCode.FLUSH_SLAVE_TIMEOUT
     advice: ClassVar[str] = (
@@ -334,6 +492,7 @@ class RefuseSendBack(ConsumerFault):
     """Refuse a consumer's request to retry a message whose handler failed."""
 
     kind: ClassVar[str] = "refuse-send-back"
+    round: ClassVar[str] = "loss"
     category: ClassVar[Category] = Category.RETRY
     subject: ClassVar[type[Exchange]] = SendBack
     needs: ClassVar[str] = "a handler that fails"
@@ -341,11 +500,13 @@ class RefuseSendBack(ConsumerFault):
         "A broker can refuse to take a failed message back, and the Go and C++ clients then drop it. Retry inside the "
         "handler, or use a client without this bug (docs/known-bugs.md)."
     )
-    times: int = 1
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:
         return cls() if traffic.send_backs else None
+
+    def pacing(self) -> Pacing:
+        return EachMessage()
 
     def hit(self, send_back: SendBack, /) -> None:
         send_back.answer(ResponseCode.SERVICE_NOT_AVAILABLE, "service not available now")
@@ -356,6 +517,7 @@ class LostCommit(ProducerFault):
     """Drop the commit of a transaction. A producer of the group gets a check-back a second later."""
 
     kind: ClassVar[str] = "lost-commit"
+    round: ClassVar[str] = "order"
     category: ClassVar[Category] = Category.COMMIT
     subject: ClassVar[type[Exchange]] = EndTransaction
     needs: ClassVar[str] = "a committed transaction"
@@ -378,16 +540,19 @@ class LostCommit(ProducerFault):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rebalance(ConsumerFault):
-    """Right after a delivery, take a group's queues away for 2 s. It then gets that delivery again."""
+    """Right after a delivery, take a group's queues away for a moment. It then gets that delivery again."""
 
     kind: ClassVar[str] = "rebalance"
+    round: ClassVar[str] = "duplicates"
+    covered_by: ClassVar[str] = "redeliver"
     category: ClassVar[Category] = Category.DUPLICATE
-    needs: ClassVar[str] = "a group that divides its queues, and runs for 3 s after a delivery"
+    needs: ClassVar[str] = "a group that divides its queues, and a delivery"
     advice: ClassVar[str] = (
         "Queues move whenever a member joins or leaves. Deliveries pause, and uncommitted messages come again. Make "
         "the handler idempotent, and keep no state for a queue in memory."
     )
-    times: int = 1
+    stage: ClassVar[Stage] = Stage.ANSWER
+    copies_take_s: ClassVar[float] = 2.4
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:
@@ -395,6 +560,9 @@ class Rebalance(ConsumerFault):
 
     def can_hit(self, delivery: Delivery, /) -> bool:
         return delivery.can_rebalance
+
+    def pacing(self) -> Pacing:
+        return EachParty()
 
     def hit(self, pull: Pull, /) -> None:
         pull.deliver_and_rebalance()
@@ -405,6 +573,8 @@ class NoRoute(MessageFault):
     """Answer that a topic has no route. A client that already has one keeps it."""
 
     kind: ClassVar[str] = "no-route"
+    round: ClassVar[str] = "refusal"
+    covered_by: ClassVar[str] = "busy"
     category: ClassVar[Category] = Category.REFUSAL
     subject: ClassVar[type[Exchange]] = RouteQuery
     needs: ClassVar[str] = "a topic that is sent to, but not consumed"
@@ -412,7 +582,7 @@ class NoRoute(MessageFault):
         "A restarted NameServer has no routes for up to 30 s. The first sends of a new producer fail, and a new "
         "consumer starts late. Send again after a pause."
     )
-    times: int = 5
+    times: int | None = 5
     """Enough to fail a send of every client: Go asks four times for each, and C++ five times."""
 
     @classmethod
@@ -432,6 +602,7 @@ class NoOffset(ConsumerFault):
     """Tell a group, once for each queue, that it has no stored offset. It asks when a member gets the queue."""
 
     kind: ClassVar[str] = "no-offset"
+    round: ClassVar[str] = "order"
     category: ClassVar[Category] = Category.BACKLOG
     subject: ClassVar[type[Exchange]] = OffsetQuery
     needs: ClassVar[str] = "a message that is sent before its consumer starts"

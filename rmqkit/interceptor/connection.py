@@ -39,6 +39,12 @@ class Frame(NamedTuple):
         """The sender's LanguageCode, such as JAVA, GO or CPP; empty if the header has none."""
         return str(sender_header(self.raw).get("language", ""))[:20]
 
+    @property
+    def version(self) -> int:
+        """The sender's release, as its position in MQVersion.Version; 0 if the header has none."""
+        version = sender_header(self.raw).get("version")
+        return version if isinstance(version, int) else 0
+
     def changed(self, **fields: Any) -> Frame:
         """Return a copy in which fields of the :class:`Command` are replaced."""
         command = replace(self.command, **fields)

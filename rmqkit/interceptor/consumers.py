@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from rmqkit.client.pull import READER_GROUP
 from rmqkit.errors import DamagedMessageError, WireError
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
-from rmqkit.interceptor.deliveries import Delivery, Record, body_of
+from rmqkit.interceptor.deliveries import Delivery, Record, body_of, identity_of
 from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
-from rmqkit.interceptor.groups import ConsumerGroups, Copies, Delivered, Rewind, identity_of
+from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Copies, Delivered, Rewind
+from rmqkit.interceptor.holding import HEAD_START_S
+from rmqkit.interceptor.triggers import Stage, count_all
 from rmqkit.protocol.bodies import parse_cached_messages, parse_consumer_ids
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -126,6 +129,7 @@ class MemberQuery(Exchange):
         if not self.connection.has_server and self.connection in self._group.members:
             answer = _with_members(answer, self._group.client_ids)
         if self._group.is_rebalancing and answer.command.code == ResponseCode.SUCCESS:
+            self._group.asked_for_members[self.connection.client_id] = self.shared.clock.time()
             answer = _with_members(answer, [*_INVENTED_MEMBERS, *parse_consumer_ids(answer.command.body)])
         super().reply(answer)
 
@@ -168,6 +172,16 @@ class Pull(Delivery, _QueueExchange):
         return bool(self.group.members) and not self.group.is_broadcast and not self.group.is_rebalancing
 
     @property
+    def wants_batch(self) -> bool:
+        return any(trigger.stage is Stage.BATCH for trigger in self._matching_triggers())
+
+    @property
+    def is_handled(self) -> bool:
+        if not self.is_answered or self.progress.copies:
+            return False
+        return not (self.progress.is_handling and self.group.commits_in_pulls)
+
+    @property
     def _since_delivery_s(self) -> float:
         return self._clock.time() - self.progress.delivered_at
 
@@ -179,13 +193,13 @@ class Pull(Delivery, _QueueExchange):
             self.call_later(0.1, self.end_wait)
             return
         self._note_position()
-        copies = self.progress.copies
-        if copies is not None and copies.next_offset == self._offset:
-            if self._must_wait(copies):
+        pending = [copies for copies in self.progress.copies if copies.next_offset == self._offset]
+        self.progress.copies = pending
+        while pending and not self.is_answered:
+            if self._must_wait(pending[0]):
                 self.call_later(min(0.005 + self._since_delivery_s / 10, 0.1), self.end_wait)
                 return
-            self._deliver_copies(copies)
-        self.progress.copies = None
+            self._deliver_copies(pending.pop(0))
         if not self.is_answered:
             self._ask_broker()
 
@@ -252,12 +266,16 @@ class Pull(Delivery, _QueueExchange):
 
     def _must_wait(self, copies: Copies) -> bool:
         shows_end = self.group.is_push and not self.progress.is_unknown
-        timeout_s = COMMIT_TIMEOUT_S if shows_end else _WITHOUT_COMMIT_S
-        return copies.waits_for_commit and self.progress.is_handling and self._since_delivery_s < timeout_s
+        timeout_s = copies.timeout_s if shows_end else min(copies.timeout_s, _WITHOUT_COMMIT_S)
+        return self.progress.is_handling and self._since_delivery_s < timeout_s
 
     def _deliver_copies(self, copies: Copies) -> None:
-        # A message that was sent back comes again anyway.
-        records = [record for record in copies.records if identity_of(record.fields) not in self.group.retrying]
+        records = []
+        for record in copies.records:
+            if record.hit is not None and identity_of(record.fields) in self.group.retrying:
+                self.group.owed_copies[identity_of(record.fields)] = record.hit
+            else:
+                records.append(record)
         if records:
             self.group.allow_for_copy(self._since_delivery_s)
             if self.progress.is_handling and self.progress.doubled_at is None:
@@ -313,46 +331,63 @@ class Pull(Delivery, _QueueExchange):
         except DamagedMessageError:
             self.reply(answer)
             return
-        self._offer()
-
-    def deliver(self) -> None:
-        self._note_originals()
-        self.reply(self._answer)
-
-    def deliver_with_copies(self) -> None:
-        self.progress.doubled_at = self._clock.time()
-        if self.request.language == "CPP":  # it handles a whole answer in one thread
-            self._keep_copies(waits_for_commit=False)
-            self.deliver()
-            return
-        copies = self._make_copies()
-        self._note_originals()
-        self._note_deliveries(copies)
-        # Each copy follows its original, so that two threads start on them together.
-        both = sorted([*self.records, *copies], key=lambda record: record.message.queue_offset)
-        self.reply(self._answer.changed(body=body_of(both)))
-
-    def deliver_again_later(self) -> None:
-        self._keep_copies(waits_for_commit=True)
         self.deliver()
-        for pull in self.progress.pulls.values():
-            pull.end_wait()
 
     def deliver_and_rebalance(self) -> None:
         """Pass the messages to the client, and take its queues away before its commit of them is stored."""
         hit = self.defer_hits()[0]
         self.deliver()
         self.group.force_rebalance(self.progress, Rewind(hit, self.taken[0].message.queue_offset))
+        self.call_when(self.group.has_given_up_queues, self.group.end_rebalance, timeout_s=REBALANCE_S)
 
-    def _keep_copies(self, *, waits_for_commit: bool) -> None:
+    def _fetch_later_ones(self, then: Callable[[], None]) -> None:
+        def on_answer(answer: Frame) -> None:
+            if answer.command.code == ResponseCode.SUCCESS:
+                self.progress.reached = max(self.progress.reached, int(answer.command.ext["nextBeginOffset"]))
+                with suppress(DamagedMessageError):
+                    self._read_answer(answer)
+            then()
+
+        self.forward(on_answer)
+
+    def _send(self) -> None:
+        if not self.records:
+            self.reply(self._answer)
+            return
+        self.progress.delivered_end = self.records[-1].message.queue_offset + 1
+        self.progress.delivered_at = self._clock.time()
+        self.progress.copies = []
+        first = list(self.records)
+        overtaken: list[Record] = []
+        if self._hits_if_overtaken and self.group.is_concurrent and len(first) > 1:
+            count_all(self._hits_if_overtaken)
+            overtaken = first[:-1]
+            first = first[-1:]
+        if len(overtaken or first) > 1:
+            count_all(self._hits_if_batch)
+
+        copies = self._concurrent_copies
+        if copies:
+            self.progress.doubled_at = self._clock.time()
+        if copies and self.request.language == "CPP":  # it handles a whole answer in one thread
+            self._keep(copies, timeout_s=0)
+            copies = ()
+        if self._hits_if_overtaken:  # even without messages, so that other queues learn of the commit at once
+            self._keep(_with_copies(overtaken, copies), timeout_s=HEAD_START_S)
+        self._add_owed_copies(self.group.owed_copies)
+        if self._later_copies:
+            self._keep(self._later_copies, timeout_s=COMMIT_TIMEOUT_S)
+
+        first = _with_copies(first, copies)
+        self._note_deliveries(first)
+        self.reply(self._answer if first == self.records else self._answer.changed(body=body_of(first)))
+        if self.progress.copies:
+            for pull in self.progress.pulls.values():
+                pull.end_wait()
+
+    def _keep(self, records: Sequence[Record], *, timeout_s: float) -> None:
         next_offset = int(self._answer.command.ext["nextBeginOffset"])
-        self.progress.copies = Copies(self._make_copies(), next_offset, waits_for_commit)
-
-    def _note_originals(self) -> None:
-        if self.records:
-            self.progress.delivered_end = self.records[-1].message.queue_offset + 1
-            self.progress.delivered_at = self._clock.time()
-            self._note_deliveries(self.records)
+        self.progress.copies.append(Copies(list(records), next_offset, timeout_s))
 
     def _leave_out(self, replaced: Sequence[Record]) -> None:  # noqa: ARG002 - the offset moves past them
         code = ResponseCode.SUCCESS if self.records else ResponseCode.PULL_RETRY_IMMEDIATELY
@@ -369,3 +404,12 @@ class Pull(Delivery, _QueueExchange):
             if message.reconsume_times:
                 self.group.retrying.pop(identity_of(record.fields), None)
             self._record_delivery(record)
+
+
+def _with_copies(originals: list[Record], copies: Sequence[Record]) -> list[Record]:
+    """Let each copy follow its original, so that two threads start on them together."""
+    if not copies:
+        return originals
+    offsets = {record.message.queue_offset for record in originals}
+    own = [copy for copy in copies if copy.message.queue_offset in offsets]
+    return sorted([*originals, *own], key=lambda record: record.message.queue_offset)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, MutableMapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
@@ -12,11 +12,15 @@ from rmqkit.interceptor.addresses import with_own_store_host
 from rmqkit.interceptor.connection import Frame
 from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import message_fields
-from rmqkit.interceptor.triggers import EventFields, Hit
+from rmqkit.interceptor.triggers import EventFields, Hit, count_all
 from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
 
 MADE_DUE: Final = "RMQKIT_MADE_DUE"
 """The property of a message that a test has made due. It has the born time, because a handler may send it anew."""
+_UNWINDING_S: Final = 1.5
+"""How long a held delivery waits for its turn, in addition to the pause in the traffic."""
+_HANDLER_S: Final = 0.5
+"""A send within this time of a delivery may come from its handler."""
 
 
 def fields_of(message: StoredMessage) -> EventFields:
@@ -43,6 +47,11 @@ class Record:
         return fields_of(self.message)
 
 
+def identity_of(message: EventFields) -> tuple[str, int]:
+    """Return what a message has in common with its retries."""
+    return message["message_id"], message["checksum"]
+
+
 def body_of(records: Iterable[Record]) -> bytes:
     return b"".join(record.raw for record in records)
 
@@ -56,21 +65,89 @@ class Delivery(Exchange):
     taken: Sequence[Record] = ()
     """Those that the fault is to hit."""
     _answer: Frame
+    arrived_at = 0.0
+    """When the broker answered."""
+    # What faults have asked for:
+    _concurrent_copies: Sequence[Record] = ()
+    _later_copies: Sequence[Record] = ()
+    _hits_if_overtaken: Sequence[Hit] = ()
+    _hits_if_batch: Sequence[Hit] = ()
 
     @property
     def can_rebalance(self) -> bool:
         return False
 
-    def deliver(self) -> None:
-        """Pass the messages to the client."""
+    @property
+    def is_handled(self) -> bool:
+        """Whether the client has got the messages, and has finished them as far as the traffic shows."""
         raise NotImplementedError
+
+    def deliver(self) -> None:
+        """Hand the messages to the next trigger for which any is due, or else to the client."""
+        # With its retries, a message that always fails would double again and again.
+        first_attempts = [record for record in self.records if record.message.reconsume_times == 0]
+        for trigger in self._later_triggers():
+            taken = []
+            for record in first_attempts:
+                is_due = trigger.count(self, record.fields)
+                if is_due:
+                    taken.append(record)
+            if taken:
+                self.taken = taken
+                self._hand_to(trigger, [record.fields for record in taken])
+                return
+        if self.connection.is_open:
+            self._send()
+        else:
+            self.reply(self._answer)
 
     def deliver_with_copies(self) -> None:
-        """Pass the messages to the client, together with a copy of each that was taken."""
-        raise NotImplementedError
+        """Deliver the messages together with a copy of each that was taken."""
+        self._concurrent_copies = self._make_copies()
+        self.deliver()
 
     def deliver_again_later(self) -> None:
-        """Pass the messages to the client, and those that were taken again once it has finished them."""
+        """Deliver the messages, and those that were taken again once the client has finished them."""
+        self._later_copies = self._make_copies()
+        self.deliver()
+
+    def deliver_after_later_ones(self, pause_s: float) -> None:
+        """Deliver the messages after all that arrive until the traffic pauses for ``pause_s``."""
+        holding = self.shared.holding
+        delivered_before = holding.delivered
+
+        def release() -> None:
+            holding.release(self)
+            is_out_of_order = bool(holding.deliveries) or holding.delivered > delivered_before
+            if is_out_of_order and self.connection.is_open:
+                count_all(self._hits_if_overtaken)
+            self._fetch_later_ones(self.deliver)
+
+        self._hits_if_overtaken = self.defer_hits()
+        holding.note_message()
+        holding.deliveries.append(self)
+        self.call_when(lambda: holding.is_next(self, pause_s), release, timeout_s=pause_s + _UNWINDING_S)
+
+    def deliver_with_later_ones(self, pause_s: float) -> None:
+        """Deliver the messages together with those that arrive until the traffic pauses for ``pause_s``."""
+        self._hits_if_batch = self.defer_hits()
+        if self._hits_if_overtaken:  # they have waited already
+            self.deliver()
+            return
+        holding = self.shared.holding
+        holding.note_message()
+        self.call_when(
+            lambda: holding.has_gathered(self.arrived_at, pause_s),
+            lambda: self._fetch_later_ones(self.deliver),
+            timeout_s=pause_s + _UNWINDING_S,
+        )
+
+    def _fetch_later_ones(self, then: Callable[[], None]) -> None:
+        """Ask the broker for the messages that it has stored since its answer."""
+        raise NotImplementedError
+
+    def _send(self) -> None:
+        """Pass the messages to the client, as the faults have asked."""
         raise NotImplementedError
 
     def begin(self) -> None:
@@ -79,6 +156,7 @@ class Delivery(Exchange):
     def _read_answer(self, answer: Frame) -> None:
         """Keep the broker's answer and its messages. Raises DamagedMessageError."""
         self._answer = with_own_store_host(answer, self.connection.endpoint)
+        self.arrived_at = self.shared.clock.time()
         parts = split_records(self._answer.command.body)
         self.records = [Record(message, raw) for raw in parts for message in decode_messages(raw)]
         replaced = [record for record in self.records if self._was_replaced(record.message)]
@@ -96,21 +174,12 @@ class Delivery(Exchange):
         """Change the answer as if a filter had kept only ``self.records``."""
         raise NotImplementedError
 
-    def _offer(self) -> None:
-        """Hand the messages to the first trigger for which any is due, or else to the client."""
-        # With its retries, a message that always fails would double again and again.
-        first_attempts = [record for record in self.records if record.message.reconsume_times == 0]
-        for trigger in self._matching_triggers():
-            taken = []
-            for record in first_attempts:
-                is_due = trigger.count(record.fields)
-                if is_due:
-                    taken.append(record)
-            if taken:
-                self.taken = taken
-                self._hand_to(trigger, [record.fields for record in taken])
-                return
-        self.deliver()
+    def _add_owed_copies(self, owed: MutableMapping[tuple[str, int], Hit | None]) -> None:
+        """Let each retry have the later copy that its failed attempt did not get."""
+        for record in self.records:
+            if record.message.reconsume_times and identity_of(record.fields) in owed:
+                copy = replace(record, hit=owed.pop(identity_of(record.fields)))
+                self._later_copies = [*self._later_copies, copy]
 
     def _make_copies(self) -> list[Record]:
         """Return copies of the messages that were taken. They take the hits over from their originals."""
@@ -118,10 +187,14 @@ class Delivery(Exchange):
         return [replace(record, hit=hit) for record, hit in zip(self.taken, hits, strict=True)]
 
     def _record_delivery(self, record: Record) -> None:
+        self.shared.holding.delivered += 1
+        if record.message.reconsume_times >= 2:
+            self.shared.spares_sends_until = self.shared.clock.time() + _HANDLER_S
         fault = ""
         if record.hit is not None:
             record.hit.count()
             fault = record.hit.trigger.fault
-        elif record in self.taken:
-            fault = self.fault
+        elif any(record.raw == taken.raw for taken in self.taken):
+            counted = [hit.trigger.fault for hit in (*self._hits_if_overtaken, *self._hits_if_batch) if hit.is_counted]
+            fault = counted[0] if counted else self.fault
         self.record(EventKind.DELIVER, fault=fault, is_copy=record.hit is not None, is_pop=self.is_pop, **record.fields)

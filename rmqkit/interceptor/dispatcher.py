@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -44,6 +45,7 @@ class Dispatcher:
             RequestCode.HEART_BEAT: self._heartbeat,
             RequestCode.UNREGISTER_CLIENT: self._unregister,
             RequestCode.GET_CONSUMER_LIST_BY_GROUP: partial(consumers.MemberQuery, groups),
+            RequestCode.LOCK_BATCH_MQ: self._lock,
             RequestCode.PULL_MESSAGE: partial(consumers.Pull, groups),
             RequestCode.LITE_PULL_MESSAGE: partial(consumers.Pull, groups),
             RequestCode.QUERY_CONSUMER_OFFSET: partial(consumers.OffsetQuery, groups),
@@ -128,13 +130,17 @@ class Dispatcher:
             pop.note_heartbeat(self.groups, request.command.body)
         if fields.topic.startswith(RETRY_PREFIX):
             return retries.RetrySend(self.groups, connection, request, fields)
-        return producers.Send(self.transactions, connection, request, fields)
+        return producers.Send(self.transactions, self.groups, connection, request, fields)
 
     def _send_back(self, connection: Connection, request: Frame) -> Exchange:
         # The proxy sends no heartbeats on this connection.
         if not connection.client_id and self.groups.get_as(pop.PopGroup, request.command.ext["group"]).leases:
             return pop.DeadLetter(self.groups, connection, request)
         return retries.SendBack(self.groups, connection, request)
+
+    def _lock(self, connection: Connection, request: Frame) -> Exchange:
+        self.groups.get(json.loads(request.command.body)["consumerGroup"]).is_orderly = True
+        return self._other(connection, request)
 
     def _heartbeat(self, connection: Connection, request: Frame) -> Exchange:
         self.groups.on_heartbeat(connection, request)

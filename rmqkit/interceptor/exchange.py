@@ -10,11 +10,14 @@ from cachetools import LRUCache
 
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, OnAnswer
+from rmqkit.interceptor.holding import Holding
+from rmqkit.interceptor.pacing import Delays
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
 from rmqkit.protocol.frames import ACCESS_KEY, Command
 
 MAX_ENTRIES: Final = 50_000
 """The size of each table of topics, queues, groups or messages. The least recently used entries are dropped."""
+_POLL_S: Final = 0.005
 _INTERNAL: Final = (
     "TBW102",
     "RMQ_SYS_",
@@ -66,6 +69,11 @@ class Shared:
         self.history = history
         self.connections: list[Connection] = []
         self.triggers: list[Trigger] = []
+        self.holding = Holding(clock)
+        self.waits_for_copies = Delays(per_burst=3)
+        """Chooses the sends whose answers wait for copies."""
+        self.spares_sends_until = 0.0
+        """Until when a send may come from a handler that is running out of retries."""
         self.queues: LRUCache[str, list[Queue]] = LRUCache(MAX_ENTRIES)
         """The readable queues of each topic, according to its last route."""
         self.ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
@@ -119,6 +127,13 @@ class Exchange:
         """The message or queue that the request is about."""
         self.trigger: Trigger | None = None
         self._hits: list[Hit] = []
+        self._stage = 0
+        self.on_reply: list[Callable[[], None]] = []
+
+    @property
+    def party(self) -> tuple[str, ...]:
+        """The sender or handler that made the request."""
+        return self.client_group, self.topic
 
     @property
     def is_signed(self) -> bool:
@@ -141,9 +156,13 @@ class Exchange:
         return self._hits[0].trigger.fault if self._hits else ""
 
     def begin(self) -> None:
-        """Hand the request to the first trigger for which it is due, or else to the server."""
-        for trigger in self._matching_triggers():
-            is_due = trigger.count(self.about)
+        self._stage = 0
+        self.pass_on()
+
+    def pass_on(self) -> None:
+        """Hand the request to the next trigger for which it is due, or else to the server."""
+        for trigger in self._later_triggers():
+            is_due = trigger.count(self, self.about)
             if is_due:
                 self._hand_to(trigger, [self.about])
                 return
@@ -162,6 +181,8 @@ class Exchange:
         if not self.is_answered and not self.request.command.is_oneway:
             self.connection.to_client(answer.raw)
         self.is_answered = True
+        while self.on_reply:
+            self.on_reply.pop(0)()
 
     def answer(self, code: int, remark: str = "", *, body: bytes = b"", **ext: object) -> None:
         """Answer in place of the server."""
@@ -170,6 +191,18 @@ class Exchange:
     def call_later(self, delay_s: float, callback: Callable[[], object]) -> None:
         """Call a function later, in the interceptor's thread. A fault waits with this, and never sleeps."""
         self.shared.clock.call_later(delay_s, callback)
+
+    def call_when(self, condition: Callable[[], bool], callback: Callable[[], object], *, timeout_s: float) -> None:
+        """Call a function as soon as a condition holds, or else after ``timeout_s``."""
+        deadline = self.shared.clock.time() + timeout_s
+
+        def check() -> None:
+            if condition() or self.shared.clock.time() >= deadline:
+                callback()
+            else:
+                self.call_later(_POLL_S, check)
+
+        check()
 
     def record(self, kind: EventKind, **fields: Any) -> None:
         if not self.is_internal:
@@ -188,10 +221,16 @@ class Exchange:
         # The newest comes first, so that the fault of a whole run does not hide one that a test injects.
         return [trigger for trigger in reversed(self.shared.triggers) if trigger.matches(self)]
 
+    def _later_triggers(self) -> list[Trigger]:
+        later = [trigger for trigger in self._matching_triggers() if trigger.stage > self._stage]
+        return sorted(later, key=lambda trigger: trigger.stage)
+
     def _hand_to(self, trigger: Trigger, messages: Sequence[EventFields]) -> None:
         """Let a fault handle the request, with a hit for each of ``messages``."""
         record_hit = partial(self.record, EventKind.HIT, fault=trigger.fault)
+        self._count_hits()
         self.trigger = trigger
+        self._stage = trigger.stage
         self._hits = [Hit(trigger, partial(record_hit, **message)) for message in messages]
         trigger.action(self)
         self._count_hits()

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
-from cachetools import LRUCache
+from cachetools import LRUCache, TTLCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
 from rmqkit.errors import plural
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
-from rmqkit.interceptor.deliveries import Record
+from rmqkit.interceptor.deliveries import Record, identity_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Queue, Shared, is_internal
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
 from rmqkit.protocol.bodies import ConsumerData, parse_heartbeat
@@ -21,7 +21,10 @@ from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 
 REBALANCE_S: Final = 2.0
-"""How long a group has no queues in a forced rebalance. Java clients of 5.x rebalance at most once per second."""
+"""How long a forced rebalance waits for the members. Java clients of 5.x rebalance at most once per second."""
+_GIVE_UP_QUEUES_S: Final = 0.2
+"""A member has given its queues up this long after it asked for the members."""
+_BACKLOG_S: Final = 0.3
 _REWIND_TIMEOUT_S: Final = 10.0
 _MAX_GROUPS: Final = 1000
 
@@ -35,17 +38,21 @@ class OpenPull(Protocol):
     def is_accepted(self) -> bool:
         """Whether the broker serves it."""
 
+    @property
+    def wants_batch(self) -> bool:
+        """Whether a fault is to deliver its messages as a batch."""
+
     def end_wait(self) -> None:
         """Answer "nothing new" if it still waits for messages. The client then asks again, with its commit."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class Copies:
-    """Messages to be delivered again, in answer to a pull at ``next_offset``."""
+    """Messages for a pull at ``next_offset``: copies, or originals that were overtaken. They wait for a commit."""
 
     records: list[Record]
     next_offset: int
-    waits_for_commit: bool = True
+    timeout_s: float
 
 
 @dataclass
@@ -78,7 +85,7 @@ class Progress:
     """When a message was last delivered together with a copy; None once it is committed."""
     unknown_version: str | None = None
     """The last version of the subscription that the broker did not know."""
-    copies: Copies | None = None
+    copies: list[Copies] = field(default_factory=list)
     is_asked: bool = False
     """Whether a broadcast consumer is being asked about its handlers."""
     is_unknown: bool = False
@@ -98,11 +105,6 @@ class Delivered(NamedTuple):
     fields: EventFields
 
 
-def identity_of(message: EventFields) -> tuple[str, int]:
-    """Return what a message has in common with its retries."""
-    return message["message_id"], message["checksum"]
-
-
 def is_hit_of(hit: Hit | None, trigger: Trigger | None) -> bool:
     """Return whether there is a hit, and it belongs to ``trigger``. None stands for any trigger."""
     return hit is not None and trigger in (None, hit.trigger)
@@ -120,7 +122,12 @@ class ConsumerGroup:
         """The member that last pulled each queue with each version of its subscription."""
         self.is_push = False
         self.is_broadcast = False
+        self.is_orderly = False
         self.is_rebalancing = False
+        self.asked_for_members: dict[str, float] = {}
+        """When each client last did so during a forced rebalance."""
+        self.owed_copies: LRUCache[tuple[str, int], Hit | None] = LRUCache(MAX_ENTRIES)
+        """The messages that are to be delivered again after a retry has succeeded."""
         self.busy_until = 0.0
         """Until when handlers may be working on copies, whose end no commit shows."""
         self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
@@ -140,6 +147,44 @@ class ConsumerGroup:
     def commits_in_pulls(self) -> bool:
         """Whether each pull shows what the group has finished. Other groups commit never, or every few seconds."""
         return self.is_push and not self.is_broadcast
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether a pool of threads handles its messages, so that a queue has no order.
+
+        Broadcast and pull consumers, and the built-in client, can keep the order without locking their queues.
+        """
+        languages = {member.heartbeat.language for member in self.members if member.heartbeat}
+        return self.commits_in_pulls and not self.is_orderly and languages <= {"JAVA", "GO", "CPP"}
+
+    def reads(self, topic: str) -> bool:
+        return topic in self._topics() or any(queue.topic == topic for own in self.assigned.values() for queue in own)
+
+    def is_busy_with(self, queue: Queue) -> bool:
+        """Return whether messages of a queue, or their copies, are still to be delivered or handled."""
+        for member in self.members:
+            progress = self.progress(queue, member)
+            if progress.position < self._shared.ends.get(queue, 0) or progress.copies or progress.rewind:
+                return True
+            if progress.is_handling and self.is_push and not progress.is_unknown:
+                return True
+        return self.busy_until > self._shared.clock.time()
+
+    def wants_batch(self, queue: Queue) -> bool:
+        """Return whether a fault wants a batch, and it makes no difference to the group which queue a message is in."""
+        pulls = [pull for member in self.members for pull in self.progress(queue, member).pulls.values()]
+        return self.is_concurrent and len(self.client_ids) == 1 and any(pull.wants_batch for pull in pulls)
+
+    def drop_copies_of(self, message: EventFields) -> None:
+        if not message:
+            return
+        for progress in self._progress.values():
+            for copies in progress.copies:
+                copies.records = [
+                    record
+                    for record in copies.records
+                    if record.hit is None or identity_of(record.fields) != identity_of(message)
+                ]
 
     def progress(self, queue: Queue, connection: Connection) -> Progress:
         """Return the progress of the group; for a broadcast, that of one member."""
@@ -188,9 +233,12 @@ class ConsumerGroup:
         for progress in self._progress.values():
             if progress.rewind and is_hit_of(progress.rewind.hit, trigger):
                 progress.rewind = None
-            if progress.copies:
-                kept = [record for record in progress.copies.records if not is_hit_of(record.hit, trigger)]
-                progress.copies = replace(progress.copies, records=kept) if kept else None
+            for copies in progress.copies:
+                copies.records = [record for record in copies.records if not is_hit_of(record.hit, trigger)]
+            progress.copies = [copies for copies in progress.copies if copies.records]
+        for identity, hit in list(self.owed_copies.items()):
+            if is_hit_of(hit, trigger):
+                del self.owed_copies[identity]
 
     def begin_test(self) -> None:
         """Record the members again. Without any, wait for nothing that earlier ones left unfinished."""
@@ -215,22 +263,26 @@ class ConsumerGroup:
                 pull.end_wait()
 
     def force_rebalance(self, progress: Progress, rewind: Rewind) -> None:
-        """Let other members take all queues for :data:`REBALANCE_S`, and rewind one of them."""
-
-        def give_back() -> None:
-            self.is_rebalancing = False
-            self.end_waits()
-            self._notify_members()
+        """Let other members take all queues until :meth:`end_rebalance`, and rewind one of them."""
 
         def give_up() -> None:  # the member has kept its queues
             if progress.rewind is rewind:
                 progress.rewind = None
 
         self.is_rebalancing = True
+        self.asked_for_members = {}
         progress.rewind = rewind
         self._notify_members()
-        self._shared.clock.call_later(REBALANCE_S, give_back)
         self._shared.clock.call_later(_REWIND_TIMEOUT_S, give_up)
+
+    def has_given_up_queues(self) -> bool:
+        now = self._shared.clock.time()
+        return all(self.asked_for_members.get(client, now) + _GIVE_UP_QUEUES_S <= now for client in self.client_ids)
+
+    def end_rebalance(self) -> None:
+        self.is_rebalancing = False
+        self.end_waits()
+        self._notify_members()
 
     def allow_for_copy(self, handled_s: float) -> None:
         """Give the handler of a copy half as long again as that of its original took. No commit shows its end."""
@@ -337,6 +389,7 @@ class ConsumerGroups:
         self.looked_up: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The highest offset that any client has looked up, for example to seek to it."""
         self._groups: LRUCache[tuple[type, str], ConsumerGroup] = LRUCache(_MAX_GROUPS)
+        self._backlogs: TTLCache[tuple[str, str], Queue] = TTLCache(MAX_ENTRIES, _BACKLOG_S, shared.clock.time)
 
     def __iter__(self) -> Iterator[ConsumerGroup]:
         return iter(list(self._groups.values()))
@@ -356,6 +409,19 @@ class ConsumerGroups:
             return [group for group in self._groups.values() if group.is_connected]
         parts = [group for group in self._groups.values() if group.name == name and group.client_ids]
         return parts or [self.get(name)]
+
+    def readers_of(self, topic: str) -> list[ConsumerGroup]:
+        return [group for group in self.select(None) if group.reads(topic)]
+
+    def backlog_for(self, chosen: Queue) -> Queue:
+        """Return the queue for a new message: that of the one just before it if all readers want a batch."""
+        readers = self.readers_of(chosen.topic)
+        if not readers or not all(group.wants_batch(chosen) for group in readers):
+            return chosen
+        key = chosen.broker_group, chosen.topic
+        queue = self._backlogs.get(key, chosen)
+        self._backlogs[key] = queue
+        return queue
 
     def on_heartbeat(self, connection: Connection, request: Frame) -> None:
         heartbeat = parse_heartbeat(request.command.body)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -16,10 +16,11 @@ from rmqkit.client.pop import ack_command
 from rmqkit.errors import DamagedMessageError, plural
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
-from rmqkit.interceptor.deliveries import Delivery, Record, body_of
+from rmqkit.interceptor.deliveries import Delivery, Record, body_of, identity_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
 from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups, is_hit_of
-from rmqkit.interceptor.triggers import EventFields, Trigger
+from rmqkit.interceptor.holding import HEAD_START_S
+from rmqkit.interceptor.triggers import EventFields, Stage, Trigger, count_all
 from rmqkit.protocol.codes import ResponseCode
 from rmqkit.protocol.messages import StoredMessage
 
@@ -66,6 +67,13 @@ class _Lease:
         return self.handlers > 0 and self.until > now
 
 
+class _Overtaken(NamedTuple):
+    """A broker's answer that the next POP gets."""
+
+    answer: Frame
+    by: Pop
+
+
 class PopGroup(ConsumerGroup):
     """A group behind a proxy. Its members share the proxy's connections, and each of them reads all queues."""
 
@@ -82,6 +90,7 @@ class PopGroup(ConsumerGroup):
         self.leases: LRUCache[_Place, _Lease] = LRUCache(MAX_ENTRIES)
         self.copies: LRUCache[Pop, int] = LRUCache(_MAX_COPY_BYTES, lambda size: size)
         """The POPs whose messages are to be delivered again, with their sizes."""
+        self.overtaken: list[_Overtaken] = []
 
     @property
     def client_ids(self) -> tuple[str, ...]:
@@ -95,6 +104,12 @@ class PopGroup(ConsumerGroup):
     def is_connected(self) -> bool:
         is_handling = not self.is_push and any(lease.until > self._now() for lease in self.leases.values())
         return bool(self.subscribed and (self.open_pops or self.recent_pops or is_handling))
+
+    def is_busy_with(self, queue: Queue) -> bool:
+        if self.positions.get(queue, 0) < self._shared.ends.get(queue, 0):
+            return True
+        leases = [lease for place, lease in self.leases.items() if place.queue == queue]
+        return bool(self.copies) or any(lease.is_being_handled(self._now()) for lease in leases)
 
     def advance(self, queue: Queue, position: int) -> None:
         self.positions[queue] = max(position, self.positions.get(queue, 0))
@@ -124,6 +139,8 @@ class PopGroup(ConsumerGroup):
                     yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
 
     def under_fault(self) -> Iterator[str]:
+        if self.overtaken or any(pop.records for pop in self.open_pops):
+            yield f"messages for {self.name} are being held back"
         if self.copies:
             yield f"messages are still to be delivered to {self.name} again"
         if any(lease.is_being_handled(self._now()) for lease in self.leases.values()):
@@ -186,14 +203,24 @@ class Pop(Delivery, _GroupExchange):
         self._is_orderly = self.ext.get("order") == "true"
         self._invisible_s = parse_int(self.ext["invisibleTime"]) / 1000
         self._leases: dict[_Place, _Lease] = {}
-        self._copies: list[Record] = []
+        self._asked_at = self._clock.time()
+        self.group.is_orderly = self._is_orderly
         self._ends: dict[Queue, int] = {}
         """The ends of the queues at the last call of :meth:`_skip_filtered`."""
+
+    @property
+    def is_handled(self) -> bool:
+        now = self._clock.time()
+        return self.is_answered and not any(lease.is_being_handled(now) for lease in self._leases.values())
 
     def proceed(self) -> None:
         group = self.group
         group.open_pops.add(self)
         self._note_reader()
+        for overtaken in group.overtaken:
+            if overtaken.by.queue == self.queue:
+                self._deliver_overtaken(overtaken)
+                return
         originals = [pop for pop in group.copies if pop.queue == self.queue]
         for original in originals:
             original.repeat_to(self)
@@ -211,28 +238,50 @@ class Pop(Delivery, _GroupExchange):
         self.group.recent_pops[self.queue, 1] = None
         super().reply(answer)
 
-    def deliver(self) -> None:
-        self._lend(self.records)
-        self.reply(self._answer)
+    def _fetch_later_ones(self, then: Callable[[], None]) -> None:
+        """Swap the messages for later ones, if these are to overtake. Otherwise, the next POP gets them as a batch."""
+        if not self._hits_if_overtaken or self._is_orderly or self.is_signed:
+            then()
+            return
 
-    def deliver_with_copies(self) -> None:
-        both = [*self.records, *self._make_copies()]
+        def on_answer(answer: Frame) -> None:
+            if answer.command.code == ResponseCode.SUCCESS and answer.command.body:
+                count_all(self._hits_if_overtaken)
+                self.group.overtaken.append(_Overtaken(self._answer, self))
+                self._read_answer(answer)
+                self._drop_revived_leases()
+            then()
+
+        born_ms = int(self.ext.get("bornTime", 0)) + int(1000 * (self._clock.time() - self._asked_at))
+        self.connection.ask(self.request.with_ext(bornTime=str(born_ms), pollTime="0"), on_answer)
+
+    def _deliver_overtaken(self, overtaken: _Overtaken) -> None:
+        self.group.overtaken.remove(overtaken)
+        self._read_answer(overtaken.answer.changed(opaque=self.request.command.opaque))
+        self._stage = Stage.BATCH
+        self.call_when(lambda: overtaken.by.is_handled, self.deliver, timeout_s=HEAD_START_S)
+
+    def _send(self) -> None:
+        if len(self.records) > 1:
+            count_all(self._hits_if_batch)
+        both = [*self.records, *self._concurrent_copies]
         self._lend(both)
-        self.reply(_with_messages(self._answer, sorted(both, key=self._place)))
-
-    def deliver_again_later(self) -> None:
-        self._copies = self._make_copies()
-        self.group.copies[self] = min(4 * len(self._answer.raw) + 4096, _MAX_COPY_BYTES)
-        self.deliver()
-        for copy in self._copies:
+        self._add_owed_copies(self.group.owed_copies)
+        if self._later_copies:
+            self.group.copies[self] = min(4 * len(self._answer.raw) + 4096, _MAX_COPY_BYTES)
+        for copy in self._later_copies:
             self._lease_of(copy).blocks_queue = self._is_orderly
+        if self._concurrent_copies:
+            self.reply(_with_messages(self._answer, sorted(both, key=self._place)))
+        else:
+            self.reply(self._answer)
 
     def drop_copies(self, trigger: Trigger | None) -> None:
         """Forget the copies of a trigger, or all, and pass on the acknowledgements that were waiting for them."""
-        if not any(is_hit_of(copy.hit, trigger) for copy in self._copies):
+        if not any(is_hit_of(copy.hit, trigger) for copy in self._later_copies):
             return
         del self.group.copies[self]
-        for copy in self._copies:
+        for copy in self._later_copies:
             lease = self._lease_of(copy)
             lease.blocks_queue = False
             if lease.withheld_ack is not None:
@@ -241,15 +290,19 @@ class Pop(Delivery, _GroupExchange):
     def repeat_to(self, other: Pop) -> None:
         """Answer a later POP with the copies, if the handlers of their originals have succeeded."""
         now = self._clock.time()
-        if any(self._lease_of(copy).is_being_handled(now) for copy in self._copies):
+        if any(self._lease_of(copy).is_being_handled(now) for copy in self._later_copies):
             return
         del self.group.copies[self]
-        # The other messages come again anyway.
-        copies = [copy for copy in self._copies if self._lease_of(copy).is_acked]
+        copies = []
+        for copy in self._later_copies:
+            if self._lease_of(copy).is_acked:
+                copies.append(copy)
+            else:
+                self.group.owed_copies[identity_of(copy.fields)] = copy.hit
         if not copies:
             return
         # A copy gets a new invisible time, but brokers ignore the acknowledgement of a FIFO message that has one.
-        elapsed_s = 0 if self._is_orderly else now - self._answered_at
+        elapsed_s = 0 if self._is_orderly else now - self.arrived_at
         pop_ms = int(self._answer.command.ext["popTime"]) + int(elapsed_s * 1000)
         answer = _with_messages(self._answer, copies).with_ext(popTime=str(pop_ms))
         other._lend(copies)
@@ -278,14 +331,13 @@ class Pop(Delivery, _GroupExchange):
     def _on_answer(self, answer: Frame) -> None:
         if answer.command.code == _NOTHING_NEW:
             self._skip_filtered()
-        self._answered_at = self._clock.time()
         try:
             self._read_answer(answer)
         except DamagedMessageError:
             self.reply(answer)
             return
         self._drop_revived_leases()
-        self._offer()
+        self.deliver()
 
     def _leave_out(self, replaced: Sequence[Record]) -> None:
         for record in replaced:
@@ -308,7 +360,7 @@ class Pop(Delivery, _GroupExchange):
         if not retried:
             return
         for place, lease in list(self.group.leases.items()):
-            if lease.until <= self._answered_at and lease.fields["message_id"] in retried:
+            if lease.until <= self.arrived_at and lease.fields["message_id"] in retried:
                 del self.group.leases[place]
 
     def _lend(self, records: Sequence[Record]) -> None:

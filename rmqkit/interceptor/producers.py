@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 import secrets
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from cachetools import LRUCache
 
@@ -17,7 +18,8 @@ from rmqkit.history import NO_ANSWER, EventKind, TransactionEnd
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
-from rmqkit.interceptor.triggers import EventFields
+from rmqkit.interceptor.pacing import BURST_GAP_S
+from rmqkit.interceptor.triggers import EventFields, Hit, Stage
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import (
@@ -32,6 +34,9 @@ from rmqkit.protocol.messages import (
     encode_record,
 )
 
+if TYPE_CHECKING:
+    from rmqkit.interceptor.groups import ConsumerGroups
+
 BODY_CHARACTERS: Final = 200
 """How much of a body is recorded."""
 CHECK_BACK_S: Final = 1.0
@@ -40,6 +45,11 @@ _BROKER_DEFAULTS: Final = {"transactionTimeOut": 6000, "transactionCheckMax": 15
 _TRANSACTION_FLAGS: Final = 0xC  # MessageSysFlag
 _CHECK_TIMEOUT_S: Final = 5.0
 _MAX_HALF_BYTES: Final = 64 << 20
+_OWN_RETRY_S: Final = (0.25, 0.045)
+"""A client's two retries follow a refusal within these times. The first is slow in a new JVM."""
+_RETRIES_WHEN_BUSY: Final = 472
+"""MQVersion of 5.3.0, the first Java client that has SYSTEM_BUSY in its retryResponseCodes."""
+_UNORDERED_HOLD_S: Final = 0.1
 _SHORT_NAMES: Final = {
     "producerGroup": "a",
     "topic": "b",
@@ -93,6 +103,9 @@ class SendFields:
     def with_properties(self, text: str) -> Frame:
         return self._request.with_ext(**{self._key("properties"): text})
 
+    def with_queue(self, queue_id: int) -> Frame:
+        return self._request.with_ext(**{self._key("queueId"): str(queue_id)})
+
     def with_new_ids(self) -> Frame:
         def renew(properties: str) -> str:
             return _END_OF_ID.sub(lambda match: match[1] + secrets.token_hex(8).upper(), properties)
@@ -107,10 +120,26 @@ class SendFields:
         return name if self._has_long_names else _SHORT_NAMES[name]
 
 
+@dataclass
+class _Copy:
+    """The second copy of a send. Once it is stored, ``record`` adds it to the history."""
+
+    has_new_ids: bool
+    hits: list[Hit]
+    record: Callable[[], None] | None = None
+
+
 class Send(Exchange):
     """A request that sends a message or a batch."""
 
-    def __init__(self, transactions: Transactions, connection: Connection, request: Frame, fields: SendFields) -> None:
+    def __init__(
+        self,
+        transactions: Transactions,
+        groups: ConsumerGroups,
+        connection: Connection,
+        request: Frame,
+        fields: SendFields,
+    ) -> None:
         super().__init__(transactions.shared, connection, request)
         self.fields = fields
         self.topic = fields.topic
@@ -125,68 +154,186 @@ class Send(Exchange):
         self._receipt: Mapping[str, str] = {}
         self._forwarded_at: float | None = None
         """The time to record, because a delivery can overtake the broker's answer."""
+        self.own_retries = 0
+        """How often the client library has sent this message before, in the same call."""
+        self._groups = groups
+        self._answered_at = 0.0
+        # What faults have asked for:
+        self._when_stored: OnAnswer = self.reply
+        self._hits_if_stored: list[Hit] = []
+        self._hits_if_overtaken: list[Hit] = []
+        self.overtaken_at: float | None = None
+        self._copy: _Copy | None = None
+        self._min_delay_s = 0.0
+        self._max_delay_s = 0.0
 
-    def proceed(self) -> None:
-        self.store(self.reply)
+    @property
+    def party(self) -> tuple[str, ...]:
+        """Messages with different tags usually come from different code."""
+        return *super().party, self.fields.properties.get("TAGS", "")
+
+    @property
+    def queue(self) -> Queue:
+        return Queue(self.connection.endpoint.group, self.topic, self.fields.queue_id)
+
+    @property
+    def is_delivered_at_once(self) -> bool:
+        return not (self.is_half or self._is_delayed)
+
+    def is_own_retry_of(self, refused: Send) -> bool:
+        """Return whether the client library, and not the service, repeats an equal send that got SYSTEM_BUSY."""
+        if refused.own_retries >= len(_OWN_RETRY_S):
+            return False
+        has_same_id: bool = self.about["message_id"] == refused.about["message_id"]
+        if "__BORNHOST" in self.fields.properties:  # gRPC clients choose a new id in each call
+            return has_same_id
+        if self.shared.clock.time() > refused._answered_at + _OWN_RETRY_S[refused.own_retries]:
+            return False
+        # Clients try the next queue, and make only one attempt if the service chose the queue.
+        if self.queue == refused.queue and len(self.shared.queues.get(self.topic, ())) > 1:
+            return False
+        if self.request.language == "JAVA":
+            return has_same_id and self.request.version >= _RETRIES_WHEN_BUSY
+        return self.request.language == "CPP"
+
+    # -- What faults can do
 
     def store(self, then: OnAnswer) -> None:
         """Let the broker store the message, and call ``then`` with its answer. A refusal goes to the client instead."""
-        hits = self.defer_hits()  # if the broker refuses the message, the fault changes nothing
-
-        def on_answer(answer: Frame) -> None:
-            self._receipt = answer.command.ext
-            answer = with_own_ids(answer, self.connection.endpoint)
-            if answer.command.code != self._success:
-                self.reply(answer)
-                return
-            if self.is_half:
-                self._transactions.open(self, self._receipt)
-            self._hits = hits
-            self._count_hits()
-            then(answer)
-
-        self._forwarded_at = self.shared.clock.time()
-        self.forward(on_answer)
+        self._when_stored = then
+        self._hits_if_stored += self.defer_hits()
+        self.pass_on()
 
     def store_twice(self, *, new_ids: bool) -> None:
         """Let the broker store the message twice. The client gets the first answer."""
-        copy = self.connection.renumbered(self.fields.with_new_ids() if new_ids else self.request)
-        hits = self.defer_hits()
+        self._copy = _Copy(new_ids, self.defer_hits())
+        self.pass_on()
 
-        def store_copy(first: Frame) -> None:
-            self.connection.ask(copy, lambda second: finish(first, second.command))
+    def answer_late(self, *, min_s: float, max_s: float) -> None:
+        """Let the broker store the message, and answer when its consumers have handled it, within these limits."""
+        self._min_delay_s = min_s
+        self._max_delay_s = max_s
+        self.store(self._when_stored)
 
-        def finish(first: Frame, second: Command) -> None:
-            self._record(self.fields, first.command.code, self._receipt)
-            if second.code == self._success:
-                self._hits = hits
-                self._record(SendFields(copy), second.code, second.ext)
-            Exchange.reply(self, first)
+    def store_after_later_ones(self, timeout_s: float) -> None:
+        """Hold the message until later ones of its sender are stored. A sender that waits for the answer has none."""
+        if all(group.is_concurrent for group in self._groups.readers_of(self.topic)):
+            timeout_s = min(timeout_s, _UNORDERED_HOLD_S)
 
-        self.store(store_copy)
+        def is_overtaken() -> bool:
+            return self.overtaken_at is not None and self.shared.clock.time() >= self.overtaken_at + BURST_GAP_S
 
-    def drop_answer(self, _answer: Frame) -> None:
-        self._record(self.fields, NO_ANSWER, self._receipt)
+        self._hits_if_overtaken = self.defer_hits()
+        self.shared.holding.sends.append(self)
+        self.call_when(is_overtaken, self.release, timeout_s=timeout_s)
 
-    def reply_after(self, delay_s: float, answer: Frame) -> None:
-        def reply() -> None:
-            if self.connection.is_open:
-                for message in self.fields.messages:
-                    self.record(EventKind.LATE_ANSWER, **message)
-            Exchange.reply(self, answer)
+    def release(self) -> None:
+        if self not in self.shared.holding.sends:
+            return
+        self.shared.holding.sends.remove(self)
+        self.shared.holding.note_message()
+        if self.overtaken_at is not None:
+            self._hits_if_stored += self._hits_if_overtaken
+        self.pass_on()
 
-        self._record(self.fields, answer.command.code, self._receipt)
-        self.call_later(delay_s, reply)
+    def overtakes(self) -> list[Send]:
+        """Return the sends of the same sender that are being held."""
+        return [held for held in self.shared.holding.sends if held.party[:2] == self.party[:2]]
+
+    def drop_answer(self, answer: Frame) -> None:
+        self._record_outcome(NO_ANSWER)
+        self.is_answered = True  # so the client gets nothing
+        super().reply(answer)
 
     def answer_with_receipt(self, code: int) -> None:
         """Answer with a status that comes with a receipt, although nothing was stored."""
-        queue = Queue(self.connection.endpoint.group, self.topic, self.fields.queue_id)
+        queue = self.queue
         beyond_log = f"{self.connection.endpoint.packed.hex().upper()}{1 << 48:016X}"
         self.answer(code, msgId=beyond_log, queueId=queue.queue, queueOffset=self.shared.ends.get(queue, 0))
 
+    # -- The way to the broker and back
+
+    def proceed(self) -> None:
+        self._join_backlog()
+        self._forwarded_at = self.shared.clock.time()
+        self.forward(partial(self._on_answer, self.overtakes()))
+
+    def _join_backlog(self) -> None:
+        """Use the queue of the previous message, if a fault wants a batch. A small test has one message in each."""
+        if not any(trigger.stage is Stage.BATCH for trigger in self.shared.triggers):
+            return
+        has_sharding_key = any("SHARDING" in name for name in self.fields.properties)
+        if self.is_signed or has_sharding_key or not self.is_delivered_at_once:
+            return
+        self.request = self.fields.with_queue(self._groups.backlog_for(self.queue).queue)
+        self.fields = SendFields(self.request)
+
+    def _on_answer(self, overtaken: list[Send], answer: Frame) -> None:
+        self._receipt = answer.command.ext
+        answer = with_own_ids(answer, self.connection.endpoint)
+        if answer.command.code != self._success:
+            self.reply(answer)
+            return
+        if self.is_half:
+            self._transactions.open(self, self._receipt)
+        if not self.is_internal:
+            self.shared.holding.note_message()
+        for held in overtaken:
+            held.overtaken_at = self.shared.clock.time()
+        self._hits = self._hits_if_stored
+        self._count_hits()
+        if self._copy is None:
+            self._when_stored(answer)
+        else:
+            self._store_copy(self._copy, answer)
+
+    def _store_copy(self, copy: _Copy, first_answer: Frame) -> None:
+        request = self.connection.renumbered(self.fields.with_new_ids() if copy.has_new_ids else self.request)
+
+        def on_answer(answer: Frame) -> None:
+            if answer.command.code == self._success:
+                copy.record = partial(self._record, SendFields(request), answer.command.code, answer.command.ext)
+            self._when_stored(first_answer)
+
+        self.connection.ask(request, on_answer)
+
     def reply(self, answer: Frame) -> None:
-        self._record(self.fields, answer.command.code if self.connection.is_open else NO_ANSWER, self._receipt)
+        self._answered_at = self.shared.clock.time()
+        self._record_outcome(answer.command.code if self.connection.is_open else NO_ANSWER)
+        timeout_s = 0.0
+        if answer.command.code == ResponseCode.SUCCESS:
+            timeout_s = max(self._max_delay_s, self._time_for_copies_s())
+        if timeout_s:
+            self.call_when(self._may_answer, partial(self._reply_late, answer), timeout_s=timeout_s)
+        else:
+            super().reply(answer)
+
+    def _time_for_copies_s(self) -> float:
+        """A test that stops polling at the first right value misses a copy, unless its send returns after that."""
+        triggers = [trigger for trigger in self.shared.triggers if trigger.topic in (None, self.topic)]
+        timeout_s = max((trigger.copies_take_s for trigger in triggers), default=0.0)
+        if timeout_s and self.shared.waits_for_copies.is_due(self, self.about):
+            return timeout_s
+        return 0.0
+
+    def _may_answer(self) -> bool:
+        if self.shared.clock.time() < self._answered_at + self._min_delay_s:
+            return False
+        readers = self._groups.readers_of(self.topic)
+        return not (self.is_delivered_at_once and any(group.is_busy_with(self.queue) for group in readers))
+
+    def _reply_late(self, answer: Frame) -> None:
+        if self._max_delay_s and self.connection.is_open:
+            for message in self.fields.messages:
+                self.record(EventKind.LATE_ANSWER, **message)
         super().reply(answer)
+
+    def _record_outcome(self, code: int) -> None:
+        self._record(self.fields, code, self._receipt)
+        if self._copy is not None and self._copy.record is not None:
+            self._hits = self._copy.hits
+            self._copy.record()
+            self._count_hits()
 
     def _record(self, fields: SendFields, code: int, receipt: Mapping[str, str]) -> None:
         if self.is_internal:

@@ -9,8 +9,9 @@ from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.history import EventKind
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame
+from rmqkit.interceptor.deliveries import identity_of
 from rmqkit.interceptor.exchange import Exchange
-from rmqkit.interceptor.groups import ConsumerGroups, identity_of
+from rmqkit.interceptor.groups import ConsumerGroups
 from rmqkit.interceptor.producers import SendFields
 from rmqkit.protocol.codes import ResponseCode
 
@@ -44,6 +45,7 @@ class _Retry(Exchange):
         if answer.command.code == ResponseCode.SUCCESS:
             if self._is_last:
                 self.record(EventKind.DEAD_LETTER, **self.about)
+                self._groups.get(self.client_group).drop_copies_of(self.about)
             elif self.about:
                 self._groups.get(self.client_group).retrying[identity_of(self.about)] = None
         super().reply(with_own_ids(answer, self.connection.endpoint))

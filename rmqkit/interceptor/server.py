@@ -426,6 +426,7 @@ class _Listener:
                         server.read_into(partial(self._feed, dispatcher.from_server, connection, client), client)
                         client.read_into(from_client, server)
                         await asyncio.wait([client.closed, server.closed], return_when=asyncio.FIRST_COMPLETED)
+                        self._dispatcher.shared.holding.flush(connection)
                 if client.closed.done():
                     return
                 if not self.endpoint.is_stable:

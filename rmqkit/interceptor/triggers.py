@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from enum import IntEnum, auto
 from typing import Any, Protocol
+
+from rmqkit.interceptor.pacing import Pacing
 
 EventFields = dict[str, Any]
 """Some fields of a ``ClientEvent``, such as those that describe a message."""
@@ -15,6 +18,17 @@ class Subject(Protocol):
 
     topic: str
     client_group: str
+
+
+class Stage(IntEnum):
+    """A request passes through these stages in order. In each, at most one fault gets it."""
+
+    OUTCOME = auto()
+    ORDER = auto()
+    BATCH = auto()
+    COPY = auto()
+    LATER_COPY = auto()
+    ANSWER = auto()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -28,7 +42,12 @@ class Trigger:
     topic: str | None = None
     client_group: str | None = None
     nth: int = 1
-    times: int = 0
+    times: int | None = None
+    pacing: Pacing = field(default_factory=Pacing)
+    """Chooses what is due if ``times`` is None."""
+    stage: Stage = Stage.OUTCOME
+    copies_take_s: float = 0.0
+    """How long the answer to a send may wait until consumers have handled the copies of this fault."""
     follows_first_message: bool = False
     """Whether the first message that is due stays due for ``times`` attempts, whatever comes in between."""
     hits: int = 0
@@ -45,11 +64,13 @@ class Trigger:
             and self.applies(exchange)
         )
 
-    def count(self, message: EventFields) -> bool:
+    def count(self, exchange: Subject, message: EventFields) -> bool:
         """Count a matching request, or one message of a matching delivery. Return whether it is due."""
         self._seen += 1
         if self._seen < self.nth:
             return False
+        if self.times is None:
+            return self.pacing.is_due(exchange, message)
         if self.times == 0:
             return True
         checksum = message.get("checksum")
@@ -67,12 +88,17 @@ class Hit:
     def __init__(self, trigger: Trigger, record: Callable[[], None]) -> None:
         self.trigger = trigger
         self._record = record
-        self._is_counted = False
+        self.is_counted = False
 
     def count(self) -> None:
         """Count the hit, because the client can notice it now. Further calls do nothing."""
-        if self._is_counted:
+        if self.is_counted:
             return
-        self._is_counted = True
+        self.is_counted = True
         self._record()
         self.trigger.hits += 1
+
+
+def count_all(hits: Iterable[Hit]) -> None:
+    for hit in hits:
+        hit.count()

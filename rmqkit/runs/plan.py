@@ -14,7 +14,18 @@ from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
 from rmqkit.errors import NotSupportedError, UsageError
-from rmqkit.faults import DuplicateSendNewId, Fault, Kill, MessageFault, NoOffset, NoRoute, Schedule
+from rmqkit.faults import (
+    Batch,
+    DuplicateSendNewId,
+    Fault,
+    Kill,
+    MessageFault,
+    NoOffset,
+    NoRoute,
+    Reorder,
+    ReorderSends,
+    Schedule,
+)
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.faults.schedule import random_schedule, split_supported
 from rmqkit.fields import changed_fields, read_fields
@@ -163,6 +174,8 @@ class RunPlan:
                 reason = "the grpc driver uses the cluster's own proxy, which is not intercepted"
             elif isinstance(fault, DuplicateSendNewId):
                 reason = "the verdict follows messages by their ids"
+            elif isinstance(fault, Batch | Reorder | ReorderSends):
+                reason = "it tests what a service assumes, and changes nothing for a broker"
             elif isinstance(fault, NoOffset | NoRoute):
                 reason = "it affects clients that start, and these start before the first fault"
             elif fault.for_traffic(traffic) is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import pytest
@@ -78,7 +79,7 @@ def send(shop: Shop) -> Sent:
 def is_acknowledged_late(shop: Shop) -> bool:
     began = time.monotonic()
     assert isinstance(shop.producer.send(shop.topic, b"order"), Acknowledged)
-    return time.monotonic() - began >= 1
+    return time.monotonic() - began >= 0.1
 
 
 def offsets_of_two_deliveries(shop: Shop) -> list[int]:
@@ -101,6 +102,22 @@ def offsets_after_losing_the_queues(shop: Shop) -> list[int]:
 
         wait_until(has_no_queue, label="the consumer has lost its queues", timeout_s=20)
         return [message.queue_offset for message in receive(consumer, b"order")]
+
+
+def receive_two(shop: Shop, second_queue: int) -> list[bytes]:
+    with shop.consumer() as consumer:
+        shop.sandbox.wait_consuming()
+        shop.store(b"first")
+        shop.sandbox.send(shop.topic, b"second", queue_id=second_queue)
+        return [message.stored_body for message in consumer.poll(20)]
+
+
+def is_overtaken(shop: Shop) -> bool:
+    with shop.consumer(), ThreadPoolExecutor() as pool:
+        shop.sandbox.wait_consuming()
+        list(pool.map(lambda body: shop.producer.send(shop.topic, body, queue_id=0), [b"one", b"other"]))
+    sends = [event for event in shop.sandbox.history.client_events() if event.kind == "send"]
+    return [event.offset for event in sends if event.fault] == [1]
 
 
 def refusal_of_send_back(shop: Shop) -> int:
@@ -142,6 +159,10 @@ EFFECTS: dict[str, tuple[Callable[[Shop], object], object]] = {
     "no-offset": (join_after_backlog, [b"later"]),
     "duplicate-send": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=1)),
     "duplicate-send-new-id": (send, Sent(ResponseCode.SUCCESS, copies=2, ids=2)),
+    "batch": (lambda shop: receive_two(shop, second_queue=0), [b"first", b"second"]),
+    "reorder": (lambda shop: receive_two(shop, second_queue=1), [b"second"]),
+    "reorder-sends": (is_overtaken, True),
+    "error-after-store": (send, Sent(ResponseCode.SYSTEM_BUSY, copies=1, ids=1)),
     "lost-ack": (send, Sent(None, copies=1, ids=1)),
     "slow-ack": (is_acknowledged_late, True),
     "busy": (send, Sent(ResponseCode.SYSTEM_BUSY, copies=0, ids=0)),

@@ -150,7 +150,7 @@ def test_a_correct_service_is_recorded_without_a_finding(shop: Shop) -> None:
     ],
 )
 def test_the_effect_of_a_fault(shop: Shop, kind: str, hits: int, handled: list[str]) -> None:
-    with shop.sandbox.inject(create_fault(kind)) as injection:
+    with shop.sandbox.inject(create_fault(kind, times=hits)) as injection:
         shop.send(*ORDERS)
     assert (sorted(shop.handled()), injection.hits) == (sorted(handled), hits)
     assert set(shop.printed("sent")) == set(handled)
@@ -190,6 +190,26 @@ def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop:
     traffic = traffic_of(shop.sandbox.history)
     unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
     assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
+
+
+def test_later_messages_overtake_the_first_as_a_batch(shop: Shop) -> None:
+    with shop.sandbox.inject("reorder:pause_s=1") as reorder, shop.sandbox.inject("batch") as batch:
+        shop.send(ORDERS[0])
+        shop.send(*ORDERS[1:])
+    handled = shop.handled()
+    assert sorted(handled) == ORDERS
+    assert handled[0] != ORDERS[0]
+    assert reorder.hits
+    assert batch.hits
+
+
+@pytest.mark.long
+def test_no_fault_changes_the_order_of_a_fifo_group(sandbox: Sandbox, tmp_path: Path) -> None:
+    bodies = [f"fifo-{number}" for number in range(6)]
+    with open_shop(sandbox, tmp_path, new_topic(sandbox, "FIFO")) as shop:
+        with sandbox.inject("reorder"), sandbox.inject("batch"), sandbox.inject("reorder-sends"):
+            shop.send(*bodies)
+        assert shop.handled() == bodies
 
 
 def test_a_lost_commit_is_checked_back(sandbox: Sandbox, tmp_path: Path) -> None:

@@ -229,7 +229,7 @@ def test_rebalance_pauses_the_group_and_repeats_a_delivery(service: Service, mod
         service.send("order")
     service.assert_handled("order", "order")
     first, second = service.client.handled
-    assert 1 < second.at_s - first.at_s < 5 + PROMPT_S  # an orderly Go consumer needs 3 s to start
+    assert 0.1 < second.at_s - first.at_s < 5 + PROMPT_S  # an orderly Go consumer needs 3 s to start
     service.send(*ORDERS)
     service.assert_handled("order", "order", *ORDERS)
     assert (fault.hits, service.findings()) == (1, set())
@@ -264,7 +264,101 @@ def test_a_group_that_consumes_from_the_first_offset_needs_no_stored_one(service
     assert (fault.hits, service.findings()) == (2, set())
 
 
+@with_clients()
+def test_redeliver_repeats_the_retry_that_succeeded(service: Service) -> None:
+    service.consume()
+    with service.fault("redeliver") as fault:
+        service.send("fail-1")
+        service.assert_handled(*["fail-1"] * 3)
+    assert (fault.hits, [call.retries for call in service.client.handled]) == (1, [0, 1, 1])
+
+
+@pytest.mark.parametrize("kind", ["redeliver", long("duplicate-send-new-id"), long("rebalance")])
+@with_clients()
+def test_a_copy_is_handled_before_the_test_begins_to_poll(service: Service, kind: str) -> None:
+    service.consume(work_ms=50)
+    service.send("warm-up")
+    service.assert_handled("warm-up")
+    with service.fault(kind):
+        service.send("order")
+        assert steps_of(service.client, "order").count("begin") == 2
+
+
+@with_clients()
+def test_several_faults_each_hit_every_message(service: Service) -> None:
+    service.consume(work_ms=50)
+    with ExitStack() as stack:
+        kinds = ["redeliver", "deliver-concurrently", "duplicate-send-new-id", "slow-ack"]
+        faults = [stack.enter_context(service.fault(kind)) for kind in kinds]
+        service.send(*ORDERS[:2])
+        service.client.wait_handled(*ORDERS[:2] * 4)
+    assert all(fault.hits >= 2 for fault in faults)
+
+
+@pytest.mark.parametrize("mode", ["push", "orderly", long("broadcast")])
+@with_clients()
+def test_reorder_keeps_only_the_order_that_is_guaranteed(service: Service, mode: str) -> None:
+    service.consume(mode)
+    service.send("warm-up")
+    service.assert_handled("warm-up")
+    with service.fault("reorder", pause_s=1) as fault:
+        service.send(*ORDERS)  # to the two queues in turn
+    service.assert_handled("warm-up", *ORDERS)
+    numbers = [int(call.body[-1]) for call in service.client.handled[1:]]
+    assert (numbers.index(1) < numbers.index(3)) == (numbers.index(2) < numbers.index(4)) == (mode != "push")
+    assert numbers.index(4) < numbers.index(1)
+    assert fault.hits
+    assert service.findings() == set()
+
+
+def test_reorder_works_across_topics_and_groups(sandbox: Sandbox, jvm: Client, history: History) -> None:
+    with Service(sandbox, JAVA, jvm) as orders, Service(sandbox, GO) as payments:
+        orders.consume()
+        payments.consume(work_ms=100)
+        with sandbox.inject("reorder:pause_s=1") as fault:
+            sandbox.send(orders.name, b"created")
+            sandbox.send(payments.name, b"paid")
+        orders.assert_handled("created")
+        assert payments.client.handled[0].at_s < orders.client.calls[0].at_s
+        assert fault.hits == 2
+
+
+@with_clients(JAVA, GO)
+def test_messages_for_several_queues_arrive_as_one_batch(service: Service) -> None:
+    service.consume("first-of-batch")
+    service.send("warm-up")
+    service.assert_handled("warm-up")
+    with service.fault("batch", pause_s=1) as fault:
+        service.send(*ORDERS)
+    service.assert_handled("warm-up", ORDERS[0])
+    assert fault.hits
+
+
 # -- Faults on sends
+
+
+@pytest.mark.parametrize("mode", ["one-way", "sync"])
+@with_clients()
+def test_only_a_send_that_is_not_awaited_is_overtaken(service: Service, mode: str) -> None:
+    service.consume("broadcast")
+    with service.fault("reorder-sends", times=1) as fault:
+        for body in ORDERS:
+            service.client.produce(body, mode=mode)
+        service.assert_handled(*ORDERS)
+    is_overtaken = service.events("send")[0].body != ORDERS[0]
+    assert is_overtaken == bool(fault.hits) == (mode == "one-way")
+
+
+@pytest.mark.long  # a busy machine can delay a client's own retry until it looks like the service's
+@pytest.mark.parametrize(("kind", "stored"), [("busy", 1), ("error-after-store", 2)])
+@with_clients()
+def test_one_call_fails_in_each_test_and_the_next_succeeds(service: Service, kind: str, stored: int) -> None:
+    service.consume()
+    with service.fault(kind):
+        for number, body in enumerate(ORDERS, 1):
+            assert service.client.produce(body).startswith("error")
+            service.send(body)
+            service.assert_handled(*ORDERS[:number] * stored)
 
 
 @pytest.mark.parametrize(("kind", "ids"), [("duplicate-send", 1), ("duplicate-send-new-id", 2)])
@@ -319,7 +413,7 @@ def test_a_message_is_handled_before_its_slow_acknowledgement(service: Service) 
 @with_clients()
 def test_a_busy_broker_fails_the_send(service: Service) -> None:
     service.consume()
-    with service.fault("busy") as fault:
+    with service.fault("busy", times=3) as fault:
         assert service.client.produce("refused").startswith("error")
     assert fault.hits == {JAVA: 3 if service.is_version_5 else 1, GO: 1, CPP: 3}[service.language]
     if service.language != CPP:

@@ -113,7 +113,7 @@ class Client(LineProcess, Closing):
     ) -> None:
         """Start a consumer. Other modes: orderly, broadcast, from-first (not C++) and lite-pull (only Java).
 
-        The C++ client always has 16 retries.
+        With first-of-batch (not C++), the handler ignores the rest of its list. The C++ client always has 16 retries.
         """
         instance = instance or secrets.token_hex(4)
         result = self.do("consume", mode=mode, tags=tags, instance=instance, workMs=work_ms, maxRetries=max_retries)

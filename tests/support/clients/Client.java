@@ -162,6 +162,8 @@ public class Client {
         consumer.subscribe(topic, command.tags);
         if (mode.equals("broadcast")) {
             consumer.setMessageModel(consumer.getMessageModel().BROADCASTING); // RocketMQ 5 moved the enum
+        } else if (mode.equals("first-of-batch")) {
+            consumer.setConsumeMessageBatchMaxSize(10);
         } else if (mode.equals("from-first")) {
             consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         }

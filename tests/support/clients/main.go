@@ -137,6 +137,8 @@ func consume(c command) (string, error) {
 		options, failure = append(options, consumer.WithConsumerOrder(true)), consumer.SuspendCurrentQueueAMoment
 	case "broadcast":
 		options = append(options, consumer.WithConsumerModel(consumer.BroadCasting))
+	case "first-of-batch":
+		options = append(options, consumer.WithConsumeMessageBatchMaxSize(10))
 	case "from-first":
 		options = append(options, consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset))
 	}

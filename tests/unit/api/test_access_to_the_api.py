@@ -37,7 +37,7 @@ def test_every_request_is_documented(api: ApiServer) -> None:
     paths = answer.json()["paths"] | {"/openapi.json": ["get"]}
     assert {(method.upper(), path.replace("fault_id", "id")) for path in paths for method in paths[path]} == DOCUMENTED
     faults = {each["title"]: each for each in answer.json()["components"]["schemas"]["NewFault"]["anyOf"]}
-    assert faults["busy"]["properties"]["times"]["type"] == "integer"
+    assert faults["busy"]["properties"]["nth"]["type"] == "integer"
 
 
 def test_every_request_needs_the_token(api: ApiServer) -> None:

@@ -74,7 +74,7 @@ def test_a_fault_counts_only_what_passes_its_filters() -> None:
 
 
 def test_concurrent_senders_do_not_share_the_refusals_that_make_a_client_give_up() -> None:
-    client = Client(Wire(Busy()))
+    client = Client(Wire(Busy(times=3)))
     assert [client.send(body) for body in "abcabcaa"] == [BUSY, BUSY, BUSY, BUSY, OK, OK, BUSY, OK]
 
 

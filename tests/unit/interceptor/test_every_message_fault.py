@@ -24,7 +24,7 @@ from rmqkit.interceptor.producers import EndTransaction, Send
 from rmqkit.interceptor.retries import SendBack
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import decode_messages
+from rmqkit.protocol.messages import decode_messages, encode_record
 
 SUCCESS = ResponseCode.SUCCESS
 UNDECIDED = 0  # MessageSysFlag
@@ -65,6 +65,29 @@ def receive(wire: Wire) -> Received:
     before_commit = messages_of(client)
     client.pull(1, commit=1)
     return Received(before_commit, messages_of(client) - before_commit)
+
+
+def receive_two(wire: Wire) -> list[list[bytes]]:
+    """Return the messages of each answer. The second message is stored just after the broker's first answer."""
+    client = consuming(wire)
+    place = {"topic": "orders", "queue_id": 0, "physical_offset": 70, "host": bytes(8)}
+    records = [encode_record(body, "", **place) for body in (b"order-0", b"order-1")]
+    wire.advance(1)
+    if messages_of(client):
+        client.pull(1)
+        del records[0]
+    client.serve(body=b"".join(records), nextBeginOffset=2, maxOffset=2)
+    client.pull(2, commit=2)
+    return [[message.stored_body for message in decode_messages(answer.body)] for answer in client.got if answer.body]
+
+
+def send_two_without_waiting(wire: Wire) -> list[bytes]:
+    client = Client(wire)
+    client.send("first")
+    client.send("second")
+    wire.advance(1)
+    client.serve(msgId="0" * 32, queueId=0, queueOffset=1)
+    return [request.body for request in client.at_server]
 
 
 class Divided(NamedTuple):
@@ -155,6 +178,10 @@ EFFECTS = {
     "no-offset": Row(ask_for_offset_twice, [SUCCESS, SUCCESS], [ResponseCode.QUERY_NOT_FOUND, SUCCESS]),
     "duplicate-send": Row(send, Sent(), Sent(stored=2, ids=1)),
     "duplicate-send-new-id": Row(send, Sent(), Sent(stored=2, ids=2)),
+    "batch": Row(receive_two, [[b"order-0"], [b"order-1"]], [[b"order-0", b"order-1"]]),
+    "reorder": Row(receive_two, [[b"order-0"], [b"order-1"]], [[b"order-1"], [b"order-0"]]),
+    "reorder-sends": Row(send_two_without_waiting, [b"first", b"second"], [b"second", b"first"]),
+    "error-after-store": Row(send, Sent(), Sent(answer=ResponseCode.SYSTEM_BUSY)),
     "lost-ack": Row(send, Sent(), Sent(answer=None)),
     "slow-ack": Row(send, Sent(), Sent(is_late=True)),
     "busy": Row(send, Sent(), Sent(stored=0, ids=0, answer=ResponseCode.SYSTEM_BUSY)),

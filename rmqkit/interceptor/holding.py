@@ -1,0 +1,75 @@
+"""The sends and deliveries that faults hold back, so that later ones overtake them."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Hashable
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from rmqkit.interceptor.connection import Connection
+    from rmqkit.interceptor.deliveries import Delivery
+    from rmqkit.interceptor.exchange import Clock
+    from rmqkit.interceptor.producers import Send
+
+HEAD_START_S: Final = 0.5
+"""The longest time that a message waits for the handler of one that has overtaken it."""
+_STEADY_TRAFFIC_S: Final = 0.9
+"""If there is no pause in the traffic, a delivery waits this much longer for one."""
+_IN_TRANSIT_S: Final = 0.03
+"""A stored message is delivered within this time."""
+
+
+class Holding:
+    """Deliveries gather until the traffic pauses. They then go on one after the other, the newest first."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.sends: list[Send] = []
+        self.deliveries: list[Delivery] = []
+        self.delivered = 0
+        """The number of messages that have reached consumers."""
+        self._clock = clock
+        self._message_at = -math.inf
+        self._ahead: Delivery | None = None
+        self._ahead_until = 0.0
+        self._times_last: Counter[Hashable] = Counter()
+
+    def note_message(self) -> None:
+        """Note that a message was stored, or has arrived for a consumer."""
+        self._message_at = self._clock.time()
+
+    def flush(self, connection: Connection) -> None:
+        """Forward the sends of a connection that is closing. A broker would have got them."""
+        for send in list(self.sends):
+            if send.connection is connection:
+                send.release()
+
+    def has_gathered(self, since: float, pause_s: float) -> bool:
+        """Return whether a delivery that arrived at ``since`` has waited long enough for further messages."""
+        return self._has_paused(pause_s) or self._clock.time() >= since + pause_s + _STEADY_TRAFFIC_S
+
+    def is_next(self, delivery: Delivery, pause_s: float) -> bool:
+        if self._ahead is None:
+            may_go = self.has_gathered(self.deliveries[0].arrived_at, pause_s)
+        else:  # what its handler sends overtakes the others, too
+            is_done = self._ahead.is_handled and self._has_paused(_IN_TRANSIT_S)
+            may_go = is_done or self._clock.time() >= self._ahead_until
+        return may_go and delivery is max(self.deliveries, key=self._rank)
+
+    def release(self, delivery: Delivery) -> None:
+        self.deliveries.remove(delivery)
+        if self.deliveries:
+            self._ahead = delivery
+            self._ahead_until = self._clock.time() + HEAD_START_S
+        elif self._ahead is not None:
+            self._ahead = None
+            self._times_last[delivery.party] += 1
+
+    def _has_paused(self, pause_s: float) -> bool:
+        return not self.sends and self._clock.time() >= self._message_at + pause_s
+
+    def _rank(self, delivery: Delivery) -> tuple[int, int, int, str]:
+        """Groups that get the same message take turns in being the last."""
+        message = delivery.records[0].message
+        return message.store_ms, message.physical_offset, self._times_last[delivery.party], delivery.client_group

@@ -121,6 +121,7 @@ class PopGroup(ConsumerGroup):
             self.leases.clear()
 
     def drop_copies(self, trigger: Trigger | None = None) -> None:
+        super().drop_copies(trigger)
         for pop in list(self.copies):
             pop.drop_copies(trigger)
 

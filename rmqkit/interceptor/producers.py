@@ -341,8 +341,7 @@ class Send(Exchange):
         self.shared.active_at = self.shared.clock.time()
         queue = int(receipt.get("queueId", fields.queue_id))
         first = int(receipt.get("queueOffset", -1))
-        is_in_own_queue = not (self.is_half or self._is_delayed)  # other receipts name an internal queue
-        if first >= 0 and is_in_own_queue:
+        if first >= 0 and self.is_delivered_at_once:  # other receipts name an internal queue
             self.shared.note_end(Queue(self.connection.endpoint.group, self.topic, queue), first + len(fields.messages))
         for number, message in enumerate(fields.messages):
             offset = first + number if first >= 0 else -1

@@ -551,7 +551,7 @@ def test_faults_work_with_the_vip_channel_and_binary_headers(service: Service) -
     options = ["-Dcom.rocketmq.sendMessageWithVIPChannel=true", "-Drocketmq.serialize.type=ROCKETMQ"]
     service.client = service.start_process(*options)
     service.consume()
-    with service.fault("duplicate-send-new-id", times=1), service.fault("redeliver"):
+    with service.fault("duplicate-send-new-id", times=1), service.fault("redeliver", times=0):
         service.send("order")
     service.send("fail-1")
     service.assert_handled(*["order"] * 4, "fail-1", "fail-1")

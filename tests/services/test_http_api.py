@@ -178,9 +178,11 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) -> None:
-    output = maven(project, "test", "-Dtest=PlainTest", "-Drmqkit.executable=absent", **api.environment())
-    assert "Tests run: 3, Failures: 0, Errors: 0, Skipped: 0" in output
-    assert [fault["hits"] for fault in call(api, "GET /faults")["faults"]] == [1, 1]
+    options = ("-Dtest=LeftOpen,PlainTest", "-Drmqkit.executable=absent")
+    output = maven(project, "test", *options, succeeds=False, **api.environment())
+    assert "Tests run: 4, Failures: 1, Errors: 0, Skipped: 0" in output
+    assert re.search(r"LeftOpen.hitsNothing.* the fault hit nothing: .*ordres", output)
+    assert sorted(fault["hits"] for fault in call(api, "GET /faults")["faults"]) == [0, 0, 1, 1]
 
 
 def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:

@@ -15,8 +15,10 @@ import java.net.Proxy;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Assertions;
 
@@ -27,6 +29,7 @@ import org.junit.jupiter.api.Assertions;
  * {@link IllegalStateException} with rmqkit's explanation.
  */
 public final class Rmqkit {
+    final List<Injection> open = new CopyOnWriteArrayList<>();
     private final String url;
     private final String token;
 
@@ -45,7 +48,7 @@ public final class Rmqkit {
         return (String) call("GET", "/addresses").get("grpc_endpoint");
     }
 
-    /** Creates a topic unless it exists. */
+    /** Creates a topic unless it exists. The name can have a type, as in {@code payments:TRANSACTION}. */
     public void createTopic(String name) {
         call("POST", "/topics", "name", name);
     }
@@ -60,9 +63,11 @@ public final class Rmqkit {
         call("POST", "/wait/consumed", "consumer_group", consumerGroup);
     }
 
-    /** Injects a fault, which lasts until it is closed or the test ends. */
+    /** Injects a fault, which lasts until it is closed or the test ends. A message fault must hit by then. */
     public Injection inject(String fault, Object... fields) {
-        return new Injection(this, call("POST", "/faults", concat(fields, "fault", fault)).get("id"));
+        Injection injection = new Injection(this, call("POST", "/faults", concat(fields, "fault", fault)).get("id"));
+        open.add(injection);
+        return injection;
     }
 
     /** Sends a message straight to the broker, and returns its id. */
@@ -125,6 +130,18 @@ public final class Rmqkit {
             }
         } catch (IOException | JsonParserException error) {
             throw new IllegalStateException("rmqkit did not answer " + method + " " + url + path + ": " + error, error);
+        }
+    }
+
+    /** Undoes all faults. If the test has passed so far, those that it left open must have hit. */
+    void endTest(boolean hasPassed) {
+        try {
+            call("POST", "/reset");
+            if (hasPassed) {
+                open.forEach(Injection::close);
+            }
+        } finally {
+            open.clear();
         }
     }
 

@@ -47,7 +47,7 @@ final class RmqkitExtension implements ExecutionCondition, ParameterResolver, Af
 
     @Override
     public void afterEach(ExtensionContext context) {
-        connect(context).call("POST", "/reset");
+        connect(context).endTest(!context.getExecutionException().isPresent());
     }
 
     private static synchronized Rmqkit connect(ExtensionContext context) {

@@ -15,6 +15,6 @@ import org.junit.jupiter.api.parallel.ResourceLock;
 @ExtendWith(RmqkitExtension.class)
 @ResourceLock("rmqkit")
 public @interface RmqkitTest {
-    /** The topics to create before the tests and their Spring context start. */
+    /** The topics to create before the tests and their Spring context start, each as {@code NAME[:TYPE]}. */
     String[] topics() default {};
 }

@@ -12,7 +12,7 @@ import org.junit.jupiter.api.Test;
 import rmqkit.junit5.Rmqkit;
 import rmqkit.junit5.RmqkitTest;
 
-@RmqkitTest(topics = "plain")
+@RmqkitTest(topics = {"plain", "plain_payments:TRANSACTION"})
 class PlainTest {
     @RepeatedTest(2)
     void aFaultEndsWithItsTest(Rmqkit rmq) throws Exception {
@@ -34,5 +34,7 @@ class PlainTest {
         assertTrue(text.contains("did you mean busy?"), text);
         text = assertThrows(AssertionError.class, rmq::assertPassed).getMessage();
         assertTrue(text.contains("verdict: INCONCLUSIVE"), text);
+        text = assertThrows(AssertionError.class, rmq.inject("redeliver", "topic", "ordres")::close).getMessage();
+        assertTrue(text.contains("hit nothing") && text.contains("ordres"), text);
     }
 }

@@ -95,6 +95,15 @@ class GuardedProcess(Closing):
         self.stdout = self._guard.stdout
         self.stderr = self._guard.stderr
 
+    @property
+    def has_exited(self) -> bool:
+        """Whether the command itself has ended. The guard may still be cleaning up."""
+        try:
+            os.getpgid(self.pid)
+        except ProcessLookupError:
+            return True
+        return self.poll() is not None
+
     def poll(self) -> int | None:
         """Return the exit code, or None while a process runs. After a signal, it is 128 plus the signal's number."""
         return self._guard.poll()

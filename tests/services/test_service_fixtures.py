@@ -93,6 +93,26 @@ def test_each_copy_is_replaced_and_joins_the_group(rmq_topic, rmq_service, rmq_s
     assert [copy.state for copy in service.copies] == ["stopped", "stopped", "running", "running"]
 
 
+EXITS = """
+import pytest
+from rmqkit.waiting import Pending, wait_until
+
+@pytest.mark.parametrize(("code", "may_exit"), [(7, False), (7, True), (0, False)])
+def test_exit(rmq_service, tmp_path, code, may_exit):
+    script = f"mkdir first && echo duplicate key && exit {code}; exec sleep 60"
+    copies = rmq_service(["sh", "-c", script], consumer_group=None, cwd=tmp_path, copies=2).copies
+    for copy in copies:
+        copy.may_exit = may_exit
+    wait_until(lambda: not all(copy.running for copy in copies) or Pending(""), label="one exits", timeout_s=60)
+"""
+
+
+def test_the_crash_of_one_copy_fails_its_test(run: Run) -> None:
+    output = run(EXITS, code=1)
+    assert "1 failed, 2 passed" in output
+    assert re.search(r"sh, copy \d, exited with code 7.*duplicate key", output, re.DOTALL)
+
+
 KILLED = f"""
 import os, pathlib
 from rmqkit.waiting import Pending, wait_until

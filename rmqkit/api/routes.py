@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import traceback
 from collections.abc import Mapping
@@ -11,7 +12,7 @@ from fastapi import APIRouter, Depends, FastAPI, Query, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
 from fastapi.security import HTTPBearer
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, model_validator
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -40,6 +41,15 @@ _STATUS = {
 
 class Body(BaseModel, extra="forbid", strict=True):
     """A request body. A misspelled field is an error."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _check_unicode(cls, fields: object) -> object:
+        try:
+            json.dumps(fields, ensure_ascii=False, default=str).encode()
+        except UnicodeEncodeError:
+            raise ValueError("a string has half of a surrogate pair, which UTF-8 cannot encode") from None
+        return fields
 
 
 class NewTopic(Body):
@@ -79,6 +89,7 @@ class NewMessage(Body):
     tags: str = ""
     properties: dict[str, str] = {}
     sharding_key: str = ""
+    delay_level: int = Field(default=0, ge=0, le=18, description="1 is 1 s, 2 is 5 s, … 18 is 2 h; 0 is no delay")
 
 
 class DueMessages(Body):

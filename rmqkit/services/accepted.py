@@ -16,6 +16,7 @@ from rmqkit.services.symptoms import symptoms_of
 logger = logging.getLogger(__name__)
 
 ACCEPTED_FILE: Final = "rmqkit-accepted.txt"
+_UNNAMED: Final = (EXIT_CODE, TIME_LIMIT)
 
 
 def read_accepted(path: Path, *, missing_ok: bool) -> dict[str, set[str]]:
@@ -52,26 +53,27 @@ def add_accepted(lines: Sequence[tuple[str, str]], path: Path) -> None:
 def accept_findings(results: TrialResults, path: Path) -> None:
     """Accept what is new in the results and add it to the file, unless its evidence is incomplete."""
     lines = []
+    refused = set()
     for symptom in symptoms_of(results):
         is_complete = not (symptom.trial.has_other_cause or symptom.attempt.doubts)
         if symptom.outcome is Outcome.ACCEPTED or not is_complete:
             continue
+        if symptom.name in _UNNAMED:
+            refused.add(symptom.name)
+            continue
         for fault in symptom.fault_names:
-            if _is_acceptable(fault, symptom.name):
-                lines.append((fault, symptom.name))
-                results.accepted.setdefault(fault, set()).add(symptom.name)
-                symptom.trial.accepted.add(symptom.name)
+            lines.append((fault, symptom.name))
+            results.accepted.setdefault(fault, set()).add(symptom.name)
+            symptom.trial.accepted.add(symptom.name)
+    for name in sorted(refused):
+        logger.warning("%s is not accepted: it names no test, so it would hide every later failure", name)
     add_accepted(list(dict.fromkeys(lines)), path)
 
 
 def _check_line(fault: str, name: str) -> None:
     if not name:
         raise UsageError("it names no test", hint="for example: redeliver BillingTest.chargesOnce")
-    if not _is_acceptable(fault, name):
+    if name in _UNNAMED:
         raise UsageError("this would hide every failure", hint="accept single tests instead")
     if fault != NO_FAULT:
         FaultChoice.parse(fault)
-
-
-def _is_acceptable(fault: str, name: str) -> bool:
-    return fault != NO_FAULT or name not in (EXIT_CODE, TIME_LIMIT)

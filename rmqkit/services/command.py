@@ -1,20 +1,13 @@
-"""Run the user's command, and find out which of its tests failed."""
+"""Run the user's command, and follow its output."""
 
 from __future__ import annotations
 
-import glob
 import logging
-import os
 import re
-import shutil
 import signal
-import subprocess
 import time
-import xml.etree.ElementTree as ET
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from fnmatch import fnmatchcase
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 
@@ -29,34 +22,23 @@ GRACE_S: Final = 10.0
 """How long the command may take to clean up, for example to stop its containers."""
 TAIL_LINES: Final = 20
 _MAX_TEXT: Final = 300
-_MAX_DEPTH: Final = 8
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
-_GO_FAILURE: Final = re.compile(r"\s*--- FAIL: (\S+) \([0-9.]+s\)()")
-_GO_MESSAGE: Final = re.compile(r"\s+\S+\.go:[0-9]+: \S")
-_PYTEST_FAILURE: Final = re.compile(r"(?:FAILED|ERROR) (\S+\.py::[^\s\[]+(?:\[.*?\])?)(?: - (.*))?")
-_ABORT: Final = re.compile(
-    r"panic: |fatal error: |FAIL\s.*\[(build|setup) failed]"  # go test
-    r"|!+ .*(stopping after|Interrupt|Exit).* !+$|INTERNALERROR>"  # pytest
-    r"|\[ERROR] .*(mvn <args> -rf |COMPILATION ERROR|forked VM terminated)"  # Maven
-)
-_XML_FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
-"""Surefire calls a failure flaky if its own rerun passes. By then, a counted fault is used up."""
 
 
 class Command:
     """A running command, whose output goes to the file ``log``. Its process tree ends with the ``with`` block.
 
-    It has a session of its own, so Ctrl-C reaches it only through this class. Its output is logged as DEBUG.
+    It has a session of its own, so Ctrl-C reaches it only through this class. Each line of its output is logged as
+    DEBUG, and passed to ``on_line``.
     """
 
-    def __init__(self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float) -> None:
+    def __init__(
+        self, argv: Sequence[str], *, env: Mapping[str, str], log: Path, limit_s: float, on_line: Callable[[str], None]
+    ) -> None:
         self.timed_out = False
-        self.was_aborted = False
-        """Whether the output shows that some tests may not have run."""
         self.duration_s = 0.0
         self.tail: deque[str] = deque(maxlen=TAIL_LINES)
-        self.failed_tests: dict[str, str] = {}
-        """The failures that pytest or ``go test`` printed, with their messages."""
+        self._on_line = on_line
         self._limit_s = limit_s
         self._started = time.monotonic()
         with log.open("ab") as output:
@@ -77,7 +59,8 @@ class Command:
     def wait(self, until: Callable[[], bool] = lambda: False) -> bool:
         """Wait for the end of the command, its time limit, or ``until``. Returns True only for the last of these."""
         while self.exit_code is None:
-            self.timed_out = time.monotonic() - self._started > self._limit_s
+            is_late = time.monotonic() - self._started > self._limit_s
+            self.timed_out = is_late and not self._process.has_exited  # its background jobs may take longer to end
             if self.timed_out or until():
                 return not self.timed_out
             if not self._read():
@@ -118,73 +101,5 @@ class Command:
     def _add_line(self, data: bytes) -> None:
         line = _COLOUR.sub("", data.decode(errors="replace")).rstrip()
         logger.debug(line)
-        self._note_failure(line, previous=self.tail[-1] if self.tail else "")
         self.tail.append(line[:_MAX_TEXT])
-        if _ABORT.match(line):
-            self.was_aborted = True
-
-    def _note_failure(self, line: str, *, previous: str) -> None:
-        go_test = _GO_FAILURE.fullmatch(previous)
-        if go_test and _GO_MESSAGE.match(line):
-            self.failed_tests[go_test[1]] = _one_line(line)
-        failure = _GO_FAILURE.fullmatch(line) or _PYTEST_FAILURE.fullmatch(line)
-        if failure is None:
-            return
-        name, message = failure.groups(default="")
-        self.failed_tests[_one_line(name)] = _one_line(message)
-        parent = name.rpartition("/")[0]
-        if self.failed_tests.get(parent) == "":  # in Go, it fails with its subtest
-            del self.failed_tests[parent]
-
-
-def uncached_environment() -> dict[str, str]:
-    """Return this process's environment, in which ``go test`` does not answer from its cache."""
-    flags = os.environ.get("GOFLAGS", "")
-    if not flags and shutil.which("go"):  # the variable hides what `go env -w` has saved
-        with suppress(OSError, subprocess.SubprocessError):
-            flags = subprocess.check_output(["go", "env", "GOFLAGS"], cwd="/", text=True, timeout=10)
-    return {**os.environ, "GOFLAGS": f"-count=1 {flags}".strip()}
-
-
-def find_reports(patterns: Sequence[str]) -> set[tuple[str, int]]:
-    """Return each JUnit XML file with the time of its last change. The default is what Maven and Gradle write."""
-    named = (path for pattern in patterns for path in glob.iglob(pattern, recursive=True))  # noqa: PTH207 - absolute, too
-    found = set()
-    for path in named if patterns else _default_reports():
-        with suppress(OSError):
-            found.add((path, Path(path).stat().st_mtime_ns))
-    return found
-
-
-def _default_reports() -> Iterator[str]:
-    for folder, folders, files in os.walk("."):
-        is_deepest = folder.count("/") >= _MAX_DEPTH
-        folders[:] = [name for name in folders if not (is_deepest or name.startswith(".") or name == "node_modules")]
-        yield from (f"{folder}/{name}" for name in files if fnmatchcase(name, "TEST-*.xml"))
-
-
-def read_reports(paths: Iterable[str]) -> tuple[dict[str, str], list[str]]:
-    """Return the message of each failed test in JUnit XML files, and a line for each file that cannot be read."""
-    failed = {}
-    problems = []
-    classes: dict[str, set[str]] = defaultdict(set)
-    for path in sorted(paths):
-        try:
-            cases = ET.parse(path).iter("testcase")  # noqa: S314 - the user's own command wrote it
-        except (ET.ParseError, OSError, LookupError, ValueError) as error:
-            problems.append(f"{path} cannot be read as JUnit XML: {error}")
-            continue
-        for case in cases:
-            owner = case.get("classname", "")
-            classes[re.split(r"[./]", owner)[-1]].add(owner)
-            for child in case:
-                if child.tag in _XML_FAILURES:
-                    failed[owner, case.get("name") or "unnamed"] = _one_line(child.get("message") or child.text or "")
-    # A class keeps its package only if another one has the same name.
-    shown = {owner: short if len(owners) == 1 else owner for short, owners in classes.items() for owner in owners}
-    return {_one_line(f"{shown[owner]}.{name}".lstrip(".")): text for (owner, name), text in failed.items()}, problems
-
-
-def _one_line(text: str) -> str:
-    line = " ".join(text.split())
-    return line if len(line) <= _MAX_TEXT else f"{line[:_MAX_TEXT]}…"
+        self._on_line(line)

@@ -26,7 +26,12 @@ from rmqkit.services.results import (
 )
 from rmqkit.services.symptoms import SEND_ERROR, Clue, Examination, Symptom, examine, symptoms_of
 
-_HINTS: Final = {"aborted": "let it run all tests"}
+_HINTS: Final = {
+    "aborted": "let it run all tests",
+    "no-tests": "check which tests the command selects and skips; if its reports are elsewhere, name them with --junit",
+    "missing-tests": "let a test fail instead of skipping it, and let the command continue after a failed test",
+    "ignored-failure": "see its output, in output.log of the saved run",
+}
 """Advice for the doubts that come from no rule."""
 _NO_CLIENT_HINTS: Final = {
     "gradle": "if Gradle skipped the tests, add --rerun",
@@ -37,6 +42,11 @@ _REMARKS: Final = {
     Effect.DEAD_LETTER: "left a dead letter",
 }
 _INCOMPLETE: Final = Cell(Outcome.NOT_TESTED, "the run under this fault was incomplete")
+_UNCLEAR_EXIT: Final = ServiceFinding(
+    outcome=Outcome.INCONCLUSIVE,
+    title="the script failed, and accepted tests may not be the only reason",
+    advice="let it ignore the exit code of its test runner, as in `pytest || true`; rmqkit still sees failed tests",
+)
 _WILDCARDS: Final = {SEND_ERROR, f"({Effect.NEVER_STORED})", f"({Effect.DEAD_LETTER})"}
 
 
@@ -55,6 +65,8 @@ def assess(results: TrialResults) -> Assessment:
         if not fault.is_optional and any(fault in run.trial.faults for run in runs):
             title = f"{fault.name} tested nothing: {_need(fault)}"
             findings.append(ServiceFinding(outcome=Outcome.INCONCLUSIVE, title=title))
+    if not findings and any(run.attempt.may_hide_a_step for run in runs):
+        findings.append(_UNCLEAR_EXIT)
     findings.sort(key=lambda finding: finding.outcome.rank)
 
     rows = _rows(results, runs, symptoms)
@@ -115,6 +127,8 @@ def _doubts(results: TrialResults) -> Iterator[ServiceFinding]:
 
 def _advice_on(doubt: Finding, trial: Trial, command: str) -> str:
     advice = ADVICE.get(doubt.kind) or _HINTS.get(doubt.kind, "")
+    if doubt.kind == "no-tests" and "gradle" in command:
+        return f"{_NO_CLIENT_HINTS['gradle']}; {advice}"
     if doubt.kind != "no-client" or not command:
         return advice
     if trial.failures:

@@ -24,7 +24,7 @@ from rmqkit.checks import (
     stable_name,
 )
 from rmqkit.checks.verdict import ADVICE
-from rmqkit.errors import UsageError, installed_paths
+from rmqkit.errors import UsageError, installed_paths, plural
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.services.send_errors import is_send_error, last_message
 
@@ -73,6 +73,14 @@ class Attempt:
     folder: str = ""
     exit_code: int | None = 0
     timed_out: bool = False
+    is_script: bool = False
+    """Whether the command may have other steps than one test runner."""
+    tests_run: int | None = None
+    """How many tests passed or failed; None for a plain script. unittest names only those that failed."""
+    passed_tests: Sequence[str] = field(default_factory=list)
+    skipped_tests: Sequence[str] = field(default_factory=list)
+    problems: Sequence[str] = field(default_factory=list)
+    """What went wrong besides the failed tests, such as a compile error."""
     was_aborted: bool = False
     unread_reports: Sequence[str] = field(default_factory=list)
     duration_s: float = 0.0
@@ -94,8 +102,8 @@ class Attempt:
         failures = {**self.violations, **self.failed_tests}
         if self.timed_out:
             failures[TIME_LIMIT] = f"the command was stopped after {self.duration_s:.0f} s; see --time-limit"
-        elif self.exit_code and (not self.failed_tests or self.exit_code > 128):  # a failed test explains no signal
-            failures[EXIT_CODE] = f"the command exited with code {self.exit_code}"
+        elif self.exit_code and (self.problems or not self.failed_tests):
+            failures[EXIT_CODE] = "; ".join([f"the command exited with code {self.exit_code}", *self.problems])
         return failures
 
     @property
@@ -108,7 +116,23 @@ class Attempt:
             is_own_effect = doubt.kind == "no-messages" and any(self.hits.values())
             if not (is_own_miss or is_own_effect):
                 doubts.append(doubt)
+        if self.exit_code == 0:
+            doubts += [Finding("ignored-failure", 1, f"the command succeeded, but {text}") for text in self.problems]
         return doubts + [Finding("unread-report", 1, text) for text in self.unread_reports]
+
+    @property
+    def may_hide_a_step(self) -> bool:
+        """Whether the exit code of a script can be due to its failed tests, but also to another step."""
+        return self.is_script and bool(self.exit_code) and bool(self.failed_tests)
+
+    def missing_tests(self, usual: Attempt) -> list[str]:
+        """Return the tests that passed in the ``usual`` attempt, and neither passed nor failed in this one."""
+        seen = {*self.passed_tests, *self.failed_tests}
+        missing = [name for name in usual.passed_tests if name not in seen]
+        renamed = seen - {*usual.passed_tests, *usual.failed_tests, *usual.skipped_tests}  # by a random parameter
+        if len(renamed) >= len(missing):
+            return [name for name in missing if name in self.skipped_tests]
+        return missing
 
     @property
     def send_errors(self) -> dict[str, list[Incident]]:
@@ -256,10 +280,28 @@ class TrialResults:
             doubts.append(Finding("error", 1, trial.error or "your tests did not run"))
         for attempt in trial.attempts:
             doubts += attempt.doubts
+            doubts += self._absent_tests(trial, attempt)
         stopped_early = any(each.was_aborted and each.exit_code and each.failed_tests for each in trial.attempts)
         if stopped_early and not trial.new_failures:
             doubts.append(Finding("aborted", 1, "the command stopped early, so one failure may hide others"))
         return list(dict.fromkeys(doubts))
+
+    def _absent_tests(self, trial: Trial, attempt: Attempt) -> list[Finding]:
+        if not trial.faults:
+            is_empty = attempt.tests_run == 0 and not (attempt.problems or attempt.timed_out)
+            return [Finding("no-tests", 1, "no test is known to have run")] if is_empty else []
+        baseline = self.baseline_of(trial).attempts
+        if trial.new_failures or not baseline:  # such a failure often ends the command, and is the finding
+            return []
+        usual = baseline[-1]
+        names = attempt.missing_tests(usual)
+        count = len(names)
+        if not usual.passed_tests:
+            count = (usual.tests_run or 0) - (attempt.tests_run or 0)
+        if count <= 0:
+            return []
+        text = f"{plural(count, 'test')} passed without a fault, but did not run to the end under one"
+        return [Finding("missing-tests", count, text, tuple(names[:10]))]
 
     def as_dict(self, *, messages: bool = True) -> dict[str, Any]:
         """Return plain values for JSON. The records of single ``messages`` are large."""

@@ -26,7 +26,7 @@ from rmqkit.history import save_history
 from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
-from rmqkit.services.command import Command, find_reports, read_reports, uncached_environment
+from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
 from rmqkit.services.trials import PlannedFault, try_fault, try_without_fault, under_fault
@@ -121,10 +121,14 @@ class CommandRunner:
         self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
         accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
         self.results = TrialResults(command=shown_command(self.argv), accepted=accepted)
-        self._environment = uncached_environment()
+        self._environment = runner_environment()
 
     def run(self) -> None:
         """Run all trials. An error of the cluster is raised in the first; later, it makes its trial INCONCLUSIVE."""
+        with claim_project(self.argv):
+            self._run_trials()
+
+    def _run_trials(self) -> None:
         choices = self.plan.choices()
         try:
             try_without_fault(self.results, self._make_attempt, confirm=bool(choices))
@@ -162,28 +166,13 @@ class CommandRunner:
                         save_logs(sandbox.cluster, ArtifactCollector(folder))
 
     def _execute(self, sandbox: Sandbox, planned: PlannedFault | None, folder: Path) -> Attempt:
-        old_reports = find_reports(self.plan.junit)
+        evidence = Evidence(self.argv, junit=self.plan.junit, folder=folder)
         addresses = sandbox.environment() | dict.fromkeys(self.plan.namesrv_env, sandbox.namesrv_addr)
         with self.serve(sandbox) as api, under_fault(sandbox, planned) as observation:
             env = {**self._environment, **addresses, **api}
-            with Command(self.argv, env=env, log=folder / OUTPUT, limit_s=self._limit_s(planned)) as command:
-                command.wait()
-        new_reports = find_reports(self.plan.junit) - old_reports
-        failed_tests, unread_reports = read_reports(path for path, _ in new_reports)
-        if not (failed_tests and self.plan.junit):  # named reports may be those of pytest or Go
-            failed_tests |= command.failed_tests
-        return replace(
-            observation.attempt(),
-            failed_tests=failed_tests,
-            folder=folder.name,
-            exit_code=command.exit_code,
-            timed_out=command.timed_out,
-            was_aborted=command.was_aborted,
-            unread_reports=unread_reports,
-            duration_s=round(command.duration_s, 3),
-            tail=list(command.tail),
-            traces=traces(observation.history, limit=MAX_TRACES),
-        )
+            command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s(planned))
+        attempt = evidence.add_to(observation.attempt(), command)
+        return replace(attempt, folder=folder.name, traces=traces(observation.history, limit=MAX_TRACES))
 
     def _limit_s(self, planned: PlannedFault | None) -> float:
         if self.plan.time_limit_s is not None:

@@ -75,6 +75,7 @@ class Examination:
         """The faults that hit."""
         baseline = results.baseline_of(trial).attempts
         self._usual = baseline[-1].activity if baseline and trial.faults else Activity()
+        self.missing_tests = attempt.missing_tests(baseline[-1]) if baseline else []
         self.incidents = list(self._compare(attempt.activity))
 
     def reached_by(self, fault: TriedFault) -> list[Incident]:
@@ -204,6 +205,8 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
 def _refutes(other: Examination, name: str, run: Examination) -> bool:
     """Return whether another attempt shows that the failure does not always happen under its faults."""
     if other.attempt.failures.keys() & {name, EXIT_CODE, TIME_LIMIT} or other.trial.spared != run.trial.spared:
+        return False
+    if name in other.missing_tests:
         return False
     # A fault that hits only once may fail another test each time.
     wrong = set(other.attempt.wrong_results) - other.trial.accepted

@@ -25,7 +25,6 @@ if not isinstance(outcome, Acknowledged):
     if report.exists():
         sys.exit(7)
     report.write_text('<testcase classname="Desk" name="keepsOrders"><failure message="lost"/></testcase>')
-    print("FAILED test_desk.py::test_order - lost")
 """
 """It does not repeat a refused send. It reports that with failed tests first, and then only with its exit code."""
 
@@ -48,5 +47,5 @@ def test_a_service_that_loses_an_order_fails(
     assert (code, result["reason"]) == (1, "your tests fail under 1 of 1 fault")
     baseline, busy = result["trials"]
     assert baseline["status"] == "PASSED"
-    assert busy["new_failures"] == ["Desk.keepsOrders", "test_desk.py::test_order", "(exit-code)"]
+    assert busy["new_failures"] == ["Desk.keepsOrders", "(exit-code)"]
     assert [attempt["hits"] for attempt in busy["attempts"]] == [1, 1]

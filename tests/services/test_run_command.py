@@ -12,12 +12,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from trial_records import attempt
 
 from rmqkit.cli import main
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.resources import start_time
-from rmqkit.services.command import Command, uncached_environment
+from rmqkit.services.evidence.collector import Evidence, runner_environment
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -70,7 +71,7 @@ def test_a_correct_service_passes_a_kill_between_its_sends(capsys: pytest.Captur
 
 
 def test_a_failure_can_be_accepted() -> None:
-    out = run("--accept", f"{BILLING}; echo '--- FAIL: TestOld (0.1s)'; exit 1", expect=0)
+    out = run("--accept", f"{BILLING}; echo '--- FAIL: TestOld (0.1s)'", expect=0)
     assert "except for 1 accepted failure" in out
     assert Path("rmqkit-accepted.txt").read_text().endswith("\nnone TestOld\n")
     assert not Path("rmqkit-runs").exists()
@@ -119,9 +120,9 @@ def test_go_tests_are_not_cached_and_their_failures_are_named() -> None:
     Path("shop_test.go").write_text(f'package shop\nimport ("os/exec"; "testing")\n{test}\n')
     for number, expected in enumerate([{}, {"TestBill": "shop_test.go:3: twice"}]):
         log = Path(f"{number}.log")
-        with Command(["go", "test", "."], env=uncached_environment(), log=log, limit_s=300) as command:
-            command.wait()
-        assert (command.exit_code, command.failed_tests) == (number, expected)
+        evidence = Evidence(["go", "test", "."], junit=(), folder=Path())
+        made = evidence.add_to(attempt([]), evidence.run(env=runner_environment(), log=log, limit_s=300))
+        assert (made.exit_code, made.tests_run, made.failed_tests) == (number, 1, expected)
         Path("fault").touch()
 
 

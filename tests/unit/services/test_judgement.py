@@ -65,7 +65,7 @@ def outcomes(results: TrialResults) -> list[str]:
         ([VIOLATION], {}, "FAILED", "FAILED"),
         ([BAD], {"accepted": {"T.a"}}, "PASSED", "accepted"),
         ([replace(BAD, timed_out=True)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED"),
-        ([replace(BAD, exit_code=137)] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED"),
+        ([replace(BAD, exit_code=1, problems=["a crash"])] * 2, {"accepted": {"T.a"}}, "FAILED", "FAILED"),
         ([replace(BAD, exit_code=1, was_aborted=True)], {"accepted": {"T.a"}}, "INCONCLUSIVE", "accepted"),
         ([BAD], {"error": "a broker exited"}, "INCONCLUSIVE", "not tested"),
         ([replace(BAD, clients=REJECTED)], {}, "INCONCLUSIVE", "not tested"),

@@ -31,7 +31,7 @@ CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
 BAD = Attempt(folder="busy", clients=CLEAN, hits={"busy": 3}, exit_code=1, failed_tests={"T.a": "twice"})
 
 
-@pytest.mark.parametrize("line", ["busy", "bussy T.a", "none (exit-code)"])
+@pytest.mark.parametrize("line", ["busy", "bussy T.a", "none (exit-code)", "busy (time-limit)"])
 def test_an_invalid_accepted_failure_is_refused(tmp_path: Path, line: str) -> None:
     path = tmp_path / "accepted"
     path.write_text("# why\n\nbusy:times=5\tT.a  b #1\n")

@@ -1,4 +1,4 @@
-"""The user's command as a real process: its signals, its end, and the names of its failed tests."""
+"""The user's command as a real process: its output, its signals and its end."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from rmqkit.resources import start_time
-from rmqkit.services.command import GRACE_S, TAIL_LINES, Command, find_reports, read_reports, uncached_environment
+from rmqkit.services.command import GRACE_S, TAIL_LINES, Command
 from rmqkit.signals import Terminated
+from rmqkit.waiting import Pending, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +22,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def start(*argv: str, limit_s: float = 60) -> Command:
-    return Command(argv, env=os.environ, log=Path("log"), limit_s=limit_s)
+    return Command(argv, env=os.environ, log=Path("log"), limit_s=limit_s, on_line=lambda _: None)
 
 
 def finish(script: str, *, limit_s: float = 60) -> Command:
@@ -39,6 +40,14 @@ def test_the_exit_code_and_the_end_of_the_output_are_kept(end: str, code: int) -
 
 def test_a_hanging_command_is_stopped() -> None:
     assert finish("sleep 600", limit_s=0.2).timed_out
+
+
+def test_the_end_of_background_jobs_does_not_count_against_the_time_limit() -> None:
+    job = "(while kill -0 $$; do sleep 0.01; done; touch ended; sleep 0.5) &"
+    with start("sh", "-c", f"trap '' TERM; {job}", limit_s=0) as command:
+        wait_until(lambda: Path("ended").exists() or Pending("it runs"), label="the command ends", timeout_s=30)
+        command.wait()
+    assert (command.exit_code, command.timed_out) == (0, False)
 
 
 def test_background_jobs_and_daemons_end_with_the_command() -> None:
@@ -65,58 +74,3 @@ def test_a_second_ctrl_c_ends_a_command_that_ignores_the_first() -> None:
         raise KeyboardInterrupt
     assert command.exit_code == 137
     assert command.duration_s < GRACE_S
-
-
-def test_failures_of_pytest_are_named() -> None:
-    Path("test_a.py").write_text(
-        "import pytest\n@pytest.mark.parametrize('x', ['a - b', ''])\ndef test_x(x): assert not x, 'twice'"
-    )
-    with start(sys.executable, "-m", "pytest", "-q", "--color=yes") as command:
-        command.wait()
-    assert command.failed_tests == {"test_a.py::test_x[a - b]": "AssertionError: twice"}
-
-
-def test_the_go_flags_of_the_user_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("GOFLAGS", "-mod=vendor")
-    assert uncached_environment()["GOFLAGS"] == "-count=1 -mod=vendor"
-
-
-def test_only_changed_reports_are_new(tmp_path: Path) -> None:
-    names = ["a/target/surefire-reports/TEST-a.xml", "build/test-results/test/TEST-b.xml", "x.xml", "TEST-stale.xml"]
-    for path in map(Path, names):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch()
-        os.utime(path, (1, 1))
-    old = find_reports(())
-    for name in names[:3]:
-        Path(name).touch()
-    assert {Path(path) for path, _ in find_reports(()) - old} == set(map(Path, names[:2]))
-    assert [path for path, _ in find_reports([f"{tmp_path}/**/x.*"])] == [f"{tmp_path}/x.xml"]
-
-
-def test_reports_name_failures_errors_and_hidden_reruns() -> None:
-    tags = ("failure", "error", "flakyFailure", "skipped", "system-out")
-    cases = "".join(f'<testcase classname="shop.T" name="{tag}"><{tag}>a\n b</{tag}></testcase>' for tag in tags)
-    Path("good.xml").write_text(f"<testsuites><testsuite>{cases}</testsuite></testsuites>")
-    Path("cut.xml").write_text("<testsuite>")
-    failed, (problem,) = read_reports(["good.xml", "cut.xml"])
-    assert failed == {"T.failure": "a b", "T.error": "a b", "T.flakyFailure": "a b"}
-    assert problem.startswith("cut.xml cannot be read")
-
-
-def test_classes_with_the_same_name_keep_their_packages() -> None:
-    cases = '<testcase classname="a.T" name="x"><failure/></testcase><testcase classname="b.T" name="x"/>'
-    Path("two.xml").write_text(f"<testsuite>{cases}</testsuite>")
-    assert list(read_reports(["two.xml"])[0]) == ["a.T.x"]
-
-
-def test_a_failed_subtest_of_go_is_one_failure() -> None:
-    command = finish("echo '--- FAIL: TestA (0.1s)'; echo '    --- FAIL: TestA/b (0.1s)'")
-    assert list(command.failed_tests) == ["TestA/b"]
-
-
-@pytest.mark.parametrize("option", ["-x", "-q"])
-def test_a_suite_that_stops_early_is_noticed(option: str) -> None:
-    Path("test_two.py").write_text("def test_a(): assert 0\ndef test_b(): assert 0\n")
-    command = finish(f"PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 '{sys.executable}' -m pytest {option} test_two.py")
-    assert (len(command.failed_tests), command.was_aborted) == ((1, True) if option == "-x" else (2, False))

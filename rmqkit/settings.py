@@ -33,6 +33,7 @@ class Settings:
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
     ``namesrv_port``, ``grpc_port``: the ports of a sandbox for its clients; None for free ones.
     ``auto_create``: whether a sandbox creates topics on first use.
+    ``shortcuts``: whether a sandbox shortens RocketMQ's long waits (docs/shortcuts.md).
     ``timeout_s``: the limit of each wait for readiness or recovery.
     ``timing``: the timing profile of new clusters (``rmqkit.timing``); None for the command's own default.
     ``mode``: the replication mode of new clusters (docs/replication-modes.md).
@@ -54,6 +55,7 @@ class Settings:
     namesrv_port: int | None = None
     grpc_port: int | None = None
     auto_create: bool = True
+    shortcuts: bool = True
     timeout_s: float = 90.0
     timing: str | None = None
     mode: str = DEFAULT_MODE

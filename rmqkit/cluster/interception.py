@@ -44,6 +44,7 @@ def intercept(
     namesrv_port: int | None = None,
     grpc_port: int | None = None,
     auto_create: bool = False,
+    shortcuts: bool = True,
 ) -> Iterator[Interceptor]:
     """Run an interceptor in front of a cluster during the block. Tests of a service use ``open_sandbox``.
 
@@ -84,6 +85,8 @@ def intercept(
                 history=history or History(),
                 access_control=cluster.security.credentials is not None,
                 tunnel=cluster.security.tunnel,
+                shortcuts=shortcuts,
+                broker_config=cluster.spec.config if cluster.spec else None,
                 ensure_topic=topics.ensure if creates_topics else None,
             )
         )

@@ -8,7 +8,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -56,6 +56,8 @@ class Interceptor(Closing):
         history: History,
         access_control: bool = False,
         tunnel: Tunnel | None = None,
+        shortcuts: bool = True,
+        broker_config: Mapping[str, str] | None = None,
         ensure_topic: Callable[[str], None] | None = None,
     ) -> None:
         self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
@@ -69,6 +71,8 @@ class Interceptor(Closing):
         self._shared = self._dispatcher.shared
         self._groups = self._dispatcher.groups
         self._shared.checks_signatures = access_control
+        self._shared.shortcuts = shortcuts
+        self._shared.broker_config = broker_config or {}
         self.ensure_topic = ensure_topic
         """Creates a topic unless it exists; None if topics are not created on first use."""
         if ensure_topic is not None:

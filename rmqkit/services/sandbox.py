@@ -205,13 +205,15 @@ def open_sandbox(
     namesrv_port: int | None = None,
     grpc_port: int | None = None,
     auto_create: bool = True,
+    shortcuts: bool = True,
 ) -> Iterator[Sandbox]:
     """Put a sandbox around a running cluster during the block.
 
     With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
     timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients, and so does a
     ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
-    its first use, but only on a test cluster of rmqkit.
+    its first use, but only on a test cluster of rmqkit. Without ``shortcuts``, retries, check-backs and failovers take
+    as long as on a direct connection, and no address is stable (docs/shortcuts.md).
 
     Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """
@@ -222,12 +224,13 @@ def open_sandbox(
     with intercept(
         cluster,
         history=history,
-        stable_address=stable_address,
+        stable_address=stable_address and shortcuts,
         advertise=advertise,
         grpc=grpc,
         namesrv_port=namesrv_port,
         grpc_port=grpc_port,
         auto_create=auto_create,
+        shortcuts=shortcuts,
     ) as interceptor:
         yield Sandbox(cluster, interceptor)
 
@@ -249,6 +252,7 @@ def open_configured_sandbox(cluster: Cluster, settings: Settings, *, advertise: 
         namesrv_port=settings.namesrv_port,
         grpc_port=settings.grpc_port,
         auto_create=settings.auto_create,
+        shortcuts=settings.shortcuts,
     )
 
 
@@ -302,6 +306,9 @@ class SandboxPlan(NamespaceFaultOptions):
         tuple[str, ...],
         Option("create this group beforehand; repeatable. FIFO keeps the order for gRPC", metavar="NAME[:FIFO]"),
     ] = ()
+    shortcuts: Annotated[
+        bool | None, Option("shorten retries, check-backs and other long waits of RocketMQ (default: yes)")
+    ] = None
     auto_create: Annotated[
         bool | None, Option("create each topic on its first use (default, except with --namespace)")
     ] = None
@@ -337,7 +344,17 @@ class SandboxPlan(NamespaceFaultOptions):
         if self.namespace:
             return self
         settings = self.settings()
-        names = ("version", "backend", "mode", "timing", "proxy", "auto_create", "namesrv_port", "grpc_port")
+        names = (
+            "version",
+            "backend",
+            "mode",
+            "timing",
+            "proxy",
+            "auto_create",
+            "shortcuts",
+            "namesrv_port",
+            "grpc_port",
+        )
         from_environment = {name: getattr(settings, name) for name in names if os.getenv(variable_of(name))}
         return replace(self, **from_environment)
 

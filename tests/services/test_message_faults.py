@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
 
-from rmqkit import open_sandbox, start_cluster
+from rmqkit import RmqAdmin, open_sandbox, start_cluster
 from rmqkit.checks import judge_clients, traffic_of
 from rmqkit.faults import Injection, MessageFault, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
@@ -531,19 +531,61 @@ def test_an_unknown_topic_is_noted(service: Service) -> None:
     assert service.findings() == {"unknown-topic"}
 
 
-# -- Connections
+# -- Waits
+
+
+@with_clients()
+def test_the_wait_outlasts_the_handlers_of_a_broadcast(service: Service) -> None:
+    service.consume("broadcast", work_ms=1000)
+    with service.fault("redeliver"):
+        service.send("order")
+        service.sandbox.wait_consumed(service.name, timeout_s=15)
+        assert steps_of(service.client, "order") == ["begin", "end"] * 2
 
 
 @pytest.mark.long
 @with_clients(JAVA)
-def test_a_consumer_that_skipped_a_heartbeat_does_not_wait_for_the_next_one(service: Service) -> None:
+def test_the_waits_see_a_consumer_that_assigns_its_own_queues(service: Service) -> None:
+    service.client.consume("assign", work_ms=2000)
+    service.sandbox.wait_consuming(service.name, timeout_s=PROMPT_S)
+    service.sandbox.send(service.name, b"order")
+    service.sandbox.wait_consumed()
+    assert service.client.bodies == ["order"]
+
+
+@with_clients(JAVA)
+def test_a_topic_that_was_created_anew_has_no_old_messages_to_wait_for(service: Service) -> None:
+    service.send(*ORDERS)
+    RmqAdmin(service.cluster).delete_topic(service.name)
+    service.sandbox.create_topic(service.name, queues=2)
     service.consume()
-    service.send("fail-2")  # outlasts the first periodic heartbeat
-    service.sandbox.wait_consumed(service.name)
-    assert service.client.do("skip-heartbeat") == ""
-    for body in ORDERS:
-        service.send(body)
-        service.client.wait_handled(body, timeout_s=3 + PROMPT_S)
+    service.send("later")
+    service.assert_handled("later")
+
+
+# -- Connections
+
+
+@with_clients(JAVA)
+def test_a_reply_is_recorded(service: Service) -> None:
+    service.consume()
+    assert service.client.produce("request", mode="request") == "reply"
+    service.assert_handled("request")
+    assert [(event.body, event.code) for event in service.events("reply")] == [("reply", 0)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["ZSTD", "LZ4"])
+@with_clients(JAVA)
+def test_a_retry_that_is_compressed_in_another_way_is_not_lost(service: Service, method: str) -> None:
+    body = "fail-" + "1".zfill(5000)
+    service.consume()
+    producer = service.start_process(f"-Drocketmq.message.compressType={method}")
+    with service.fault("refuse-send-back") as fault:
+        producer.produce_until_acknowledged(body)
+        service.assert_handled(body, body)
+    assert (fault.hits, service.findings()) == (1, set())
+    assert {event.body for event in service.events("send", "deliver")} == {body[:200]}
 
 
 @with_clients(JAVA)

@@ -73,6 +73,8 @@ class Call(NamedTuple):
     message_id: str
     retries: int
     at_s: float
+    properties: dict[str, str] | None = None
+    """Only Java reports them."""
 
 
 class Client(LineProcess, Closing):
@@ -104,19 +106,32 @@ class Client(LineProcess, Closing):
         """Return the result of a command. That of a failure begins with ``error:``."""
         return str(self.send({"verb": verb, "topic": self.name, "group": self.name, **fields}).result(60)["result"])
 
-    def produce(self, *bodies: str, mode: str = "sync", tag: str = "new") -> str:
-        """Send a message or a batch, and return the status. Other modes: one-way; not in C++: async, transaction."""
-        return self.do("send", bodies=bodies, mode=mode, tags=tag)
+    def produce(self, *bodies: str, mode: str = "sync", tag: str = "new", **fields: object) -> str:
+        """Send a message or a batch, and return the status. Other modes: one-way; not in C++: async, transaction.
+
+        Java also has the mode request, and the ``fields`` properties and instance.
+        """
+        return self.do("send", bodies=bodies, mode=mode, tags=tag, **fields)
 
     def consume(
-        self, mode: str = "push", *, tags: str = "*", instance: str = "", work_ms: int = 0, max_retries: int = 16
+        self,
+        mode: str = "push",
+        *,
+        tags: str = "*",
+        instance: str = "",
+        work_ms: int = 0,
+        max_retries: int = 16,
+        **fields: object,
     ) -> None:
-        """Start a consumer. Other modes: orderly, broadcast, from-first (not C++) and lite-pull (only Java).
+        """Start a consumer. Other modes: orderly, broadcast, from-first (not C++), lite-pull and assign (only Java).
 
         With first-of-batch (not C++), the handler ignores the rest of its list. The C++ client always has 16 retries.
+        Java also has the field ``delayLevel``.
         """
         instance = instance or secrets.token_hex(4)
-        result = self.do("consume", mode=mode, tags=tags, instance=instance, workMs=work_ms, maxRetries=max_retries)
+        result = self.do(
+            "consume", mode=mode, tags=tags, instance=instance, workMs=work_ms, maxRetries=max_retries, **fields
+        )
         assert not result, result
 
     @property

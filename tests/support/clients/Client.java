@@ -6,6 +6,7 @@ import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.*;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.client.producer.*;
+import org.apache.rocketmq.client.utils.MessageUtil;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
 import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
@@ -22,6 +23,8 @@ public class Client {
         public int id, workMs, maxRetries, threads, ms;
         public String verb, topic, group, mode, tags, instance;
         public List<String> bodies;
+        public Map<String, String> properties = new HashMap<>();
+        public int delayLevel;
     }
 
     public static void main(String[] arguments) {
@@ -43,13 +46,13 @@ public class Client {
         String topic = command.topic, group = command.group;
         switch (command.verb) {
             case "send" -> {
-                return send(producer(group), topic, command);
+                return send(producer(group, command.instance), topic, command);
             }
             case "view" -> {
                 return new String(producer.viewMessage(topic, lastResult.getOffsetMsgId()).getBody());
             }
             case "flood" -> {
-                return flood(producer(group), topic, command.threads, command.ms);
+                return flood(producer(group, null), topic, command.threads, command.ms);
             }
             case "consume" -> consume(topic, group, command);
             case "commit-too-far" -> commitTooFar(topic, group);
@@ -71,12 +74,16 @@ public class Client {
 
     static void report(String kind, MessageExt message) {
         emit(Map.of("kind", kind, "body", new String(message.getBody()),
-            "message_id", message.getMsgId(), "retries", message.getReconsumeTimes()));
+            "message_id", message.getMsgId(), "retries", message.getReconsumeTimes(),
+            "properties", new HashMap<>(message.getProperties())));
     }
 
-    static TransactionMQProducer producer(String group) throws Exception {
+    static TransactionMQProducer producer(String group, String instance) throws Exception {
         if (producer == null) {
             producer = new TransactionMQProducer(group);
+            if (instance != null) {
+                producer.setInstanceName(instance);
+            }
             producer.setTransactionListener(new TransactionListener() {
                 public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
                     boolean undecided = new String(message.getBody()).equals("undecided");
@@ -98,6 +105,7 @@ public class Client {
         List<Message> messages = command.bodies.stream()
             .map(body -> new Message(topic, command.tags, body.getBytes())).toList();
         Message message = messages.get(0);
+        message.getProperties().putAll(command.properties);
         switch (command.mode) {
             case "one-way" -> {
                 producer.sendOneway(message);
@@ -111,6 +119,9 @@ public class Client {
                     public void onException(Throwable error) { done.completeExceptionally(error); }
                 });
                 lastResult = done.get();
+            }
+            case "request" -> {
+                return new String(producer.request(message, 10_000).getBody());
             }
             case "transaction" -> lastResult = producer.sendMessageInTransaction(message, null);
             default -> lastResult = messages.size() > 1 ? producer.send(messages) : producer.send(message);
@@ -146,13 +157,20 @@ public class Client {
             LockSupport.parkNanos(end - System.nanoTime());
         }
         report("end", message);
+        if (MessageUtil.getReplyToClient(message) != null) {
+            try {
+                producer.send(MessageUtil.createReplyMessage(message, "reply".getBytes()));
+            } catch (Exception error) {
+                return false;
+            }
+        }
         String body = new String(message.getBody());
         return !body.startsWith("fail-") || message.getReconsumeTimes() >= Integer.parseInt(body.substring(5));
     }
 
     static void consume(String topic, String group, Command command) throws Exception {
         String mode = command.mode;
-        if (mode.equals("lite-pull")) {
+        if (mode.equals("lite-pull") || mode.equals("assign")) {
             poll(topic, group, command);
             return;
         }
@@ -172,9 +190,11 @@ public class Client {
                 handle(messages.get(0), command)
                     ? ConsumeOrderlyStatus.SUCCESS : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
         } else {
-            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) ->
-                handle(messages.get(0), command)
-                    ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER);
+            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+                context.setDelayLevelWhenNextConsume(command.delayLevel);
+                return handle(messages.get(0), command)
+                    ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER;
+            });
         }
         consumer.start();
         shutdowns.add(consumer::shutdown);
@@ -182,8 +202,13 @@ public class Client {
 
     static void poll(String topic, String group, Command command) throws Exception {
         DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group);
-        consumer.subscribe(topic, command.tags);
-        consumer.start();
+        if (command.mode.equals("assign")) {
+            consumer.start();
+            consumer.assign(consumer.fetchMessageQueues(topic));
+        } else {
+            consumer.subscribe(topic, command.tags);
+            consumer.start();
+        }
         shutdowns.add(consumer::shutdown);
         new Thread(() -> {
             while (consumer.isRunning()) {

@@ -220,9 +220,9 @@ class TransactionEnd(StrEnum):
     UNKNOWN = "unknown"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ClientEvent:
-    """Something that the interceptor saw a client do.
+    """Something that the interceptor saw a client do. Treat it as read-only: a frozen class is much slower to create.
 
     * ``connection`` numbers the connections to the interceptor, and ``address`` is where this one was made.
     * ``client`` is the client id, if the connection had a heartbeat. ``client_group`` is a producer or consumer group.

@@ -53,7 +53,13 @@ def with_own_ids(answer: Frame, endpoint: Endpoint) -> Frame:
     if not ids:
         return answer
     host = endpoint.packed.hex().upper()
-    return answer.with_ext(msgId=",".join(host + one[-16:] for one in ids.split(",")))
+    own_ids = ",".join([host + one[-16:] for one in ids.split(",")])
+    if len(own_ids) != len(ids):  # an IPv6 address
+        return answer.with_ext(msgId=own_ids)
+    # Encoding the header again would take a quarter of the time of a send.
+    old = answer.command
+    command = Command(old.code, old.opaque, old.flag, old.remark, {**old.ext, "msgId": own_ids}, old.body)
+    return Frame(command, answer.raw.replace(ids.encode(), own_ids.encode()))
 
 
 class ClusterQuery(Exchange):

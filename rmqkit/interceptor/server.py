@@ -40,6 +40,7 @@ _CONNECT_TIMEOUT_S: Final = 3.0
 _RECONNECT_S: Final = 0.1
 _QUIET_S: Final = 0.3
 """A message that was stored without the interceptor is delivered within this time."""
+_READ_BYTES: Final = 64 << 10
 _MAX_WARNINGS: Final = 10
 
 
@@ -252,7 +253,7 @@ class Interceptor(Closing):
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
 
-class _Socket(asyncio.Protocol):
+class _Socket(asyncio.BufferedProtocol):
     """One end of a connection. It is not read before :meth:`read_into`."""
 
     def __init__(self, on_connect: Callable[[_Socket], None] = lambda _socket: None) -> None:
@@ -262,6 +263,8 @@ class _Socket(asyncio.Protocol):
         self._early = b""
         self._is_full = False
         self._partner = self
+        self._buffer = memoryview(bytearray(_READ_BYTES))  # asyncio would allocate 256 KB for each read
+        self._collected: list[bytes] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -270,9 +273,15 @@ class _Socket(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self.closed.set_result(None)
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, _size_hint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        data = bytes(self._buffer[:size])
         if self._receive:
+            self._partner.collect_writes()
             self._receive(data)
+            self._partner.flush()
         else:
             self._early += data
             self.transport.pause_reading()
@@ -301,7 +310,20 @@ class _Socket(asyncio.Protocol):
             self._early = b""
             receive(early)
 
+    def collect_writes(self) -> None:
+        """Keep writes until :meth:`flush`, so that frames that came together take one system call."""
+        self._collected = []
+
+    def flush(self) -> None:
+        collected = self._collected
+        self._collected = None
+        if collected:
+            self.write(b"".join(collected))
+
     def write(self, data: bytes) -> None:
+        if self._collected is not None:
+            self._collected.append(data)
+            return
         if self.transport.get_write_buffer_size() > MAX_WAITING_BYTES:  # our own answers to a client that reads none
             self.reset()
         if not self.transport.is_closing():

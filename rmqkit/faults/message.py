@@ -532,7 +532,10 @@ class LostCommit(ProducerFault):
         return cls() if traffic.committed_transactions else None
 
     def can_hit(self, end: EndTransaction, /) -> bool:
-        return end.decision is TransactionEnd.COMMIT and end.half is not None and not end.answers_check
+        if end.decision is not TransactionEnd.COMMIT or end.half is None or end.answers_check:
+            return False
+        outlasts_tests = (end.half.immunity_s or 0) > 3
+        return self.times is not None or not outlasts_tests
 
     def hit(self, end: EndTransaction, /) -> None:
         end.lose()

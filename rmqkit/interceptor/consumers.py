@@ -231,7 +231,7 @@ class Pull(Delivery, _QueueExchange):
         if progress.rewind and progress.rewind.is_known:
             progress.rewind.hit.count()
             progress.rewind = None
-        goes_back = self._offset < progress.position
+        goes_back = self._offset < max(progress.position, progress.delivered_end)
         progress.position = self._offset
         progress.reached = max(progress.reached, self._offset)
         progress.pulls[self.connection] = self
@@ -240,7 +240,7 @@ class Pull(Delivery, _QueueExchange):
             self.note_commit()
         if goes_back:  # after a seek, or in a topic that was created anew
             progress.committed = min(progress.committed, self._offset)
-            progress.delivered_end = min(progress.delivered_end, self._offset)
+            progress.delivered_end = progress.committed
         if flags & _HAS_SUBSCRIPTION and self.client_group != READER_GROUP and not self.is_internal:
             self.group.note_own_queue(self.connection, self.queue)
         if self.group.is_broadcast and not progress.is_asked:

@@ -9,6 +9,7 @@ import secrets
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -83,16 +84,21 @@ def new_topic(sandbox: Sandbox, message_type: str = "NORMAL") -> str:
 
 
 @contextmanager
-def open_shop(sandbox: Sandbox, folder: Path, topic: str = "", *, consumer: str = "push") -> Iterator[Shop]:
+def open_shop(
+    sandbox: Sandbox, folder: Path, topic: str = "", *, consumer: str = "push", direct: str = ""
+) -> Iterator[Shop]:
     topic, output = topic or new_topic(sandbox), folder / secrets.token_hex(4)
     members = len(sandbox.members(topic)) + 1
     env = os.environ | sandbox.environment() | {"HOME": str(folder)}  # the client writes its log there
+    if direct:
+        env["ROCKETMQ_ENDPOINTS"] = direct
     with (
         output.open("ab") as file,
         subprocess.Popen([*PROGRAM, topic, consumer], 0, stdin=subprocess.PIPE, stdout=file, env=env) as process,
     ):
         try:
-            sandbox.wait_consuming(topic, members=members, timeout_s=60)
+            if not direct:
+                sandbox.wait_consuming(topic, members=members, timeout_s=60)
             yield Shop(sandbox, topic, process, output)
         finally:
             process.kill()
@@ -210,6 +216,33 @@ def test_no_fault_changes_the_order_of_a_fifo_group(sandbox: Sandbox, tmp_path: 
         with sandbox.inject("reorder"), sandbox.inject("batch"), sandbox.inject("reorder-sends"):
             shop.send(*bodies)
         assert shop.handled() == bodies
+
+
+@pytest.mark.long
+def test_retries_are_those_of_a_direct_connection_but_sooner(sandbox: Sandbox, tmp_path: Path) -> None:
+    def seconds_of_retries(shop: Shop) -> float:
+        shop.send("poison")
+        began = time.monotonic()
+        wait_until(
+            lambda: shop.printed("handled") == ["poison"] * 3 or Pending(shop.output.read_text()),
+            label="both retries",
+            timeout_s=120,
+        )
+        return time.monotonic() - began
+
+    cluster = sandbox.cluster
+    with open_shop(sandbox, tmp_path) as shop:
+        shortened_s = seconds_of_retries(shop)
+    with rmqkit.open_sandbox(cluster, grpc=True, shortcuts=False) as plain, open_shop(plain, tmp_path) as shop:
+        switched_off_s = seconds_of_retries(shop)
+        assert shop.handled() == ["poison"] * 3
+    with (
+        interception._proxy(cluster, cluster.namesrv_addr, "127.0.0.1", None) as endpoint,
+        open_shop(sandbox, tmp_path, direct=endpoint) as shop,
+    ):
+        direct_s = seconds_of_retries(shop)
+    print(shortened_s, switched_off_s, direct_s)
+    assert shortened_s + 2 < min(switched_off_s, direct_s)
 
 
 def test_a_lost_commit_is_checked_back(sandbox: Sandbox, tmp_path: Path) -> None:

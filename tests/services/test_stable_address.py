@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from official_clients import LANGUAGES, Client, command_of
+from official_clients import JAVA, LANGUAGES, Client, command_of
 
 from rmqkit import judge_clients, open_sandbox, start_cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
@@ -49,3 +49,25 @@ def test_all_clients_follow_the_stable_address_to_a_new_master(mode: str, versio
             assert took_s < 10
         verdict = judge_clients(sandbox.history)
         assert verdict.status == "PASSED", verdict
+
+
+@pytest.mark.long
+def test_a_direct_client_gets_the_same_messages() -> None:
+    command_of(JAVA, "4.9.8")
+    with start_cluster(version="4.9.8", backend="process", mode="dledger") as cluster, ExitStack() as stack:
+        sandbox = stack.enter_context(open_sandbox(cluster, stable_address=True))
+        clients = []
+        for name, address in {"stable": sandbox.namesrv_addr, "direct": cluster.namesrv_addr}.items():
+            create_topic(cluster, name, queues=2)
+            client = stack.enter_context(Client(JAVA, address, name, version="4.9.8"))
+            client.consume("from-first")
+            client.produce_until_acknowledged("before")
+            client.wait_handled("before", timeout_s=90)
+            clients.append(client)
+        with kill_leader(cluster, wait=False):
+            for client in clients:
+                for body in ORDERS:
+                    client.produce_until_acknowledged(body)
+                client.wait_handled(*ORDERS, timeout_s=90)
+        stable, direct = clients
+        assert set(stable.bodies) == set(direct.bodies) == {"before", *ORDERS}

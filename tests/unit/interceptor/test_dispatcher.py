@@ -7,6 +7,7 @@ import zlib
 from contextlib import suppress
 from pathlib import Path
 
+import cramjam
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -311,16 +312,17 @@ def test_a_rebalance_hits_only_when_a_member_reads_again(after_s, offset, hits) 
     assert trigger.hits == hits
 
 
-def test_a_retry_that_the_client_compressed_is_the_same_message() -> None:
+@pytest.mark.parametrize(("codec", "flags"), [(zlib, 0x1), (cramjam.lz4, 0x101), (cramjam.zstd, 0x201)])
+def test_a_retry_that_the_client_compressed_is_the_same_message(codec, flags) -> None:
     wire = Wire(RefuseSendBack())
     client = consuming(wire)
     client.send_back()
     client.ask(
         RequestCode.SEND_MESSAGE_V2,
-        zlib.compress(b"order-0"),
+        bytes(codec.compress(b"order-0")),
         b="%RETRY%billing",
         e=0,
-        f=1,
+        f=flags,
         i="UNIQ_KEY\x01id-order-0\x02",
     )
     client.serve()

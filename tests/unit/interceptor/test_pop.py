@@ -61,6 +61,26 @@ def test_a_later_copy_follows_the_acknowledgement() -> None:
     assert (proxy.got[-1].body, wire.hits()) == (original, ["redeliver"])
 
 
+def test_a_fifo_queue_goes_on_when_its_copy_is_dropped() -> None:
+    wire = Wire(Redeliver())
+    proxy = receive(wire, count=0)
+    proxy.ask(RequestCode.POP_MESSAGE, **GROUP, queueId=0, invisibleTime=10_000, order="true")
+    record = encode_record(b"order", "", topic="orders", queue_id=0, physical_offset=0, host=bytes(8))
+    proxy.serve(body=record, popTime=0, msgOffsetInfo="0 0 0")
+    assert not proxy.ask(RequestCode.ACK_MESSAGE, **GROUP, queueId=0, offset=0)
+    wire.dispatcher.undo(*wire.dispatcher.shared.triggers)
+    assert proxy.at_server[-1].code == RequestCode.ACK_MESSAGE
+    assert proxy.ask(RequestCode.POP_MESSAGE, **GROUP, queueId=0, invisibleTime=10_000, order="true")
+
+
+@pytest.mark.parametrize(("policy", "is_kept"), [({"type": "CUSTOMIZED"}, False), ({"type": "EXPONENTIAL"}, True)])
+def test_only_the_default_retry_policy_is_shortened(policy, is_kept: bool) -> None:
+    proxy = Client(Wire())
+    proxy.ask(RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, group="billing")
+    proxy.serve(body=json.dumps({"retryMaxTimes": 2, "groupRetryPolicy": policy}).encode())
+    assert (json.loads(proxy.got[-1].body)["groupRetryPolicy"] == policy) == is_kept
+
+
 def test_a_popped_message_leads_to_the_interceptor() -> None:
     proxy = receive(Wire())
     assert proxy.connection.endpoint.packed in proxy.got[-1].body

@@ -5,6 +5,7 @@ from __future__ import annotations
 import zlib
 from dataclasses import replace
 
+import cramjam
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -138,8 +139,16 @@ def test_a_zlib_body_is_decompressed(compression_bits: int) -> None:
     assert packed.body == b"a" * 9000
 
 
+@pytest.mark.parametrize(("bits", "codec"), [(1, cramjam.lz4), (2, cramjam.zstd)])
+def test_lz4_and_zstd_bodies_are_read_up_to_the_largest_size(bits: int, codec) -> None:
+    message = replace(MESSAGE, sys_flag=1 | bits << 8)
+    assert replace(message, stored_body=bytes(codec.compress(b"order"))).body == b"order"
+    with pytest.raises(WireError, match="cannot be decompressed"):
+        _ = replace(message, stored_body=bytes(codec.compress(bytes(17 << 20)))).body
+
+
 @pytest.mark.parametrize(("bits", "name"), [(1, "LZ4"), (2, "ZSTD"), (7, "an unknown method")])
-def test_an_unsupported_compression_only_affects_its_message(bits: int, name: str) -> None:
+def test_an_unreadable_body_only_affects_its_message(bits: int, name: str) -> None:
     message = replace(MESSAGE, sys_flag=1 | bits << 8)
     assert message.unique_key == "ID"
     with pytest.raises(WireError, match=name):

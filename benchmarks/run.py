@@ -1,50 +1,53 @@
-"""The cost of a further fault in ``rmqkit run``, without the command, compared with the start of a single broker."""
+"""The time of ``rmqkit run --faults all`` on the Spring Boot example, compared with one run without faults."""
 
 from __future__ import annotations
 
-import json
-import re
+import os
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from itertools import pairwise
 from pathlib import Path
-from statistics import mean
 
 from _pairs import options, ratio, row
 
-from rmqkit import start_cluster
+from rmqkit.settings import SERVICE_VERSION
 
-PROGRAM = Path(__file__).resolve().parent.parent / "tests" / "services" / "billing_program.py"
+EXAMPLE = Path(__file__).resolve().parent.parent / "examples" / "spring-boot"
+TWO_MISTAKES = "no-retry,not-idempotent"
 
 
-def overhead_s(version: str) -> float:
-    """Return the mean time from the beginning of one fault to that of the next, without the command's own time."""
-    argv = [sys.executable, "-m", "rmqkit", "run", "--version", version, "--json"]
-    argv += ["--faults", "duplicate-send,busy,flush-timeout", "--", sys.executable, str(PROGRAM), "--idempotent"]
-    with tempfile.TemporaryDirectory() as folder:
-        done = subprocess.run(argv, cwd=folder, capture_output=True, text=True, check=True)
-    began = map(float, re.findall(r"([0-9.]+) s\] running .* under", done.stderr))
-    own = [trial["attempts"][0]["duration_s"] for trial in json.loads(done.stdout)["trials"][1:-1]]
-    return mean(end - start - own_s for (start, end), own_s in zip(pairwise(began), own, strict=True))
+def run_s(project: Path, *arguments: str, mistakes: str = "") -> float:
+    """Return the seconds that ``rmqkit run`` takes, with the start of its clusters. Exits if its verdict is wrong."""
+    argv = [sys.executable, "-m", "rmqkit", "run", *arguments, "--", "mvn", "-q", "test"]
+    env = {**os.environ, "MISTAKE": mistakes}
+    began = time.perf_counter()
+    done = subprocess.run(argv, cwd=project, env=env, capture_output=True, text=True, check=False)
+    if done.returncode != (1 if mistakes else 0):
+        sys.exit(f"rmqkit run exited with code {done.returncode}:\n{done.stderr}{done.stdout}")
+    return time.perf_counter() - began
 
 
 def main() -> None:
-    """Alternate the two. RMQKIT_BACKEND chooses the backend."""
-    chosen = options(__doc__, rounds=5)
-    faults, starts, lives = [], [], []
-    for _ in range(chosen.rounds):
-        faults.append(overhead_s(chosen.version))
-        began = time.perf_counter()
-        with start_cluster(version=chosen.version, mode="single"):
-            starts.append(time.perf_counter() - began)
-        lives.append(time.perf_counter() - began)
-    row("a further fault, without the command", faults)
-    row("start of a single broker", starts)
-    row("start and removal", lives)
-    ratio("fault / start", faults, starts)
-    ratio("fault / start and removal", faults, lives)
+    """Alternate the three. RMQKIT_BACKEND chooses the backend."""
+    chosen = options(__doc__, rounds=3, version=SERVICE_VERSION)
+    version = f"--version={chosen.version}"
+    single = []
+    correct = []
+    wrong = []
+    with tempfile.TemporaryDirectory() as folder:
+        project = shutil.copytree(EXAMPLE, Path(folder, EXAMPLE.name))
+        run_s(project, version)  # downloads and compiles
+        for _ in range(chosen.rounds):
+            single.append(run_s(project, version))
+            correct.append(run_s(project, version, "--faults=all"))
+            wrong.append(run_s(project, version, "--faults=all", mistakes=TWO_MISTAKES))
+    row("one run", single)
+    row("all faults, correct service", correct)
+    row("all faults, two mistakes", wrong)
+    ratio("correct / one run (aim: 6)", correct, single)
+    ratio("two mistakes / one run (aim: 10)", wrong, single)
 
 
 if __name__ == "__main__":

@@ -6,10 +6,11 @@ import logging
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 from rmqkit.errors import printable
 from rmqkit.logs import log_level, redirect_logs
+from rmqkit.waiting import Deadline
 
 
 def showing_progress() -> AbstractContextManager[None]:
@@ -48,6 +49,42 @@ def showing_outline(name: str) -> Iterator[None]:
 
     with status if sys.stderr.isatty() else nullcontext(), redirect_logs(show):
         yield
+
+
+@contextmanager
+def showing_time_left() -> Iterator[None]:
+    """Print progress. Once a record has an estimate in ``left_s``, a terminal counts it down on its last line."""
+    if not sys.stderr.isatty():
+        yield
+        return
+    from rich.console import Console  # noqa: PLC0415 - costs 80 ms
+    from rich.live import Live  # noqa: PLC0415
+
+    started = time.monotonic()
+    end = Deadline(started)
+
+    def render() -> str:
+        if end.passed:
+            return "this run takes longer than the earlier ones"
+        minutes, seconds = divmod(round(end.left_s), 60)
+        return f"about {minutes}:{seconds:02} left"
+
+    def show(record: logging.LogRecord) -> None:
+        nonlocal end
+        _print(record, started)
+        left_s = getattr(record, "left_s", None)
+        if left_s is not None:
+            end = Deadline.after(left_s)
+            live.start(refresh=True)
+
+    console = Console(stderr=True, soft_wrap=True, highlight=False)
+    live = Live(console=console, get_renderable=render, refresh_per_second=1, transient=True, redirect_stdout=False)
+    try:
+        with redirect_logs(show):
+            yield
+    finally:
+        with suppress(OSError):  # the terminal was closed
+            live.stop()
 
 
 def _print(record: logging.LogRecord, started: float) -> None:

@@ -13,14 +13,14 @@ from rmqkit.api import serve_api
 from rmqkit.artifacts.collect import artifact_folder
 from rmqkit.cli.options import AsJson
 from rmqkit.cli.options_file import read_options_file, with_file_options
-from rmqkit.cli.progress import showing_details
+from rmqkit.cli.progress import showing_details, showing_time_left
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_trials
 from rmqkit.report import prepare_report
 from rmqkit.report.trials import save_results
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan
-from rmqkit.services.sandbox import Sandbox, SandboxPlan, start_sandbox
+from rmqkit.services.sandbox import Sandbox, SandboxPlan
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 
 
@@ -62,12 +62,12 @@ def run(
             plan=plan,
             from_file=from_file,
             folder=files.folder,
-            start_sandbox=start_sandbox,
             serve=_serve,
         )
         results = runner.results
         try:
-            runner.run()
+            with showing_time_left():
+                runner.run()
         finally:
             if results.build:  # a cluster has started
                 with signals_deferred():

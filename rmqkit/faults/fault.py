@@ -101,6 +101,12 @@ class Fault(abc.ABC):
     """The real situation, and what a correct service does."""
     needs: ClassVar[str] = "a send, and a test that lasts until the fault is noticed"
     """What a service's clients must do so that the fault can hit them."""
+    round: ClassVar[str] = ""
+    """With ``all``, the faults of a round share one run of a service's tests. None may hide the effect of another."""
+    covered_by: ClassVar[str] = ""
+    """A stronger fault of the same round. If ``all`` tries that one, it leaves this one out."""
+    needs_disposable: ClassVar[bool] = False
+    """Whether nothing undoes what a service does under this fault. Then ``all`` chooses it only on a test cluster."""
     spec_overrides: ClassVar[Mapping[str, Any]] = {}
     """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 

@@ -260,7 +260,9 @@ class Injection:
             details |= {"target": self.target, "version": self.fault.installed_version}
         self.events.append(self.history.add_fault_event(self.fault.kind, step, *brokers, **details))
 
-    def apply(self, cluster: Cluster, interceptor: Interceptor | None) -> None:
+    def apply(
+        self, cluster: Cluster, interceptor: Interceptor | None, spares: Callable[[str, str], bool] | None
+    ) -> None:
         """Apply the fault. Called by :func:`inject`."""
         self.started_ns = time.monotonic_ns()
         if not self.fault.applies_quickly:
@@ -270,7 +272,7 @@ class Injection:
         # Signals wait until the revert function is known.
         with signals_deferred():
             if isinstance(self.fault, MessageFault) and interceptor is not None:
-                self._revert = self.fault.apply_in(interceptor)
+                self._revert = self.fault.apply_in(interceptor, spares)
             else:
                 self._revert = self.fault.apply(cluster, self.targets)
             self._applied_ns = time.monotonic_ns()
@@ -322,6 +324,7 @@ def inject(
     fault: Fault,
     *,
     interceptor: Interceptor | None = None,
+    spares: Callable[[str, str], bool] | None = None,
     history: History | None = None,
     allow_quorum_loss: bool = False,
     timeout_s: float | None = None,
@@ -331,7 +334,8 @@ def inject(
 ) -> Iterator[Injection]:
     """Inject a fault into a healthy cluster, revert it at the end of the block, and wait for the recovery.
 
-    A message fault hits the clients of ``interceptor``, which ``Sandbox.inject`` passes.
+    A message fault hits the clients of ``interceptor``, which ``Sandbox.inject`` passes. ``spares`` gets a client's
+    group and a topic, and returns True if the fault must leave them alone.
 
     Every step is recorded in ``history``. ``watch`` also records each change of leader, which sends up to 50 requests
     per second to each process. With ``failover`` the block starts when a new leader has acknowledged a message; until
@@ -360,7 +364,7 @@ def inject(
         for watcher in watchers:
             stack.enter_context(watcher)
         with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
-            injection.apply(cluster, interceptor)
+            injection.apply(cluster, interceptor, spares)
             if failover:
                 # A host may have no leader at all. Other faults of followers can cause an election.
                 hit = [leader.group for leader in leaders if leader in targets]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import abc
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, Self
 
@@ -112,9 +112,11 @@ class MessageFault(Fault):
         hint = "inject it into a sandbox: the fixture rmq_sandbox, or open_sandbox(cluster)"
         raise NotSupportedError(f"cannot {self}: there is no interceptor", hint=hint)
 
-    def apply_in(self, interceptor: Interceptor) -> Revert:
-        """Apply the fault to the clients of an interceptor."""
+    def apply_in(self, interceptor: Interceptor, spares: Callable[[str, str], bool] | None = None) -> Revert:
+        """Apply the fault to the clients of an interceptor, except for the groups and topics that it ``spares``."""
         trigger = self.trigger()
+        if spares is not None:
+            trigger.spares = spares
         interceptor.add_trigger(trigger)
         return CountedRevert(
             hits=lambda: trigger.hits,
@@ -608,6 +610,7 @@ class NoOffset(ConsumerFault):
     round: ClassVar[str] = "order"
     category: ClassVar[Category] = Category.BACKLOG
     subject: ClassVar[type[Exchange]] = OffsetQuery
+    needs_disposable: ClassVar[bool] = True
     needs: ClassVar[str] = "a message that is sent before its consumer starts"
     advice: ClassVar[str] = (
         "A new or renamed group has no stored offset. By default, it then skips the backlog, unless the topic is as "

@@ -13,7 +13,7 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
-from rmqkit.faults.fault import Fault, Features, PeerFault, Revert, UnderTest, apply_to_all, ensure_reverted
+from rmqkit.faults.fault import Fault, Features, PeerFault, Revert, apply_to_all, ensure_reverted
 from rmqkit.replication.mode import TRANSFER_TIMEOUT_S
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.waiting import Pending, wait_until
@@ -48,7 +48,6 @@ class Kill(ProcessFault):
     """Kill peers with SIGKILL. The revert starts them again, with their stores."""
 
     kind: ClassVar[str] = "kill"
-    in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.CLUSTER, UnderTest.SERVICE)
     requires: ClassVar[Features] = (features.KILL,)
 
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:

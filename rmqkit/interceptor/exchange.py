@@ -84,6 +84,8 @@ class Shared:
         """Creates a topic in the background, and then calls a function; None if no topics are created."""
         self.clusters: dict[str, str] = {}
         """The name of each broker group's cluster."""
+        self.repeats_sends: Callable[[str, str], bool] | None = None
+        """Whether the interceptor repeats the failed sends of a producer group to a topic."""
         self.checks_signatures = True
         """Whether the brokers have access control. A service may sign its requests anyway."""
         self.shortcuts = True

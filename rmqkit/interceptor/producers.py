@@ -50,6 +50,8 @@ _OWN_RETRY_S: Final = (0.25, 0.045)
 _RETRIES_WHEN_BUSY: Final = 472
 """MQVersion of 5.3.0, the first Java client that has SYSTEM_BUSY in its retryResponseCodes."""
 _UNORDERED_HOLD_S: Final = 0.1
+_REPEAT_S: Final = 2.7
+"""How long the interceptor may repeat a send. Clients time out after 3 s."""
 _SHORT_NAMES: Final = {
     "producerGroup": "a",
     "topic": "b",
@@ -149,6 +151,7 @@ class Send(Exchange):
         has_timer = any("TIMER_DEL" in name for name in fields.properties)  # such as TIMER_DELIVER_MS
         self._is_delayed = has_timer or fields.properties.get("DELAY", "0") != "0"
         self._transactions = transactions
+        self._repeat_until = self.shared.clock.time() + _REPEAT_S
         self.is_oneway = request.command.is_oneway
         self._success = NO_ANSWER if self.is_oneway else ResponseCode.SUCCESS
         self._receipt: Mapping[str, str] = {}
@@ -334,6 +337,20 @@ class Send(Exchange):
             self._hits = self._copy.hits
             self._copy.record()
             self._count_hits()
+
+    def forward(self, then: OnAnswer) -> None:
+        repeats = self.shared.repeats_sends
+        if repeats is None or not repeats(self.client_group, self.topic):
+            super().forward(then)
+            return
+
+        def repeat_if_failed(answer: Frame) -> None:
+            if answer.command.code == self._success or self.shared.clock.time() >= self._repeat_until:
+                then(answer)
+            else:
+                self.call_later(0.05, lambda: self.forward(then))
+
+        super().forward(repeat_if_failed)
 
     def _record(self, fields: SendFields, code: int, receipt: Mapping[str, str]) -> None:
         if self.is_internal:

@@ -208,6 +208,15 @@ class Interceptor(Closing):
             self._wait(under_fault, "copies", COMMIT_TIMEOUT_S + 1)
 
     @contextmanager
+    def repeating_sends(self, applies: Callable[[str, str], bool]) -> Iterator[None]:
+        """During the block, hide a short outage from the producer groups and topics for which ``applies`` is true."""
+        self._shared.repeats_sends = applies
+        try:
+            yield
+        finally:
+            self._shared.repeats_sends = None
+
+    @contextmanager
     def holding_send(self, nth: int = 1) -> Iterator[threading.Event]:
         """Keep the ``nth`` send from the broker until the block ends. The event is set when that send has arrived."""
         arrived = threading.Event()

@@ -39,6 +39,7 @@ class Trigger:
     subject: type[Subject]
     action: Callable[[Any], None]
     applies: Callable[[Any], bool] = lambda _exchange: True
+    spares: Callable[[str, str], bool] = lambda _group, _topic: False
     topic: str | None = None
     client_group: str | None = None
     nth: int = 1
@@ -61,6 +62,7 @@ class Trigger:
             isinstance(exchange, self.subject)
             and self.topic in (None, exchange.topic)
             and self.client_group in (None, exchange.client_group)
+            and not self.spares(exchange.client_group, exchange.topic)
             and self.applies(exchange)
         )
 

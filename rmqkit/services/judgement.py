@@ -262,9 +262,15 @@ def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterato
         left_out[reason].append(name)
     for reason, names in left_out.items():
         yield f"left out: {', '.join(names)} ({reason})"
+    yield from _outage_note(_tried_faults(results))
     if results.build:
         yield f"build: {results.build}"
         yield f"master address: {results.addressing}"
+
+
+def _outage_note(tried: Sequence[TriedFault]) -> Iterator[str]:
+    if any(fault.is_optional for fault in tried) and not any(fault.category is Category.OUTAGE for fault in tried):
+        yield "not tried: a broker that dies; to try it, choose the faults all,kill"
 
 
 def _always_fails_alike(results: TrialResults) -> bool:

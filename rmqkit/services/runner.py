@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 import shlex
 import shutil
+import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from pathlib import Path
+from statistics import median
 from typing import Annotated, Final
 
 from rmqkit.artifacts.circumstances import read_circumstances
@@ -18,24 +22,30 @@ from rmqkit.artifacts.run_folder import HISTORY
 from rmqkit.artifacts.saving import create_folder
 from rmqkit.bugs.matching import match_bugs
 from rmqkit.checks import traces
+from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
-from rmqkit.faults import Fault
-from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
+from rmqkit.faults import MessageFault
+from rmqkit.faults.registry import ALL_FAULTS, FaultChoice, UnderTest, parse_faults
 from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
 from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
+from rmqkit.services.planning import PlannedFault, rounds_of
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
-from rmqkit.services.sandbox import Sandbox, SandboxPlan
-from rmqkit.services.trials import PlannedFault, try_fault, try_without_fault, under_fault
+from rmqkit.services.sandbox import Sandbox, SandboxPlan, sandbox_around, sandbox_cluster
+from rmqkit.services.supply import ClusterSupply
+from rmqkit.services.trials import Engine, under_faults
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
+
+logger = logging.getLogger(__name__)
 
 OUTPUT: Final = "output.log"
 MAX_TRACES: Final = 200
 _SECRET_OPTION: Final = re.compile(rf"(?i)(?<![\w-])(--?[\w.-]*(?:{SECRET_NAME.pattern})[\w.-]*[= \0])(?!-)[^\0]+")
+_SHELL_WORD: Final = re.compile(r"""((?:"(?:\\.|[^"\\])*"|'[^']*'|\$\([^)]*\)|\\.|[^\s;&|<>()\\])+)""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +55,10 @@ class TrialPlan:
     faults: Annotated[
         str | None, Option("repeat the command under these faults: all, or a list such as redeliver,busy:times=5,kill")
     ] = None
+    test_group: Annotated[
+        tuple[str, ...],
+        Option("faults spare this group of the tests; repeatable (default: names with 'test')", metavar="GLOB"),
+    ] = ()
     namesrv_env: Annotated[
         tuple[str, ...], Option("also set this variable to the NameServer's address; repeatable", metavar="NAME")
     ] = ()
@@ -77,8 +91,27 @@ class TrialPlan:
 
 def shown_command(argv: Sequence[str]) -> str:
     """Return a command for results, without the values of options and settings whose names suggest a secret."""
-    words = _SECRET_OPTION.sub(rf"\1{HIDDEN}", "\0".join(argv)).split("\0")
-    return shlex.join(map(hide_secrets, words))
+    shown = _without_secrets(argv)
+    for index in range(2, len(argv)):
+        is_shell = any(re.fullmatch(r"(.*/)?(|a|ba|da|k|z)sh", word) for word in argv[:index])
+        if is_shell and re.fullmatch(r"-[a-z]*c", argv[index - 1]):
+            shown[index] = _script_without_secrets(argv[index])
+    return shlex.join(shown)
+
+
+def _without_secrets(words: Sequence[str]) -> list[str]:
+    """A secret lasts until the end of its word."""
+    return [hide_secrets(word) for word in _SECRET_OPTION.sub(rf"\1{HIDDEN}", "\0".join(words)).split("\0")]
+
+
+def _script_without_secrets(script: str) -> str:
+    parts = _SHELL_WORD.split(script)  # every second part is a word
+    words = [re.sub("[\"']", "", part) for part in parts[1::2]]
+    shown = _without_secrets(words)
+    for index, word in enumerate(words):
+        if shown[index] != word:
+            parts[2 * index + 1] = shlex.quote(shown[index]) if " " in shown[index] else shown[index]
+    return "".join(parts)
 
 
 def repeat_command(
@@ -109,7 +142,6 @@ class CommandRunner:
     sandbox_plan: SandboxPlan
     from_file: Mapping[str, object] | None = None
     folder: Path
-    start_sandbox: Callable[[SandboxPlan, Fault | None], AbstractContextManager[Sandbox]]
     serve: Callable[[Sandbox], AbstractContextManager[Mapping[str, str]]]
 
     def __post_init__(self) -> None:
@@ -121,41 +153,57 @@ class CommandRunner:
         self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
         accepted = read_accepted(self._accepted_file, missing_ok=self.plan.accept or not self.plan.accepted)
         self.results = TrialResults(command=shown_command(self.argv), accepted=accepted)
+        self._clusters = ClusterSupply(lambda: sandbox_cluster(self.sandbox_plan))
+        self._later_rounds = rounds_of(self.plan.choices())
+        self._round_name = NO_FAULT
+        self._run_starts: list[float] = []
         self._environment = runner_environment()
 
     def run(self) -> None:
         """Run all trials. An error of the cluster is raised in the first; later, it makes its trial INCONCLUSIVE."""
-        with claim_project(self.argv):
-            self._run_trials()
-
-    def _run_trials(self) -> None:
-        choices = self.plan.choices()
+        engine = Engine(self.results, self._make_attempt, self.plan.test_group)
+        rounds = self._later_rounds
         try:
-            try_without_fault(self.results, self._make_attempt, confirm=bool(choices))
-            self._accept()
-            for choice in choices:
-                try_fault(self.results, choice, self._make_attempt)
+            with claim_project(self.argv), closing(self._clusters):
+                engine.try_without_fault(confirm=bool(rounds))
+                self._accept()
+                for index, each in enumerate(rounds):
+                    self._round_name = each.name
+                    self._later_rounds = [later for later in rounds[index + 1 :] if engine.would_try(later.choices)]
+                    engine.try_round(each.choices)
             self._accept()
         except BaseException as error:
-            if self.results.trials:
-                self.results.trials[-1].error = unfinished("run", error).splitlines()[0]
+            self._note_unfinished(unfinished("run", error).splitlines()[0])
             raise
+
+    def _note_unfinished(self, reason: str) -> None:
+        """An unfinished run cannot pass, but a failure that it has seen stays a failure."""
+        for later in self._later_rounds:
+            for choice in later.choices:
+                self.results.left_out[choice.name] = reason
+        if self.results.trials and not self.results.trials[-1].has_failed:
+            self.results.trials[-1].error = reason
 
     def _accept(self) -> None:
         if self.plan.accept:
             accept_findings(self.results, self._accepted_file)
 
-    def _make_attempt(self, trial: Trial, planned: PlannedFault | None) -> None:
-        trial.repeat = repeat_command(
-            self.argv, self.plan, self.sandbox_plan, fault=trial.name, from_file=self.from_file
-        )
-        fault = planned.fault if planned else None
-        folder = create_folder(self.folder / (fault.kind if fault else NO_FAULT))
-        with self.start_sandbox(self.sandbox_plan, fault) as sandbox:
+    def _make_attempt(self, trial: Trial, faults: Sequence[PlannedFault]) -> None:
+        self._report_progress(trial)
+        if len(faults) > 1:
+            repeated = ALL_FAULTS
+            folder = create_folder(self.folder / self._round_name)
+        else:
+            repeated = trial.name
+            folder = create_folder(self.folder / (faults[0].fault.kind if faults else NO_FAULT))
+        trial.repeat = repeat_command(self.argv, self.plan, self.sandbox_plan, fault=repeated, from_file=self.from_file)
+        with self._cluster_for(faults) as cluster, sandbox_around(cluster, self.sandbox_plan) as sandbox:
+            if self._later_rounds and not self._later_rounds[0].breaks_cluster and cluster.is_disposable:
+                self._clusters.prepare()
             self.results.build = sandbox.cluster.describe_build()
             self.results.addressing = sandbox.addressing
             try:
-                attempt = self._execute(sandbox, planned, folder)
+                attempt = self._execute(sandbox, faults, folder)
                 trial.attempts.append(attempt)
                 if attempt.failures:
                     trial.attempts[-1] = _with_known_bugs(attempt, sandbox, log=folder / OUTPUT)
@@ -165,19 +213,37 @@ class CommandRunner:
                     if trial.failures or not trial.attempts:
                         save_logs(sandbox.cluster, ArtifactCollector(folder))
 
-    def _execute(self, sandbox: Sandbox, planned: PlannedFault | None, folder: Path) -> Attempt:
+    def _cluster_for(self, faults: Sequence[PlannedFault]) -> AbstractContextManager[Cluster]:
+        if faults and not isinstance(faults[0].fault, MessageFault):
+            return sandbox_cluster(self.sandbox_plan, faults[0].fault)
+        return self._clusters.take()
+
+    def _report_progress(self, trial: Trial) -> None:
+        """Log the run that begins. The total and the estimate ``left_s`` assume that no further run fails."""
+        self._run_starts.append(time.monotonic())
+        again = " again" if trial.attempts or trial.spared else ""
+        if not trial.faults:
+            logger.info("running the tests%s without a fault", again)
+            return
+        number = len(self._run_starts)
+        later = len(self._later_rounds)
+        left_s = (1 + later) * median(end - start for start, end in pairwise(self._run_starts))
+        names = ", ".join(fault.name for fault in trial.faults)
+        logger.info("run %d of %d:%s under %s", number, number + later, again, names, extra={"left_s": left_s})
+
+    def _execute(self, sandbox: Sandbox, faults: Sequence[PlannedFault], folder: Path) -> Attempt:
         evidence = Evidence(self.argv, junit=self.plan.junit, folder=folder)
         addresses = sandbox.environment() | dict.fromkeys(self.plan.namesrv_env, sandbox.namesrv_addr)
-        with self.serve(sandbox) as api, under_fault(sandbox, planned) as observation:
+        with self.serve(sandbox) as api, under_faults(sandbox, faults) as observation:
             env = {**self._environment, **addresses, **api}
-            command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s(planned))
+            command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s(faults))
         attempt = evidence.add_to(observation.attempt(), command)
         return replace(attempt, folder=folder.name, traces=traces(observation.history, limit=MAX_TRACES))
 
-    def _limit_s(self, planned: PlannedFault | None) -> float:
+    def _limit_s(self, faults: Sequence[PlannedFault]) -> float:
         if self.plan.time_limit_s is not None:
             return self.plan.time_limit_s
-        if planned is None:
+        if not faults:
             return math.inf
         baseline = self.results.trials[0]
         return 120 + 3 * baseline.attempts[-1].duration_s

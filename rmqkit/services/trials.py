@@ -1,4 +1,8 @@
-"""The trial engine: which faults are tried, when they begin, how hits count, and when a failure is tried again.
+"""The trial engine: which runs of the user's tests are made, and how faults are applied during one of them.
+
+The tests run once without a fault, and once for each round of faults. After a failure, the faults that hit run alone
+until the failure has come again; if it does not, the round runs again. If send errors ended tests before other senders
+were hit, one more run spares the senders that reported them.
 
 ``rmqkit run`` and the pytest plugin only supply the function that executes the user's tests.
 """
@@ -7,113 +11,137 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence, Set
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
-from typing import Final
+from dataclasses import dataclass, field
 
-from rmqkit.checks import activity_of, judge_clients, traffic_of
+from rmqkit.checks import Effect, Party, activity_of, judge_clients, traffic_of
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary
-from rmqkit.faults import DuplicateSend, Fault, MessageFault
+from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import EventKind, History
 from rmqkit.history.history import NO_EFFECT
+from rmqkit.services.planning import Clients, PlannedFault, hits_test_sends, reasons_to_leave_out
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults, TriedFault
 from rmqkit.services.sandbox import Sandbox
 
 logger = logging.getLogger(__name__)
 
-HOLD_S: Final = 10.0
-"""How long a cluster fault lasts by default. This is enough for an election with stock timing."""
-
 
 class LeftOutError(FaultError):
-    """A fault is not tried, and the run goes on without it."""
+    """The ``fault`` of this name is not tried, and the run goes on without it."""
+
+    def __init__(self, reason: str, *, fault: str = "") -> None:
+        super().__init__(reason)
+        self.fault = fault
 
 
-@dataclass(frozen=True, slots=True)
-class PlannedFault:
-    """The fault of a trial. A cluster fault begins at the ``nth`` send, and lasts ``hold_s`` or until the tests end."""
-
-    fault: Fault
-    nth: int = 1
-    hold_s: float = HOLD_S
-    is_optional: bool = False
-    name: str = field(default="", compare=False)
-
-
-MakeAttempt = Callable[[Trial, PlannedFault | None], None]
-"""Runs the tests inside :func:`under_fault`, and adds the attempt to the trial before a clean-up, which may fail."""
+MakeAttempt = Callable[[Trial, Sequence[PlannedFault]], None]
+"""Runs the tests inside :func:`under_faults`, and adds the attempt to the trial before a clean-up, which may fail."""
 
 
 # ---- trials ----------------------------------------------------------------------------------------------------------
 
 
-def try_without_fault(results: TrialResults, make_attempt: MakeAttempt, *, confirm: bool = True) -> Trial:
-    """Add the baseline to empty results. With ``confirm``, a failure is tried again. Raises the attempt's errors."""
-    trial = Trial(accepted=set(results.accepted.get(NO_FAULT, ())))
-    results.trials.append(trial)
-    logger.info("running the tests without a fault")
-    _make_attempts(trial, None, make_attempt, confirm=confirm)
-    return trial
+@dataclass(frozen=True, slots=True)
+class Engine:
+    """Adds trials to ``results``. ``test_groups`` has patterns for the groups of the tests' own clients."""
 
+    results: TrialResults
+    make_attempt: MakeAttempt
+    test_groups: Sequence[str] = ()
 
-def try_fault(results: TrialResults, choice: FaultChoice, make_attempt: MakeAttempt) -> Trial | None:
-    """Add a trial to results that have their baseline. Returns None if the fault is left out.
+    def try_without_fault(self, *, confirm: bool = True) -> None:
+        """Add the baseline. With ``confirm``, a failure is tried again. Raises the errors of an attempt."""
+        trial = Trial(accepted=set(self.results.accepted.get(NO_FAULT, ())))
+        self.results.trials.append(trial)
+        self.make_attempt(trial, ())
+        if confirm and trial.has_failed and not trial.has_violation:
+            self.make_attempt(trial, ())
 
-    An error of the cluster makes the trial INCONCLUSIVE.
-    """
-    baseline = results.trials[0]
-    trial = Trial((TriedFault.of(choice),), accepted=baseline.accepted | results.accepted.get(choice.name, set()))
-    results.trials.append(trial)
-    try:
-        planned = plan_fault(choice, baseline)
-        logger.info("running the tests under %s", choice.name)
-        _make_attempts(trial, planned, make_attempt, confirm=True)
-    except LeftOutError as error:
-        results.trials.pop()
-        results.left_out[choice.name] = error.what
-        return None
-    except RmqkitError as error:
-        trial.error = error_summary(error)
-        logger.warning("%s", error)
-    return trial
+    def would_try(self, choices: Sequence[FaultChoice]) -> bool:
+        """Return whether a round needs a run, judging by the baseline."""
+        return len(reasons_to_leave_out(choices, self._baseline, self.test_groups)) < len(choices)
 
+    def try_round(self, choices: Sequence[FaultChoice]) -> None:
+        """Add the trials of a round after the baseline. An error of the cluster makes its trial INCONCLUSIVE."""
+        left_out = reasons_to_leave_out(choices, self._baseline, self.test_groups)
+        tried = [choice for choice in choices if choice.name not in left_out]
+        if tried:
+            self.results.test_groups |= self._clients.test_groups
+            try:
+                trial = self._try(tried)
+            except LeftOutError as error:
+                self.results.trials.pop()
+                self.results.left_out[error.fault] = error.what
+                self.try_round([choice for choice in choices if choice.name != error.fault])
+                return
+            self._follow_up(trial, tried)
+        self.results.left_out.update(left_out)
 
-def _make_attempts(trial: Trial, planned: PlannedFault | None, make_attempt: MakeAttempt, *, confirm: bool) -> None:
-    make_attempt(trial, planned)
-    if confirm and trial.has_failed and not trial.has_violation:
-        logger.info("they failed; running them again")
-        make_attempt(trial, planned)
+    @property
+    def _baseline(self) -> Trial:
+        return self.results.trials[0]
 
+    @property
+    def _clients(self) -> Clients:
+        return Clients(self._baseline.attempts[-1], self.test_groups)
 
-def plan_fault(choice: FaultChoice, baseline: Trial) -> PlannedFault:
-    """Fit a fault to the traffic of the baseline. Raises LeftOutError, but a named fault is tried with any traffic."""
-    if baseline.has_failed or not baseline.attempts:
-        raise LeftOutError("the run without a fault must pass first")
-    attempt = baseline.attempts[-1]
-    if not attempt.has_messages:
-        raise LeftOutError("no message went through the sandbox without a fault")
-    test_sends = attempt.test_sends if _hits_test_sends(choice.kind) else 0
-    fault = choice.for_traffic(replace(attempt.traffic, sends=attempt.traffic.sends + test_sends))
-    if fault is None:
-        raise LeftOutError(f"it needs {choice.kind.needs}")
-    middle_send = (attempt.send_requests + test_sends) // 2 + 1
-    return PlannedFault(fault, choice.nth or middle_send, choice.hold_s or HOLD_S, choice.is_optional, choice.name)
+    def _try(
+        self, choices: Sequence[FaultChoice], spared: tuple[Party, ...] = (), *, seen: Set[str] = frozenset()
+    ) -> Trial:
+        """Add a trial, and confirm its failures, except for those that were ``seen`` before."""
+        # A rule that the clients break without a fault is a finding of the baseline.
+        accepted = self._baseline.accepted.union(self._baseline.attempts[-1].violations)
+        for choice in choices:
+            accepted |= self.results.accepted.get(choice.name, set())
+        trial = Trial(tuple(map(TriedFault.of, choices)), accepted=accepted, spared=spared)
+        self.results.trials.append(trial)
+        self._add_attempt(trial, choices)
+        if not trial.has_failed:
+            return trial
 
+        failures = set(trial.new_failures)
+        unconfirmed = failures - seen
+        if len(choices) > 1:
+            for choice in choices:
+                if unconfirmed and trial.attempts[0].hits.get(choice.name):
+                    alone = self._try([choice], spared, seen=failures)
+                    unconfirmed -= set(alone.new_failures)
+        if unconfirmed and not trial.has_violation:
+            self._add_attempt(trial, choices)
+        return trial
 
-def is_cluster_fault(kind: type[Fault]) -> bool:
-    return not issubclass(kind, MessageFault)
+    def _follow_up(self, trial: Trial, choices: Sequence[FaultChoice]) -> None:
+        """A test that ends with a send error never reaches the code behind that sender."""
+        if trial.error or not trial.attempts[0].reporters:
+            return
+        attempt = trial.attempts[0]
+        unhit_senders = self._clients.senders - attempt.activity.hit_parties
+        is_aimed = any(choice.values or not issubclass(choice.kind, MessageFault) for choice in choices)
+        if not is_aimed and (unhit_senders or 0 in attempt.hits.values()):
+            self._try(choices, tuple(sorted(attempt.reporters)))
 
+    def _add_attempt(self, trial: Trial, choices: Sequence[FaultChoice]) -> None:
+        plans = [self._clients.plan(choice, trial.spared) for choice in choices]
+        faults = [planned for planned in plans if planned is not None]
+        try:
+            self.make_attempt(trial, faults)
+            if not isinstance(faults[0].fault, MessageFault):
+                self._check_test_sends(trial.attempts[-1])
+        except LeftOutError:
+            raise
+        except RmqkitError as error:
+            trial.error = error_summary(error)
+            logger.warning("%s", error)
 
-def _hits_test_sends(kind: type[Fault]) -> bool:
-    """Return whether a fault reaches a consuming service through the messages that rmqkit sends for a test.
-
-    Other faults must spare these sends, or they would test rmqkit in place of the service.
-    """
-    return issubclass(kind, DuplicateSend) or is_cluster_fault(kind)
+    def _check_test_sends(self, attempt: Attempt) -> None:
+        """Raise FaultError if a producer of the tests gave up during an outage. The service is not to blame then."""
+        for send in attempt.activity.having(Effect.NEVER_STORED, Effect.UNCONFIRMED):
+            if attempt.failures and send.party.group in self.results.test_groups:
+                raise FaultError(f"the tests' own producer {send.party.group} gave up during the outage; let it retry")
 
 
 # ---- one attempt -----------------------------------------------------------------------------------------------------
@@ -121,7 +149,7 @@ def _hits_test_sends(kind: type[Fault]) -> bool:
 
 @dataclass(slots=True)
 class Observation:
-    """The record of one execution of the tests. It is complete after the block of :func:`under_fault`."""
+    """The record of one execution of the tests. It is complete after the block of :func:`under_faults`."""
 
     history: History
     mode: str = ""
@@ -146,23 +174,23 @@ class Observation:
 
 
 @contextmanager
-def under_fault(sandbox: Sandbox, planned: PlannedFault | None) -> Iterator[Observation]:
-    """Let the tests in the block meet a fault, or none.
+def under_faults(sandbox: Sandbox, faults: Sequence[PlannedFault]) -> Iterator[Observation]:
+    """Let the tests in the block meet these faults.
 
-    Raises NotSupportedError if the fault is not possible in this sandbox, and LeftOutError if ``all`` had chosen it.
+    Raises NotSupportedError if a fault is not possible in this sandbox, and LeftOutError if ``all`` had chosen it.
     Raises BrokerExitedError at the end if a broker has crashed, because the tests are not to blame for that.
     """
     cluster = sandbox.cluster
     mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
     observation = Observation(sandbox.history, mode)
     earlier_sends = _count_test_sends(sandbox)
+    for planned in faults:
+        _check_possible(planned, cluster)
     with ExitStack() as stack:
-        if planned is not None:
-            _check_possible(planned, cluster)
-            kind = type(planned.fault)
-            if _hits_test_sends(kind):
-                stack.enter_context(sandbox.intercepting_test_sends())
-            injecting = _cluster_fault if is_cluster_fault(kind) else _message_fault
+        if any(hits_test_sends(type(planned.fault)) for planned in faults):
+            stack.enter_context(sandbox.intercepting_test_sends())
+        for planned in faults:
+            injecting = _message_fault if isinstance(planned.fault, MessageFault) else _cluster_fault
             stack.enter_context(injecting(sandbox, planned, observation))
         yield observation
     observation.test_sends = _count_test_sends(sandbox) - earlier_sends
@@ -176,17 +204,17 @@ def _count_test_sends(sandbox: Sandbox) -> int:
 
 def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
     reason = planned.fault.unsupported_reason(cluster)
-    if not reason and planned.is_optional and is_cluster_fault(type(planned.fault)):
-        reason = cluster.peer_set.replication.no_election_reason
+    if planned.is_optional and planned.fault.needs_disposable and not cluster.is_disposable:
+        reason = "nothing undoes its effect, and this is no test cluster"
     if reason and planned.is_optional:
-        raise LeftOutError(reason)
+        raise LeftOutError(reason, fault=planned.name)
     if reason:
         raise cannot_here(planned.fault, reason)
 
 
 @contextmanager
 def _message_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observation) -> Iterator[None]:
-    with sandbox.inject(planned.fault) as injection:
+    with sandbox.inject(planned.fault, spares=planned.spares) as injection:
         yield
     observation.hits[planned.name] = injection.hits or 0
 
@@ -212,7 +240,11 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
             return 0
         return 1
 
-    with ExitStack() as holding, ThreadPoolExecutor(thread_name_prefix="rmqkit-fault") as thread:
+    with (
+        sandbox.interceptor.repeating_sends(planned.spares),
+        ExitStack() as holding,
+        ThreadPoolExecutor(thread_name_prefix="rmqkit-fault") as thread,
+    ):
         send_arrived = holding.enter_context(sandbox.interceptor.holding_send(planned.nth))
         try:
             breaking = thread.submit(break_cluster)

@@ -23,8 +23,9 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.faults import Busy, DuplicateSend, Fault
+from rmqkit.services.planning import PlannedFault
 from rmqkit.services.sandbox import Sandbox
-from rmqkit.services.trials import PlannedFault, under_fault
+from rmqkit.services.trials import under_faults
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -117,7 +118,7 @@ def test_a_trial_hits_test_messages_only_to_reach_a_consumer(
     api: ApiServer, rmq_sandbox: Sandbox, fault: Fault, hits: int
 ) -> None:
     assert call(api, "POST /topics", name="api_trial:NORMAL")["name"] == "api_trial"
-    with under_fault(rmq_sandbox, PlannedFault(fault)) as observation:
+    with under_faults(rmq_sandbox, [PlannedFault(fault)]) as observation:
         call(api, "POST /messages", topic="api_trial", body="x")
     assert observation.hits == hits
 

@@ -54,7 +54,7 @@ def test_a_mistake_in_a_list_is_explained(text: str, expected: str) -> None:
 
 def test_all_depends_on_what_is_tested() -> None:
     some = {"busy", "kill", "isolate", "drain", "upgrade"}
-    assert {choice.name for choice in parse_faults("all", UnderTest.SERVICE)} & some == {"busy", "kill"}
+    assert {choice.name for choice in parse_faults("all", UnderTest.SERVICE)} & some == {"busy"}
     assert {choice.name for choice in parse_faults("all", UnderTest.CLUSTER)} & some == {"kill", "isolate"}
 
 

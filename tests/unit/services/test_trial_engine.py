@@ -1,56 +1,50 @@
-"""Which faults the engine tries, when they begin, and when it makes a second attempt."""
+"""Which runs the engine makes, whom their faults spare, and when they begin."""
 
 from __future__ import annotations
 
 import threading
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from trial_records import CLEAN, USUAL, attempt, deliver, refuse, send
 
-from rmqkit.checks import Activity, Effect, Finding, Incident, Party, Role, Traffic, Verdict, VerdictStatus
+from rmqkit.checks import Finding, Traffic
 from rmqkit.errors import BrokerExitedError, NotSupportedError
-from rmqkit.faults import DuplicateSend, Kill
+from rmqkit.faults import Kill, NoOffset
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import ClientEvent, History
 from rmqkit.history.history import EventKind
 from rmqkit.services.judgement import assess
+from rmqkit.services.planning import Clients, PlannedFault, rounds_of
 from rmqkit.services.results import Attempt, Trial, TrialResults
-from rmqkit.services.trials import (
-    LeftOutError,
-    Observation,
-    PlannedFault,
-    plan_fault,
-    try_fault,
-    try_without_fault,
-    under_fault,
-)
+from rmqkit.services.trials import Engine, LeftOutError, Observation, under_faults
 
-CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})
-BASELINE = Attempt(clients=CLEAN, traffic=Traffic(sends=3), send_requests=3)
+ALL = parse_faults("all", UnderTest.SERVICE)
+TRAFFIC = Traffic(sends=3, deliveries=3)
+BASELINE = attempt(USUAL, traffic=TRAFFIC)
 SILENT = Attempt(clients=replace(CLEAN, doubts=(Finding("no-client", 1, "no client"),)))
-DESK = Party(Role.SENDER, "desk", "orders")
-HIT = Activity(incidents=(Incident(DESK, Effect.HIT, "busy"), Incident(DESK, Effect.HIT, "kill")))
-GOOD = replace(BASELINE, hits={"busy": 1, "kill": 1}, activity=HIT)
+GOOD = attempt(refuse() + send(fault="kill"), hits={"kill": 1} | {choice.name: 1 for choice in ALL})
 BAD = replace(GOOD, failed_tests={"T.a": ""})
-MISSED = replace(GOOD, hits={"busy": 0})
 VIOLATION = replace(GOOD, clients=replace(CLEAN, violations=(Finding("duplicate-client-id", 1, "same id"),)))
+OTHER_ROUNDS = [GOOD] * 4
 
 
 def run(faults: str, *attempts: Attempt | Exception) -> TrialResults:
     """Run trials, and check that they make exactly these attempts."""
     execute = Mock(side_effect=attempts)
 
-    def make_attempt(trial: Trial, _planned: PlannedFault | None) -> None:
+    def make_attempt(trial: Trial, _faults: Sequence[PlannedFault]) -> None:
         trial.attempts.append(execute())
 
-    results = TrialResults()
-    try_without_fault(results, make_attempt)
-    for choice in parse_faults(faults, UnderTest.SERVICE):
-        try_fault(results, choice, make_attempt)
+    engine = Engine(TrialResults(), make_attempt)
+    engine.try_without_fault()
+    for each in rounds_of(parse_faults(faults, UnderTest.SERVICE)):
+        engine.try_round(each.choices)
     assert execute.call_count == len(attempts)
-    return results
+    return engine.results
 
 
 @pytest.mark.parametrize(
@@ -74,20 +68,124 @@ def test_no_fault_is_tried_without_a_good_baseline(attempts: list[Attempt], stat
     assert (assess(results).status, list(results.left_out)) == (status, ["busy"])
 
 
-def test_all_has_the_faults_that_fit_and_a_named_fault_is_always_tried() -> None:
-    tried = ["redeliver", "deliver-concurrently", "lost-commit"]
-    results = run("all,lost-commit", Attempt(clients=CLEAN, traffic=Traffic(deliveries=1)), GOOD, GOOD, GOOD)
-    assert [trial.name for trial in results.trials[1:]] == tried
-    assert results.left_out["busy"] == "it needs a send"
+def test_a_rule_that_is_broken_without_a_fault_hides_no_other_mistake() -> None:
+    both = replace(BAD, clients=VIOLATION.clients)
+    findings = assess(run("busy", replace(BASELINE, clients=VIOLATION.clients), both, both)).findings
+    assert [list(finding.faults) for finding in findings] == [[], ["busy"]]
 
 
-def test_the_sends_of_a_test_carry_only_faults_that_reach_a_consumer() -> None:
-    baseline = Trial((), [Attempt(clients=CLEAN, traffic=Traffic(deliveries=4), test_sends=4)])
-    choices = {choice.name: choice for choice in parse_faults("all", UnderTest.SERVICE)}
-    assert plan_fault(choices["duplicate-send"], baseline).fault == DuplicateSend()
-    assert plan_fault(choices["kill"], baseline).nth == 3
-    with pytest.raises(LeftOutError):
-        plan_fault(choices["busy"], baseline)
+def test_all_takes_six_runs_and_accounts_for_each_fault() -> None:
+    results = run("all", BASELINE, GOOD, *OTHER_ROUNDS)
+    tried = [fault.name for trial in results.trials for fault in trial.faults]
+    assert sorted([*tried, *results.left_out]) == sorted(choice.name for choice in ALL)
+    assert results.left_out["duplicate-send"] == "covered by duplicate-send-new-id"
+    assert results.left_out["lost-commit"] == "it needs a committed transaction"
+    assert any("all,kill" in note for note in assess(results).notes)
+
+
+def test_a_named_fault_runs_alone_even_if_it_is_covered_or_does_not_fit() -> None:
+    results = run("all,duplicate-send,lost-commit", BASELINE, *[GOOD] * 7)
+    assert [trial.name for trial in results.trials[-2:]] == ["duplicate-send", "lost-commit"]
+
+
+def test_an_impossible_fault_covers_nothing() -> None:
+    impossible = LeftOutError("access control", fault="duplicate-send-new-id")
+    results = run("all", BASELINE, impossible, GOOD, *OTHER_ROUNDS)
+    assert results.trials[1].name == "slow-ack,redeliver,deliver-concurrently,duplicate-send"
+    assert "duplicate-send" not in results.left_out
+
+
+TWO_BAD = replace(GOOD, failed_tests={"T.a": "", "T.b": ""})
+EACH = ["slow-ack", "redeliver", "deliver-concurrently", "duplicate-send-new-id"]
+
+
+@pytest.mark.parametrize(
+    ("attempts", "alone", "status"),
+    [
+        pytest.param([BAD, GOOD, BAD], EACH[:2], "FAILED", id="one cause"),
+        pytest.param([replace(BAD, hits={"redeliver": 1}), BAD], ["redeliver"], "FAILED", id="one has hit"),
+        pytest.param([TWO_BAD, GOOD, BAD, TWO_BAD], EACH[:3], "FAILED", id="two causes"),
+        pytest.param([BAD, *[GOOD] * 4, BAD], EACH, "FAILED", id="only together"),
+        pytest.param([BAD, *[GOOD] * 5], EACH, "INCONCLUSIVE", id="flaky"),
+    ],
+)
+def test_faults_run_alone_until_a_failure_comes_again(attempts: list[Attempt], alone: list[str], status: str) -> None:
+    results = run("all", BASELINE, *attempts, *OTHER_ROUNDS)
+    assert [trial.name for trial in results.trials[2:-4]] == alone
+    assert assess(results).status == status
+
+
+def test_one_more_run_reaches_the_senders_behind_one_that_reports_the_error() -> None:
+    reported = attempt(refuse(), failed={"T.a": "MQBrokerException: CODE: 2 DESC: [TIMEOUT_CLEAN_QUEUE]broker busy"})
+    run("busy", BASELINE, reported)
+
+    chain = attempt(USUAL + send("billing", "invoices"))
+    follow_up = run("busy", chain, reported, GOOD).trials[-1]
+    planned = Clients(chain, ()).plan(FaultChoice.parse("busy"), follow_up.spared)
+    assert planned.spares("desk", "orders")
+    assert not planned.spares("billing", "invoices")
+
+
+@pytest.mark.parametrize(
+    ("groups", "patterns", "of_tests"),
+    [
+        ("desk test-producer ORDER_TEST billingTest e2e-feed", (), "test-producer ORDER_TEST billingTest e2e-feed"),
+        ("desk latest contest credit", (), ""),
+        ("test-desk test-billing", (), ""),
+        ("it-desk it-test-producer", (), "it-test-producer"),
+        ("billing-test test-producer", (), "test-producer"),
+        ("test-desk upstream-1 feed-3fa9c1d2", ("upstream-?", "feed-*"), "upstream-1 feed-*"),
+        ("desk test-desk", ("none",), ""),
+    ],
+)
+def test_the_groups_of_the_tests_are_known_by_name(groups: str, patterns: tuple[str, ...], of_tests: str) -> None:
+    baseline = attempt([event for group in groups.split() for event in send(group)])
+    assert Clients(baseline, patterns).test_groups == set(of_tests.split())
+
+
+@pytest.mark.parametrize(
+    ("fault", "group", "topic", "is_spared"),
+    [
+        ("busy", "test-feed", "orders", True),
+        ("kill", "test-feed", "orders", True),
+        ("busy:producer_group=test-feed", "test-feed", "orders", False),
+        ("busy", "billing", "invoices", False),
+        ("duplicate-send", "test-feed", "orders", False),
+        ("duplicate-send", "billing", "invoices", True),
+        ("redeliver", "billing", "orders", False),
+        ("redeliver", "probe", "invoices", True),
+    ],
+)
+def test_faults_test_the_service_and_not_its_tests(fault: str, group: str, topic: str, is_spared: bool) -> None:
+    baseline = attempt(send("test-feed") + deliver() + send("billing", "invoices") + deliver("probe", "invoices"))
+    assert Clients(baseline, ()).plan(FaultChoice.parse(fault)).spares(group, topic) is is_spared
+
+
+@pytest.mark.parametrize(
+    "baseline",
+    [
+        attempt(send("test-feed") + deliver(), traffic=TRAFFIC),
+        attempt(deliver(), traffic=Traffic(deliveries=4), test_sends=4),
+    ],
+)
+def test_a_service_that_only_consumes_needs_two_rounds(baseline: Attempt) -> None:
+    results = run("all", baseline, GOOD, GOOD)
+    assert "duplicate-send-new-id" in results.trials[1].name
+    assert "busy" in results.left_out
+
+
+def test_an_outage_that_outlasts_the_producer_of_the_tests_blames_nobody() -> None:
+    lost = attempt(refuse("test-feed", fault="kill"), failed={"T.a": "no charge"})
+    assert assess(run("kill", attempt(send("test-feed") + deliver()), lost)).status == "INCONCLUSIVE"
+
+
+def test_all_lets_no_consumer_skip_the_backlog_of_a_real_cluster() -> None:
+    cluster = MagicMock(is_disposable=False, unsupported_reason=lambda *_: "")
+    sandbox = MagicMock(cluster=cluster, history=History(), test_sends=0)
+    with pytest.raises(LeftOutError), under_faults(sandbox, [PlannedFault(NoOffset(), is_optional=True)]):
+        pass
+    with under_faults(sandbox, [PlannedFault(NoOffset())]):
+        sandbox.inject.assert_called_once()
 
 
 @pytest.mark.parametrize(("batch_size", "nth"), [(1, 51), (10, 6), (100, 1)])
@@ -97,23 +195,23 @@ def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_si
         history.add_client_event(
             ClientEvent(number // batch_size, EventKind.SEND, topic="orders", queue=0, offset=number)
         )
-    baseline = Trial((), [Observation(history).attempt()])
-    assert plan_fault(FaultChoice.parse("kill"), baseline) == PlannedFault(Kill(), nth, 10)
-    assert plan_fault(FaultChoice.parse("kill:nth=2:hold_s=3"), baseline) == PlannedFault(Kill(), 2, 3)
+    clients = Clients(Observation(history).attempt(), ())
+    assert clients.plan(FaultChoice.parse("kill")) == PlannedFault(Kill(), nth, 10)
+    assert clients.plan(FaultChoice.parse("kill:nth=2:hold_s=3")) == PlannedFault(Kill(), 2, 3)
 
 
 @pytest.mark.parametrize(("is_optional", "error"), [(True, LeftOutError), (False, NotSupportedError)])
 def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool, error: type[Exception]) -> None:
     planned = PlannedFault(Mock(unsupported_reason=lambda _cluster: "read-only"), is_optional=is_optional)
     sandbox = Mock(history=History(), test_sends=0)
-    with pytest.raises(error, match="read-only") as raised, under_fault(sandbox, planned):
+    with pytest.raises(error, match="read-only") as raised, under_faults(sandbox, [planned]):
         pass
     assert raised.type is error
 
 
 def test_an_attempt_counts_only_its_own_test_sends() -> None:
     sandbox = Mock(history=History(), test_sends=5)
-    with under_fault(sandbox, None) as observation:
+    with under_faults(sandbox, ()) as observation:
         sandbox.test_sends += 2
     assert observation.attempt().test_sends == 2
 
@@ -124,6 +222,6 @@ def test_an_interrupted_attempt_names_the_fault_that_it_waits_for(caplog: pytest
     sandbox = MagicMock(history=History(), test_sends=0)
     sandbox.interceptor.holding_send.return_value = nullcontext(send_arrived)
     fault = Mock(kind="rolling-restart", unsupported_reason=lambda _: "", min_duration_s=lambda _: 0)
-    with pytest.raises(KeyboardInterrupt), under_fault(sandbox, PlannedFault(fault)):
+    with pytest.raises(KeyboardInterrupt), under_faults(sandbox, [PlannedFault(fault)]):
         raise KeyboardInterrupt
     assert "waiting until the fault rolling-restart has finished" in caplog.text

@@ -74,6 +74,8 @@ def _key_of(symptom: Symptom) -> Hashable:
 def _explains(group: Sequence[Symptom], symptom: Symptom) -> bool:
     """Return whether the mistake behind a group of symptoms is enough to explain one more."""
     first = group[0]
+    if first.attempt is symptom.attempt and not first.trial.faults and not _is_violation(symptom):
+        return first.outcome is Outcome.FAILED  # without a fault, nothing tells the causes of failed tests apart
     if not first.causes or not first.causes <= symptom.causes:
         return False
     if Outcome.REPORTED in (first.outcome, symptom.outcome):

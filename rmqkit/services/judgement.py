@@ -104,7 +104,7 @@ def _need(fault: TriedFault) -> str:
 
 
 def _belongs_to_tests(results: TrialResults, party: Party) -> bool:
-    return party.role is Role.SENDER and party.group in results.test_groups
+    return party.group in results.test_groups
 
 
 def _doubts(results: TrialResults) -> Iterator[ServiceFinding]:
@@ -203,7 +203,7 @@ def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> 
 
 def _why_untested(results: TrialResults, party: Party, category: Category | None, *, has_messages: bool) -> str:
     if _belongs_to_tests(results, party):
-        return "this producer belongs to the tests"
+        return "this group belongs to the tests"
     if party.role is Role.HANDLER and not has_messages:
         return "it subscribed, but got no message"
     faults = [fault for fault in _tried_faults(results) if fault.category is category]

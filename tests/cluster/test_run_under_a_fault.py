@@ -44,8 +44,8 @@ def test_a_service_that_loses_an_order_fails(
     code = main(["run", *options, "--", sys.executable, "-c", ORDER_DESK])
 
     result = json.loads(capsys.readouterr().out)
-    assert (code, result["reason"]) == (1, "your tests fail under 1 of 1 fault")
+    assert (code, result["reason"]) == (1, "1 finding; senders and handlers tested: 1 of 1")
     baseline, busy = result["trials"]
-    assert baseline["status"] == "PASSED"
+    assert not baseline["failures"]
     assert busy["new_failures"] == ["Desk.keepsOrders", "(exit-code)"]
-    assert [attempt["hits"] for attempt in busy["attempts"]] == [1, 1]
+    assert [attempt["hits"]["busy"] for attempt in busy["attempts"]] == [1, 1]

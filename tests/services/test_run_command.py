@@ -44,8 +44,9 @@ def run(options: str, script: str, *, expect: int) -> str:
 def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.CaptureFixture[str]) -> None:
     options = "--faults duplicate-send:times=2 --namesrv-env MQ_ADDRESS"
     out = run(f"{options} --report out --markdown summary.md", BILLING, expect=1)
-    assert out.startswith("FAILED: your tests fail under 1 of 1 fault\n")
-    assert "duplicate-send:times=2     2  FAILED  BillingTest.chargesOnce\n" in out
+    assert out.startswith("FAILED: 1 finding; senders and handlers tested: 1 of 2\n")
+    assert "billing ← orders fails if a message comes twice\n   BillingTest.chargesOnce: " in out
+    assert "hits: duplicate-send:times=2 2\n" in out
     assert f" {options} -- sh -c " in out
     assert Path("out/duplicate-send-2/output.log").read_text() == "5 charges via MQ_ADDRESS\n"
     page = Path("out/index.html").read_text()
@@ -64,7 +65,7 @@ def test_a_correct_service_passes_a_kill_between_its_sends(capsys: pytest.Captur
     Path("rmqkit-accepted.txt").write_text("kill BillingTest.chargesOnce\n")
     result = json.loads(run("--faults kill --json --report out", f"{BILLING} --idempotent", expect=0))
     assert [trial["attempts"][0]["mode"] for trial in result["trials"]] == ["single", "dledger"]
-    assert result["stale"] == ["kill BillingTest.chargesOnce"]
+    assert any(note.endswith("if it is fixed: kill BillingTest.chargesOnce") for note in result["notes"])
     query = "select body from client_events c, fault_events f where c.kind = 'send' and code = 0 and step = 'injected'"
     assert main(["sql", "out/kill", f"{query} and c.at_ns < f.at_ns"]) == 0
     assert capsys.readouterr().out.split() == ["body", "order-1"]
@@ -79,7 +80,7 @@ def test_a_failure_can_be_accepted() -> None:
 
 def test_without_a_client_no_fault_is_tried() -> None:
     out = run("--faults all", "true", expect=3)
-    assert out.startswith("INCONCLUSIVE: no client connected")
+    assert out.startswith("INCONCLUSIVE: no client used a topic")
     assert "left out: redeliver, " in out
 
 
@@ -91,7 +92,7 @@ def test_a_failure_without_a_client_is_not_accepted() -> None:
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")
-    assert all(text in out for text in ("FAILED  (time-limit)", "  | waiting\n", "left out: redeliver, "))
+    assert all(text in out for text in ("(time-limit): ", "  | waiting\n", "left out: redeliver, "))
 
 
 @pytest.mark.parametrize(("number", "seen"), [(signal.SIGINT, "INT"), (signal.SIGKILL, "TERM")])
@@ -129,8 +130,8 @@ def test_go_tests_are_not_cached_and_their_failures_are_named() -> None:
 @pytest.mark.long
 def test_a_flaky_test_and_a_fault_without_a_hit_are_inconclusive() -> None:
     out = run("--faults busy,kill:nth=99", f"{BILLING}; echo >>runs; test $(wc -l <runs) != 2", expect=3)
-    assert "3  FLAKY  (exit-code)" in out
-    assert "0  no hit" in out
+    assert "FLAKY: a test failed once and passed once\n   (exit-code)" in out
+    assert "kill:nth=99 tested nothing" in out
 
 
 @pytest.mark.long

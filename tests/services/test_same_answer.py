@@ -37,10 +37,10 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rmq_version
 
 
 def answer_of(*arguments: str) -> list[str]:
-    """Return the verdict, the rows of the table without the names of tests, and the faults that were left out."""
+    """Return the verdict, the cells of the table, the hits, and the faults that were left out."""
     done = subprocess.run([sys.executable, "-m", *arguments], capture_output=True, text=True, check=False)
     print(done.stdout, done.stderr)
-    pattern = r"(?m)^(?:(?:PASSED|FAILED|INCONCLUSIVE|left out): .*|\S+ +[-\d]+  (?:passed|FAILED|FLAKY|no hit))"
+    pattern = r"(?m)^(?:PASSED|FAILED|INCONCLUSIVE|hits|tested nothing|left out): .*|(?<=\w)  +(?:survived|FAILED|- ).*"
     lines = [" ".join(line.split()) for line in re.findall(pattern, done.stdout.rpartition("tests under faults")[2])]
     assert (done.returncode == 0) == lines[0].startswith("PASSED")
     return lines
@@ -76,14 +76,20 @@ def row_of_api(service: list[str], fault: str, sandbox: Sandbox) -> str:
 @pytest.mark.parametrize(
     ("service", "verdict", "row"),
     [
-        pytest.param(WRONG, "FAILED: your tests fail under 1 of 2 faults", "duplicate-send 3 FAILED", id="wrong"),
+        pytest.param(WRONG, "FAILED: 1 finding", "duplicate-send 3 FAILED", id="wrong"),
         pytest.param(CORRECT, "PASSED: your tests pass under 2 faults", "duplicate-send 3 passed", id="correct"),
     ],
 )
 def test_all_three_agree(rmq_sandbox: Sandbox, service: list[str], verdict: str, row: str) -> None:
     faults = "duplicate-send,busy"
     rows = [row, "busy 3 passed"]
-    expected = [verdict, "none - passed", *rows]
+    billing = "FAILED" if service is WRONG else "survived"
+    expected = [
+        f"{verdict}; senders and handlers tested: 2 of 2",
+        "survived",
+        billing,
+        "hits: duplicate-send 3, busy 3",
+    ]
     assert [row_of_api(service, fault, rmq_sandbox) for fault in faults.split(",")] == rows
     assert answer_of_pytest(service, faults, f"--rmq-cluster={rmq_sandbox.cluster.name}") == expected
     assert answer_of_run(service, faults) == expected

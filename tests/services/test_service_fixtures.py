@@ -215,9 +215,8 @@ def test_without_a_service(rmq_producer): ...
 def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> None:
     output = run(EXISTING, "--rmq-faults=busy,lost-commit", "-n2", code=1)
     assert "1 failed, 4 passed, 2 skipped" in output
-    assert re.search(r"\nnone - passed\n(.*\n)?busy 4 FAILED test_careless\S+\n", output)
-    assert "\nlost-commit 0 no hit\n" in output
-    assert "\nbusy: An overloaded broker" in output
+    assert re.search(r"passed the injected error on to its test\n test_careless", output)
+    assert "lost-commit tested nothing" in output
     assert "busy (1 hit): An overloaded broker" in output
     assert "never got SEND_OK" in output
     assert "master address: stable" in output
@@ -228,7 +227,7 @@ def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
     output = run(marked, "-k", "careless", "--rmq-timing=stock", code=1)
     assert "1 passed, 1 skipped" in output
     assert "lost-commit hit nothing: it needs a committed transaction" in output
-    assert "INCONCLUSIVE: under lost-commit, the fault hit nothing" in output
+    assert "INCONCLUSIVE: lost-commit tested nothing" in output
     assert "master address: one for each broker" in output
 
 
@@ -261,7 +260,7 @@ def test_anything(): ...
 def test_a_failure_that_does_not_repeat_is_inconclusive(run: Run) -> None:
     output = run(ATTEMPTS, "-k", "flaky or skipped", code=1)
     assert "1 failed, 1 passed, 2 skipped" in output
-    assert "INCONCLUSIVE: under duplicate-send, your tests failed once and passed once" in output
+    assert "FLAKY: a test failed once and passed once" in output
 
 
 def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
@@ -272,7 +271,7 @@ def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
 
 def test_all_fits_the_topic_of_a_test_and_its_single_broker(run: Run) -> None:
     output = run(ATTEMPTS, "-k", "anything and (route or kill or redeliver)", code=0)
-    assert re.search(r"\nno-route \d passed\n", output)
+    assert re.search(r"\nhits: no-route \d\n", output)
     assert "left out: redeliver (it needs a delivery)\nleft out: kill (" in output
 
 
@@ -303,7 +302,7 @@ def test_a_violation_fails_a_test_unless_it_is_accepted(run: Run) -> None:
 def test_a_kill_lands_inside_a_short_test(run: Run, rmq_version: str) -> None:
     options = ("-k", "careless or charged_once", "--rmq-faults=kill", f"--rmq-version={rmq_version}")
     output = run(EXISTING, str(BILLING), *options, code=1, attach=False)
-    assert "\nnone - passed\nkill 2 FAILED test_careless" in output
+    assert "\nhits: kill 2\n" in output
     assert "1 failed, 3 passed" in output
     assert re.search(r"FAILED \S*test_careless\S*kill", output)
 
@@ -348,4 +347,4 @@ def test_sends(rmq_sandbox, rmq_fault, rmq_topic, rmq_make_producer):
 
 def test_a_skip_under_a_fault_is_inconclusive(run: Run) -> None:
     output = run(SKIPS_UNDER_FAULT, "--rmq-faults=duplicate-send,busy", code=1)
-    assert re.search(r"INCONCLUSIVE: under busy, test_sends\S+ was skipped", output)
+    assert re.search(r"INCONCLUSIVE: test_sends\S* was skipped.*\n faults: busy", output)

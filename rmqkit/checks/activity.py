@@ -225,7 +225,7 @@ def _had_backlog(hit: ClientEvent, events: Sequence[ClientEvent]) -> bool:
         return True
     sends = _of_kind(own, EventKind.SEND)
     if sends:
-        return sends[0].at_ns < hit.at_ns
+        return own.index(sends[0]) < own.index(hit)
     # rmqkit's own sends bypass the interceptor, but the first pull gets a backlog at once.
     deliveries = _of_kind(own, EventKind.DELIVER)
     return any(0 <= delivery.at_ns - start.at_ns < _AT_ONCE_NS for start in starts for delivery in deliveries)

@@ -32,8 +32,8 @@ _REPORTED_ADVICE: Final = (
     "that. Let the test repeat the call, or accept this finding."
 )
 _STORED_ADVICE: Final = (
-    "Consumers get the message although the caller got an error. If the service rolls back or compensates, its data is "
-    "now wrong: store the message in the same database transaction, and send it from there (an outbox)."
+    "Consumers can get a message although the caller got an error. If the service then rolls back or compensates, its "
+    "data is wrong: store the message in the same database transaction, and send it from there (an outbox)."
 )
 
 
@@ -74,7 +74,7 @@ def _key_of(symptom: Symptom) -> Hashable:
 def _explains(group: Sequence[Symptom], symptom: Symptom) -> bool:
     """Return whether the mistake behind a group of symptoms is enough to explain one more."""
     first = group[0]
-    if first.attempt is symptom.attempt and not first.trial.faults and not _is_violation(symptom):
+    if first.trial is symptom.trial and not first.trial.faults and not _is_violation(symptom):
         return first.outcome is Outcome.FAILED  # without a fault, nothing tells the causes of failed tests apart
     if not first.causes or not first.causes <= symptom.causes:
         return False
@@ -193,11 +193,13 @@ def _advice(group: Sequence[Symptom]) -> str:
     if first.outcome is Outcome.REPORTED:
         was_stored = any(clue.incident.effect is Effect.UNCONFIRMED for symptom in group for clue in symptom.clues)
         if was_stored:
-            return f"{_STORED_ADVICE} Otherwise, let the test repeat the call, or accept this finding."
+            return f"{_REPORTED_ADVICE} {_STORED_ADVICE}"
         return _REPORTED_ADVICE
     if first.outcome is Outcome.INCONCLUSIVE:
         return "The fault hit nothing. Does a test leave data behind?" if first.trial.missed else ""
     advice = first.faults[0].advice if first.faults else ""
+    if first.outcome is Outcome.LOST and first.clues[0].incident.effect is Effect.DEAD_LETTER:
+        advice = f"Nothing delivers a dead letter again, so find out why the handler failed. {advice}".strip()
     if first.outcome is Outcome.FLAKY:
         advice = f"The test is flaky, or your service has a race. {advice}"
     elif first.outcome is Outcome.LOST:

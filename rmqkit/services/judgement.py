@@ -41,6 +41,11 @@ _REMARKS: Final = {
     Effect.UNCONFIRMED: "went on without SEND_OK for a message that happened to be stored",
     Effect.DEAD_LETTER: "left a dead letter",
 }
+_UNREACHED: Final = {
+    Category.DUPLICATE: "no copy reached it",
+    Category.OUTAGE: "none of its messages met the outage",
+    **dict.fromkeys((Category.REFUSAL, Category.TIMEOUT, Category.DELAY), "none of its sends was hit"),
+}
 _INCOMPLETE: Final = Cell(Outcome.NOT_TESTED, "the run under this fault was incomplete")
 _UNCLEAR_EXIT: Final = ServiceFinding(
     outcome=Outcome.INCONCLUSIVE,
@@ -209,9 +214,7 @@ def _why_untested(results: TrialResults, party: Party, category: Category | None
     faults = [fault for fault in _tried_faults(results) if fault.category is category]
     if not faults:
         return "no such fault was tried"
-    if category is Category.OUTAGE:
-        return "none of its messages met the outage"
-    return f"{faults[0].name} did not reach it: {_need(faults[0])}"
+    return _UNREACHED.get(faults[0].category, f"{faults[0].name} needs {faults[0].needs}")
 
 
 # ---- notes -----------------------------------------------------------------------------------------------------------

@@ -23,12 +23,19 @@ _SEND_ERRORS: Final = (
     r"DeadlineExceeded|(MASTER|SLAVE)_PERSISTENCE_TIMEOUT|response-code=\d{5}",
     # rmqkit's own producer
     r"\b(Refused|Unknown)(\(|: )",
-    # A service that passes the error on without its cause
-    r"(?i:(failed to|could not|cannot|unable to) (send|publish)|(send|publish)(ing)? (message )?failed|send status)",
-    r"发送\w{0,4}(失败|异常)|系统繁忙",
+    # A service that answers its caller over HTTP
     r"(?i:(expected|want)\W{1,4}20[0-4]\b\D{1,30}50[0234]\b)|\b50[0234] == 20[0-4]\b|HttpServerErrorException",
 )
 _SEND_ERROR: Final = re.compile("|".join(_SEND_ERRORS))
+_IN_OWN_WORDS: Final = re.compile(
+    r"(failed to|could not|cannot|unable to) (send|publish)|(send|publish)(ing)? (message )?failed|send status"
+    r"|\b(send|publish|broker)\b.{0,60}(status\W{1,2}[1-4]\b|context deadline exceeded)"
+    r"|发送\w{0,4}(失败|异常)|系统繁忙",
+    re.IGNORECASE,
+)
+"""A service that passes the error on without its cause."""
+_CLAIM: Final = re.compile(r"\b(must|should|if|when|although|though|yet|but(?! was))\b")
+"""An assertion about a failed send, such as "no order may exist if the send failed"."""
 _WAITED: Final = re.compile(r"ConditionTimeoutException|Condition never satisfied|WaitTimeoutError")
 """Awaitility, testify and rmqkit: the test went on after the send, and its result did not come."""
 _STACK_LINE: Final = re.compile(r"\s|$|goroutine \d|exit status \d|\S+\(.*\)$")
@@ -36,7 +43,11 @@ _STACK_LINE: Final = re.compile(r"\s|$|goroutine \d|exit status \d|\S+\(.*\)$")
 
 def is_send_error(message: str) -> bool:
     """Return whether a test's failure, with its causes, is the error or the status of a send."""
-    return bool(_SEND_ERROR.search(message)) and not _WAITED.search(message)
+    if _WAITED.search(message):
+        return False
+    if _SEND_ERROR.search(message):
+        return True
+    return bool(_IN_OWN_WORDS.search(message)) and not _CLAIM.search(message)
 
 
 def last_message(output: Sequence[str]) -> str:

@@ -222,6 +222,22 @@ def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> Non
     assert "master address: stable" in output
 
 
+IGNORES_THE_OUTCOME = f"""{EXISTING}
+pytestmark = pytest.mark.rmq_accept("send-error")
+
+def test_silent(desk, rmq_topic):
+    desk.send(rmq_topic, b"coffee")
+"""
+
+
+def test_a_silent_loss_does_not_pass_but_an_accepted_error_does(run: Run) -> None:
+    output = run(IGNORES_THE_OUTCOME, "-k", "careless or silent", "--rmq-faults=busy", code=1)
+    assert "3 passed" in output
+    assert "1 xfailed" in output
+    assert "INCONCLUSIVE: 1 finding;" in output
+    assert "gave up on 1 message, and no test noticed\n never stored (busy): coffee" in output
+
+
 def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:
     marked = f"{EXISTING}\npytestmark = pytest.mark.rmq_faults('lost-commit')"
     output = run(marked, "-k", "careless", "--rmq-timing=stock", code=1)

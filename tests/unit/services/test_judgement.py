@@ -160,6 +160,12 @@ def test_a_dead_letter_counts_unless_it_is_read_or_accepted() -> None:
     assert outcomes(results_of(dead, accepted=accepted)) == ["LOST"]
 
 
+def test_what_goes_wrong_without_a_fault_is_one_finding() -> None:
+    failed = attempt([*USUAL, event(EventKind.DEAD_LETTER, "billing")], failed=TWICE, clients=VIOLATION.clients)
+    (finding,) = assess(TrialResults(trials=[Trial((), [failed])])).findings
+    assert finding.failures == ["(duplicate-client-id)", "T.a", "(dead-letter billing orders)"]
+
+
 def test_an_accepted_test_does_not_hide_the_loss_of_another_sender() -> None:
     lost = attempt(REFUSED + refuse("mailer", "mails", "mail-1"), failed={"T.a": "order-1 is missing"})
     results = results_of(trial("busy", lost), accepted={"busy": {"T.a"}})
@@ -221,6 +227,8 @@ def test_a_service_that_does_not_start_gets_its_cause_and_no_advice_for_other_to
         "Received unexpected error: place order: request timeout",
         "rocketmq.exceptions.ProducerSendSyncFailed: msg: No route info of this topic",
         "org.apache.rocketmq.client.java.exception.TooManyRequestsException: [response-code=42900]",
+        "Received unexpected error: send order-1: status 2",
+        "shop.BusinessException: 系统繁忙",
         "Status expected:<200> but was:<500>",
     ],
 )
@@ -236,6 +244,7 @@ def test_the_injected_error_is_neither_a_failure_nor_a_pass(message: str) -> Non
         (REFUSED, "expected: <500> but was: <0>"),
         (REFUSED, "java.util.concurrent.TimeoutException"),
         (REFUSED, "ConditionTimeoutException: expected: <paid> but was: <send failed>"),
+        (REFUSED, "no order may exist if the send failed ==> expected: <0> but was: <1>"),
         (REFUSED + USUAL, BUSY),
     ],
 )

@@ -53,15 +53,13 @@ def showing_outline(name: str) -> Iterator[None]:
 
 @contextmanager
 def showing_time_left() -> Iterator[None]:
-    """Print progress. Once a record has an estimate in ``left_s``, a terminal counts it down on its last line."""
-    if not sys.stderr.isatty():
-        yield
-        return
+    """Print each step and warning once. If a record has an estimate in ``left_s``, a terminal counts it down."""
     from rich.console import Console  # noqa: PLC0415 - costs 80 ms
     from rich.live import Live  # noqa: PLC0415
 
     started = time.monotonic()
     end = Deadline(started)
+    shown: set[str] = set()
 
     def render() -> str:
         if end.passed:
@@ -71,9 +69,13 @@ def showing_time_left() -> Iterator[None]:
 
     def show(record: logging.LogRecord) -> None:
         nonlocal end
+        if record.levelno >= logging.INFO:
+            if record.getMessage() in shown:
+                return
+            shown.add(record.getMessage())
         _print(record, started)
         left_s = getattr(record, "left_s", None)
-        if left_s is not None:
+        if left_s is not None and sys.stderr.isatty():
             end = Deadline.after(left_s)
             live.start(refresh=True)
 

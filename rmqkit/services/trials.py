@@ -182,7 +182,7 @@ def under_faults(sandbox: Sandbox, faults: Sequence[PlannedFault]) -> Iterator[O
     """
     cluster = sandbox.cluster
     mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
-    observation = Observation(sandbox.history, mode)
+    observation = Observation(sandbox.history, mode, hits={planned.name: 0 for planned in faults})
     earlier_sends = _count_test_sends(sandbox)
     for planned in faults:
         _check_possible(planned, cluster)

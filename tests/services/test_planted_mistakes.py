@@ -2,69 +2,76 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from pathlib import Path
 
 import pytest
-from projects import copy_project, notes_of, run_trials
+from projects import copy_project, run_trials
 
-from rmqkit.checks import traffic_of
-from rmqkit.faults import MessageFault
-from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
-from rmqkit.history import load_history
+from rmqkit.settings import SERVICE_VERSION
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
-MAVEN, GO = "mvn -q test", "go test ./..."
+MAVEN = "mvn -q test"
+GO = "go test ./..."
+COMMANDS = {"spring-boot": MAVEN, "go": GO}
 REPAIRED_GO_CLIENT = "github.com/apache/rocketmq-client-go/v2@v2.1.3-0.20250427084711-67ec50b93040"
 
 pytestmark = pytest.mark.cluster
 
 
-def chosen_by_all(project: Path) -> set[str]:
-    """Return the faults that ``all`` chooses after the project's run without a fault."""
-    traffic = traffic_of(load_history(project / "report" / "none" / "history"))
-    return {choice.name for choice in parse_faults("all", UnderTest.SERVICE) if choice.for_traffic(traffic)}
-
-
-def long(*values: str) -> object:
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
-@pytest.mark.parametrize(
-    ("mistake", "fault", "failure"),
-    [
-        ("not-idempotent", "redeliver", "BillingTest.chargesEachOrderOnce"),
-        long("no-retry", "busy", "OrderDeskTest.keepsEveryOrder"),
-        long("ignore-status", "replica-timeout", "OrderDeskTest.keepsEveryOrder"),
-        long("wrong-check-back", "lost-commit", "CancellationsTest.refundsACancelledOrder"),
-        long("shared-group", "none", "(different-subscriptions)"),
-    ],
-)
-def test_a_mistake_in_spring_boot_is_found(tmp_path: Path, mistake: str, fault: str, failure: str) -> None:
+@pytest.mark.short
+def test_a_double_charge_in_spring_boot_is_found(tmp_path: Path) -> None:
     project = copy_project(EXAMPLES / "spring-boot", tmp_path)
-    trials = run_trials(project, MAVEN, faults=fault, exit_code=1, MISTAKE=mistake)
-    assert failure in trials[fault]["failures"]
-    assert fault == "none" or not trials["none"]["failures"]
-    assert fault == "none" or fault in chosen_by_all(project)
+    trials = run_trials(project, MAVEN, faults="redeliver", exit_code=1, MISTAKE="not-idempotent")
+    assert trials["redeliver"]["new_failures"] == ["BillingTest.chargesEachOrderOnce"]
 
 
+@pytest.mark.short
+def test_a_lost_retry_in_go_is_found(tmp_path: Path) -> None:
+    project = copy_project(EXAMPLES / "go", tmp_path)
+    test = "TestOutlastsAWarehouseFailure"
+    trials = run_trials(project, f"{GO} -run {test}", faults="refuse-send-back", exit_code=1, MISTAKE="trust-send-back")
+    assert trials["refuse-send-back"]["new_failures"] == ["(lost-after-send-back)", test]
+
+
+MISTAKES = {
+    "not-idempotent": ("FAILED", "redeliver", "BillingTest.chargesEachOrderOnce"),
+    "no-retry": ("reported", "busy", "OrderDeskTest.keepsEveryOrder"),
+    "ignore-status": ("FAILED", "replica-timeout", "OrderDeskTest.keepsEveryOrder"),
+    "wrong-check-back": ("FAILED", "lost-commit", "CancellationsTest.refundsACancelledOrder"),
+    "shared-group": ("FAILED", "none", "(different-subscriptions)"),
+    "trust-send-back": ("FAILED", "refuse-send-back", "(lost-after-send-back)"),
+    "skip-backlog": ("FAILED", "no-offset", "TestShipsTheBacklog"),
+    "send-before-commit": ("FAILED", "slow-ack", "TestShipsANewOrder"),
+    "retry-poison": ("FAILED", "none", "TestRejectsAMalformedMessage"),
+    "same-client-id": ("FAILED", "none", "(duplicate-client-id)"),
+}
+"""The outcome of the finding of each mistake, a fault that shows it, and a failure under that fault."""
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
-    ("mistake", "fault", "test", "finding"),
+    ("example", "planted"),
     [
-        ("trust-send-back", "refuse-send-back", "TestOutlastsAWarehouseFailure", "(lost-after-send-back)"),
-        long("skip-backlog", "no-offset", "TestShipsTheBacklog", "skipped-backlog"),
-        long("send-before-commit", "slow-ack", "TestShipsANewOrder", ""),
-        long("retry-poison", "none", "TestRejectsAMalformedMessage", "dead-letter"),
-        long("same-client-id", "none", "TestTwoCopiesShareTheOrders", "(duplicate-client-id)"),
+        ("spring-boot", "no-retry,not-idempotent"),
+        ("spring-boot", "ignore-status,wrong-check-back"),
+        ("spring-boot", "shared-group"),
+        ("go", "trust-send-back,skip-backlog,send-before-commit"),
+        ("go", "retry-poison,same-client-id"),
     ],
 )
-def test_a_mistake_in_go_is_found(tmp_path: Path, mistake: str, fault: str, test: str, finding: str) -> None:
-    project = copy_project(EXAMPLES / "go", tmp_path)
-    trials = run_trials(project, GO, faults=fault, exit_code=1, MISTAKE=mistake)
-    assert test in trials[fault]["failures"]
-    assert not finding or finding in {*trials[fault]["failures"], *notes_of(trials[fault])}
-    assert fault == "none" or not trials["none"]["failures"]
-    assert fault == "none" or fault in chosen_by_all(project)
+def test_all_finds_each_mistake(tmp_path: Path, example: str, planted: str) -> None:
+    project = copy_project(EXAMPLES / example, tmp_path)
+    trials = run_trials(project, COMMANDS[example], faults="all", exit_code=1, version=SERVICE_VERSION, MISTAKE=planted)
+    findings = json.loads((project / "report" / "verdict.json").read_text())["findings"]
+    found = {(finding["outcome"], fault) for finding in findings for fault in finding["faults"] or ["none"]}
+    for mistake in planted.split(","):
+        outcome, fault, failure = MISTAKES[mistake]
+        assert (outcome, fault) in found
+        assert failure in trials[fault]["failures"]
+    if len(trials) > 1:
+        assert len(findings) == len(planted.split(","))
 
 
 @pytest.mark.long
@@ -75,19 +82,8 @@ def test_a_later_go_client_survives_a_refused_send_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("example", "command", "left_out"),
-    [
-        ("spring-boot", MAVEN, {"no-route", "refuse-send-back"}),
-        ("go", GO, {"no-route", "refuse-send-back", "lost-commit"}),
-    ],
-    ids=["spring-boot", "go"],
-)
-def test_a_correct_service_passes_under_all_faults(
-    tmp_path: Path, example: str, command: str, left_out: set[str]
-) -> None:
-    trials = run_trials(copy_project(EXAMPLES / example, tmp_path), command, faults="all", exit_code=0, MISTAKE="")
-    passed = {fault for fault, trial in trials.items() if trial["status"] == "PASSED"}
-    if example == "spring-boot" and not trials["rebalance"]["attempts"][0]["hits"]:
-        left_out = left_out | {"rebalance"}  # its tests can end before the queues come back
-    assert passed == {"none", "kill", *registered_faults(MessageFault)} - left_out
+@pytest.mark.parametrize("example", COMMANDS)
+def test_a_correct_service_passes_all_faults_in_six_runs_and_a_kill(tmp_path: Path, example: str) -> None:
+    project = copy_project(EXAMPLES / example, tmp_path)
+    trials = run_trials(project, COMMANDS[example], faults="all,kill", exit_code=0, version=SERVICE_VERSION, MISTAKE="")
+    assert [len(trial["attempts"]) for trial in trials.values()] == [1] * 7

@@ -15,6 +15,7 @@ import pytest
 from trial_records import attempt
 
 from rmqkit.cli import main
+from rmqkit.cluster.ports import reserve_block
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.resources import start_time
@@ -81,7 +82,7 @@ def test_a_failure_can_be_accepted() -> None:
 def test_without_a_client_no_fault_is_tried() -> None:
     out = run("--faults all", "true", expect=3)
     assert out.startswith("INCONCLUSIVE: no client used a topic")
-    assert "left out: redeliver, " in out
+    assert "left out: slow-ack, redeliver, " in out
 
 
 def test_a_failure_without_a_client_is_not_accepted() -> None:
@@ -92,7 +93,7 @@ def test_a_failure_without_a_client_is_not_accepted() -> None:
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")
-    assert all(text in out for text in ("(time-limit): ", "  | waiting\n", "left out: redeliver, "))
+    assert all(text in out for text in ("(time-limit): ", "  | waiting\n", "left out: slow-ack, "))
 
 
 @pytest.mark.parametrize(("number", "seen"), [(signal.SIGINT, "INT"), (signal.SIGKILL, "TERM")])
@@ -135,14 +136,44 @@ def test_a_flaky_test_and_a_fault_without_a_hit_are_inconclusive() -> None:
 
 
 @pytest.mark.long
-def test_all_tries_each_fault_or_says_why_not() -> None:
-    result = json.loads(run("--faults all --json", f"{BILLING} --idempotent", expect=0))
-    assert result["left_out"] == {
-        "refuse-send-back": "it needs a handler that fails",
-        "lost-commit": "it needs a committed transaction",
-        "no-route": "it needs a topic that is sent to, but not consumed",
-    }
-    tried = {"none", "kill", *registered_faults(MessageFault)} - result["left_out"].keys()
-    expected = dict.fromkeys(tried, "PASSED")
-    expected["rebalance"] = "INCONCLUSIVE"  # no hit: the program ends before its queues come back
-    assert {trial["fault"]: trial["status"] for trial in result["trials"]} == expected
+def test_all_tries_each_fault_or_says_why_not_and_keeps_a_fixed_port() -> None:
+    with reserve_block(1) as ports:
+        script = f"MQ_ADDRESS=127.0.0.1:{ports.base} {BILLING} --idempotent"
+        result = json.loads(run(f"--faults all --json --namesrv-port {ports.base}", script, expect=0))
+    tried = [fault["name"] for trial in result["trials"] for fault in trial["faults"]]
+    assert sorted([*tried, *result["left_out"]]) == sorted(registered_faults(MessageFault))
+    assert len(result["trials"]) == 6
+    assert result["trials"][-1]["attempts"][0]["traffic"]["deliveries"] == 3  # nothing is left from earlier runs
+
+
+SENDERS = """
+import os, sys
+from rmqkit import Acknowledged, ChannelPool, Producer
+
+with ChannelPool() as pool:
+    for group in sys.argv[1:]:
+        outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]], producer_group=group).send(group, b"tea")
+        while group == "patient" and not isinstance(outcome, Acknowledged):
+            outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]], producer_group=group).send(group, b"tea")
+        if group != "careless" and not isinstance(outcome, Acknowledged):
+            sys.exit(outcome.reason)
+"""
+"""Each group sends one message. Most end the program if that fails."""
+
+
+@pytest.mark.long
+def test_a_sender_is_reached_behind_the_producer_of_the_tests_and_one_that_reports() -> None:
+    script = shlex.join([sys.executable, "-c", SENDERS, "test-feed", "desk", "careless"])
+    result = json.loads(run("--faults busy --json", script, expect=3))
+    outcomes = {row["party"]["group"]: row["cells"]["refusal"]["outcome"] for row in result["table"]}
+    assert outcomes == {"test-feed": "not tested", "desk": "reported", "careless": "LOST"}
+
+
+@pytest.mark.long
+def test_a_kill_does_not_blame_the_service_for_the_producer_of_the_tests() -> None:
+    script = shlex.join([sys.executable, "-c", SENDERS, "patient", "feed", "patient"])
+    argv = [*RUN, "--version=5.5.1", "--faults=kill", "--test-group=feed", "--", "sh", "-c", script]
+    out = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=False).stdout
+    print(out)
+    # On a busy machine, the failover can take longer than a client waits.
+    assert out.startswith("PASSED") or "the tests' own producer feed gave up" in out

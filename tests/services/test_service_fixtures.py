@@ -268,7 +268,7 @@ def test_broken():
 @pytest.mark.skip
 def test_skipped(): ...
 
-@pytest.mark.rmq_faults("all")
+@pytest.mark.rmq_faults("all", "no-route")
 def test_anything(): ...
 """
 
@@ -285,10 +285,24 @@ def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
     assert "1 failed, " in output
 
 
-def test_all_fits_the_topic_of_a_test_and_its_single_broker(run: Run) -> None:
-    output = run(ATTEMPTS, "-k", "anything and (route or kill or redeliver)", code=0)
-    assert re.search(r"\nhits: no-route \d\n", output)
-    assert "left out: redeliver (it needs a delivery)\nleft out: kill (" in output
+def test_the_faults_fit_the_traffic_and_the_topic_of_a_test(run: Run) -> None:
+    output = run(ATTEMPTS, "-k", "anything and (route or duplicates)", code=0)
+    assert re.search(r"\nhits: slow-ack 1, duplicate-send-new-id 1, no-route [1-9]\n", output)
+    assert "left out: redeliver, deliver-concurrently (it needs a delivery)" in output
+
+
+WIDER_FIXTURE = """
+@pytest.fixture(scope="session", autouse=True)
+def database():
+    yield
+    raise RuntimeError(f"closed before run {next(RUNS)}")
+"""
+
+
+def test_the_second_attempt_of_the_last_test_keeps_the_wider_fixtures(run: Run) -> None:
+    output = run(ATTEMPTS + WIDER_FIXTURE, "-k", "flaky", code=1)
+    assert "RuntimeError: closed before run 4" in output
+    assert "FLAKY: " in output
 
 
 TWO_SUBSCRIPTIONS = f"""
@@ -334,7 +348,7 @@ def test_the_example_survives_a_crash_and_a_copy_with_a_new_id(run: Run) -> None
 @pytest.mark.long
 def test_the_example_passes_under_every_fault_that_hits_it(run: Run) -> None:
     assert " 3 passed" in run(BILLING, "-k", "not charged_once", code=0)
-    assert " 7 passed" in run(BILLING, "-k", "charged_once", "--rmq-faults=all", "--rmq-mode=single", code=0)
+    assert " 3 passed" in run(BILLING, "-k", "charged_once", "--rmq-faults=all", "--rmq-mode=single", code=0)
 
 
 @pytest.mark.parametrize(
@@ -364,3 +378,10 @@ def test_sends(rmq_sandbox, rmq_fault, rmq_topic, rmq_make_producer):
 def test_a_skip_under_a_fault_is_inconclusive(run: Run) -> None:
     output = run(SKIPS_UNDER_FAULT, "--rmq-faults=duplicate-send,busy", code=1)
     assert re.search(r"INCONCLUSIVE: test_sends\S* was skipped.*\n faults: busy", output)
+
+
+@pytest.mark.long
+def test_all_finds_the_mistake_of_the_example_that_needs_no_crash(run: Run) -> None:
+    output = run(BILLING, "-k", "charged_once", "--rmq-faults=all", code=1, MISTAKE="message-id")
+    assert "FAILED: 1 finding" in output
+    assert "a business key" in output

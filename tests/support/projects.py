@@ -18,9 +18,11 @@ def copy_project(source: Path, folder: Path) -> Path:
     return shutil.copytree(source, folder / source.name, ignore=shutil.ignore_patterns("target", "rmqkit-runs"))
 
 
-def run_trials(project: Path, command: str, *, faults: str, exit_code: int, **environment: str) -> dict[str, Any]:
+def run_trials(
+    project: Path, command: str, *, faults: str, exit_code: int, version: str = VERSION, **environment: str
+) -> dict[str, Any]:
     """Run the command under ``faults``, which may be "none". Check the exit code, and return the trials by fault."""
-    options = ["--backend", "process", "--version", VERSION, "--json", "--markdown", "result.md"]
+    options = ["--backend", "process", "--version", version, "--json", "--markdown", "result.md"]
     options += ["--report", "report", *([] if faults == "none" else ["--faults", faults])]
     done = subprocess.run(
         [sys.executable, "-m", "rmqkit", "run", *options, "--", *command.split()],

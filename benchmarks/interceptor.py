@@ -52,7 +52,7 @@ def compare_throughput(sandbox: Sandbox, pairs: int) -> None:
                     rates[client].append(float(client.do("flood", threads=threads, ms=MEASURE_MS)))
             intercepted, direct = map(statistics.median, rates.values())
             print(f"threads={threads}: {intercepted:.0f} messages/s intercepted, {direct:.0f} direct (medians)")
-            ratio("throughput, intercepted / direct (aim 0.8)", *rates.values())
+            ratio("throughput, intercepted / direct (aim 0.9)", *rates.values())
 
 
 def failover_tests(sandbox: Sandbox, number: int) -> list[float]:

@@ -7,11 +7,11 @@ SendMessageRequestHeaderV2.
 from __future__ import annotations
 
 import json
-import mmap
 import re
 import struct
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from json.encoder import encode_basestring_ascii as _json_string
 from types import MappingProxyType
@@ -142,12 +142,12 @@ def decompress(body: bytes, sys_flag: int, message_id: str) -> bytes:
     import cramjam  # noqa: PLC0415 - few producers change the default, zlib
 
     codec = cramjam.lz4 if kind == "LZ4" else cramjam.zstd
-    with mmap.mmap(-1, MAX_BODY_BYTES) as output:  # it limits the size, and takes memory only where it is written
-        try:
+    for limit in (MAX_BODY_BYTES // 64, MAX_BODY_BYTES):  # the larger buffer takes milliseconds to create
+        output = bytearray(limit)
+        with suppress(cramjam.DecompressionError):
             size = codec.decompress_into(body, output)
-        except cramjam.DecompressionError as error:
-            raise WireError(f"the {kind} body of {message_id} cannot be decompressed: {error}") from error
-        return output[:size]
+            return bytes(output[:size])
+    raise WireError(f"the {kind} body of {message_id} cannot be decompressed, or exceeds {MAX_BODY_BYTES} bytes")
 
 
 def _inflate(data: bytes, broker_message_id: str) -> bytes:

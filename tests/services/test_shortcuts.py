@@ -128,9 +128,11 @@ def test_a_check_back_is_the_brokers_and_never_too_early(clients: Ways, properti
 
     def comparable(client: Client) -> dict[str, str]:
         (check,) = [call for call in client.calls if call.kind == "check"]
-        incidental = ("WAIT", "TRAN_PREPARED_QUEUE_OFFSET")  # they depend on how often the broker stored it again
+        assert int(check.properties["TRANSACTION_CHECK_TIMES"]) >= 1
+        # These depend on how many of the broker's rounds fell into the immunity time.
+        incidental = ("WAIT", "TRAN_PREPARED_QUEUE_OFFSET", "TRANSACTION_CHECK_TIMES")
         return {
-            name: value.replace(client.name, "NAME").replace(check.message_id, "ID")
+            name: value.replace(client.name, "NAME").replace(check.properties["UNIQ_KEY"], "ID")
             for name, value in check.properties.items()
             if name not in incidental
         }

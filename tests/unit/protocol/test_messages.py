@@ -142,7 +142,8 @@ def test_a_zlib_body_is_decompressed(compression_bits: int) -> None:
 @pytest.mark.parametrize(("bits", "codec"), [(1, cramjam.lz4), (2, cramjam.zstd)])
 def test_lz4_and_zstd_bodies_are_read_up_to_the_largest_size(bits: int, codec) -> None:
     message = replace(MESSAGE, sys_flag=1 | bits << 8)
-    assert replace(message, stored_body=bytes(codec.compress(b"order"))).body == b"order"
+    for body in (b"order", bytes(4 << 20)):
+        assert replace(message, stored_body=bytes(codec.compress(body))).body == body
     with pytest.raises(WireError, match="cannot be decompressed"):
         _ = replace(message, stored_body=bytes(codec.compress(bytes(17 << 20)))).body
 

@@ -177,3 +177,27 @@ def test_a_kill_does_not_blame_the_service_for_the_producer_of_the_tests() -> No
     print(out)
     # On a busy machine, the failover can take longer than a client waits.
     assert out.startswith("PASSED") or "the tests' own producer feed gave up" in out
+
+
+SILENT_PAYMENTS = """
+import os
+from rmqkit import ChannelPool, GroupConsumer, Producer
+
+namesrv = [os.environ["NAMESRV_ADDR"]]
+with ChannelPool() as pool, GroupConsumer(namesrv, consumer_group="cancel", topics={"unpaid": "*"}) as consumer:
+    consumer.poll(timeout_s=0.1)
+    producer = Producer(pool, namesrv, producer_group="payments")
+    for number in range(3):
+        producer.send("paid", b"{}", keys=[f"payment-{number}"])
+"""
+
+
+@pytest.mark.long
+def test_a_sender_that_ignores_errors_does_not_pass_with_tests_that_assert_nothing() -> None:
+    script = shlex.join([sys.executable, "-c", SILENT_PAYMENTS])
+    out = run("--faults busy,replica-timeout,no-route,kill,duplicate-send", script, expect=3)
+    assert out.startswith("INCONCLUSIVE: 2 findings; senders and handlers tested: 1 of 2\n"), out
+    assert "never stored (busy): payment-0" in out
+    assert "faults: busy, replica-timeout, no-route, kill\n" in out, out
+    assert "duplicate-send tested nothing" in out
+    assert "it subscribed, but got no message" in out

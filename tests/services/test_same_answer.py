@@ -14,6 +14,7 @@ import pytest
 import requests
 
 from rmqkit.api import serve_api
+from rmqkit.faults.registry import FaultChoice
 from rmqkit.services.sandbox import Sandbox
 
 pytestmark = pytest.mark.cluster
@@ -65,7 +66,8 @@ def row_of_api(service: list[str], fault: str, sandbox: Sandbox) -> str:
 
         call("POST", "/reset")
         call("POST", "/topics", name=topic)
-        call("POST", "/faults", fault=fault)
+        choice = FaultChoice.parse(fault)
+        call("POST", "/faults", fault=choice.kind.kind, **choice.values)
         env = dict(os.environ, TOPIC=topic, **call("GET", "/addresses")["environment"])
         done = subprocess.run(service, env=env, check=False)
         hits = call("DELETE", "/faults/1")["hits"]
@@ -81,14 +83,14 @@ def row_of_api(service: list[str], fault: str, sandbox: Sandbox) -> str:
     ],
 )
 def test_all_three_agree(rmq_sandbox: Sandbox, service: list[str], verdict: str, row: str) -> None:
-    faults = "duplicate-send,busy"
-    rows = [row, "busy 3 passed"]
+    faults = "duplicate-send,busy:times=3"
+    rows = [row, "busy:times=3 3 passed"]
     billing = "FAILED" if service is WRONG else "survived"
     expected = [
         f"{verdict}; senders and handlers tested: 2 of 2",
         "survived",
         billing,
-        "hits: duplicate-send 3, busy 3",
+        "hits: duplicate-send 3, busy:times=3 3",
     ]
     assert [row_of_api(service, fault, rmq_sandbox) for fault in faults.split(",")] == rows
     assert answer_of_pytest(service, faults, f"--rmq-cluster={rmq_sandbox.cluster.name}") == expected

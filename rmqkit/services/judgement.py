@@ -193,6 +193,7 @@ def _cell_of(symptom: Symptom) -> Cell:
 def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> Iterator[tuple[Party, Cell]]:
     """Yield a cell for each party that a fault reached. It has survived unless a failed test could hide its mistake."""
     is_incomplete = bool(results.doubts_of(run.trial)) or run.attempt.timed_out
+    skipping = {incident.party for incident in run.attempt.activity.having(Effect.SKIPPED)}
     hidden: set[Party] = set()
     for name in run.attempt.failures.keys() - results.baseline_of(run.trial).failures.keys():
         incidents = [clue.incident for clue in run.clues(name, [fault])]
@@ -202,6 +203,8 @@ def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> 
             yield party, _INCOMPLETE
         elif party in hidden:
             yield party, Cell(Outcome.NOT_TESTED, "a test that may check it failed for another reason")
+        elif party in skipping and fault.category is Category.BACKLOG:
+            yield party, Cell(Outcome.NOT_TESTED, "it skipped its backlog, which no test checks")
         else:
             yield party, Cell(Outcome.SURVIVED)
 
@@ -213,7 +216,7 @@ def _why_untested(results: TrialResults, party: Party, category: Category | None
         return "it subscribed, but got no message"
     faults = [fault for fault in _tried_faults(results) if fault.category is category]
     if not faults:
-        return "no such fault was tried"
+        return f"no fault for {party.role}s was tried" if category is None else "no such fault was tried"
     return _UNREACHED.get(faults[0].category, f"{faults[0].name} needs {faults[0].needs}")
 
 

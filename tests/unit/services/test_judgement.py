@@ -186,6 +186,8 @@ def test_no_offset_needs_a_backlog() -> None:
     hit = [ClientEvent(0, EventKind.HIT, client_group="billing", topic="orders", queue=0, fault="no-offset")]
     assert assess(results_of(trial("no-offset", attempt(hit + USUAL), is_optional=True))).status == "INCONCLUSIVE"
     assert assess(results_of(trial("no-offset", attempt(send() + hit + deliver())))).status == "PASSED"
+    skipped = attempt([*send(), *hit, event(EventKind.START, "billing", queue=0, offset=1)])
+    assert column(results_of(trial("no-offset", skipped)), "backlog") == {"billing": "not tested"}
 
 
 def test_the_notes_of_a_fault_that_passes_are_shown() -> None:

@@ -16,12 +16,12 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import check_fixed_ports, intercept
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
-from rmqkit.errors import ClusterError, UsageError, WaitTimeoutError
+from rmqkit.errors import ClusterError, NotFoundError, UsageError, WaitTimeoutError
 from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
 from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
-from rmqkit.history import History
+from rmqkit.history import Cause, History
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import (
@@ -148,7 +148,7 @@ class Sandbox:
     def send(self, topic: str, body: bytes, **fields: Any) -> Acknowledged:
         """Send a message for a test, in place of another service. ``fields`` are arguments of ``Producer.send``.
 
-        Raises ClusterError if it is not acknowledged.
+        Raises UsageError for an invalid message or an unknown topic, and ClusterError for any other failure.
         """
         self.test_sends += 1
         self.use_topic(topic)
@@ -158,15 +158,23 @@ class Sandbox:
             nameservers = tuple(self.namesrv_addr.split(";"))
             patience_s = self.cluster.timeout_s
 
+        causes: set[Cause] = set()
+
         def try_send() -> Acknowledged | Pending:
             outcome = Producer(self.cluster.pool, nameservers).send(topic, body, **fields)
-            return outcome if isinstance(outcome, Acknowledged) else Pending(outcome.reason)
+            if isinstance(outcome, Acknowledged):
+                return outcome
+            if outcome.cause is Cause.MESSAGE_ILLEGAL:
+                raise UsageError(f"the broker refuses the message: {outcome.reason}", hint="check its size and fields")
+            causes.add(outcome.cause)
+            return Pending(outcome.reason)
 
         try:
             return wait_until(try_send, label="the message is acknowledged", timeout_s=patience_s)
         except WaitTimeoutError as error:
             hint = "check that the topic exists, and that its broker is running"
-            raise ClusterError(f"the message to {topic} was not acknowledged: {error.last_seen}", hint=hint) from error
+            kind = NotFoundError if causes == {Cause.UNKNOWN_TOPIC} else ClusterError
+            raise kind(f"the message to {topic} was not acknowledged: {error.last_seen}", hint=hint) from error
 
     @contextmanager
     def intercepting_test_sends(self) -> Iterator[None]:

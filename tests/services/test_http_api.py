@@ -24,7 +24,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.faults import Busy, DuplicateSend, Fault
 from rmqkit.services.planning import PlannedFault
-from rmqkit.services.sandbox import Sandbox
+from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.services.trials import under_faults
 from rmqkit.waiting import Pending, wait_until
 
@@ -67,11 +67,24 @@ def test_mistakes_are_explained(api: ApiServer) -> None:
         ("DELETE /faults/7", {}, 404, "no fault with the id 7"),
         ("POST /topics", {"name": "a b"}, 400, "not a topic name"),
         ("POST /topics", {"name": "a", "queue": 1}, 400, "body.queue: Extra inputs"),
-        ("POST /messages", {"topic": "absent", "body": "x"}, 500, "no route"),
+        ("POST /topics", {"name": "a", "queues": 10**12}, 400, "body.queues"),
+        ("POST /faults", {"fault": "busy", "topic": "\ud800"}, 400, "surrogate"),
+        ("POST /messages", {"topic": "a", "body": "\ud800"}, 400, "surrogate"),
+        ("POST /messages", {"topic": "a", "body": "x", "\ud800": 1}, 400, "surrogate"),
+        ("POST /messages", {"topic": "a b", "body": "x"}, 400, "not a topic name"),
+        ("POST /messages", {"topic": "a", "body": os.urandom(5 << 20).hex()}, 400, "size"),
+        ("POST /messages", {"topic": "a", "body": "x", "properties": {"DELAY": "1"}}, 400, "use delay_level"),
         ("POST /wait/consuming", {"timeout_s": 0.05}, 504, "no consumer has connected"),
     ]:
         assert text in call(api, request, status, **body)["text"]
     assert call(api, "GET /faults") == {"faults": []}
+
+
+def test_without_auto_create_a_message_needs_its_topic(rmq_sandbox: Sandbox) -> None:
+    with open_sandbox(rmq_sandbox.cluster, auto_create=False) as sandbox, serve_api(sandbox) as api:
+        assert "no route" in call(api, "POST /messages", 404, topic="api_later", body="x")["text"]
+        call(api, "POST /topics", name="api_later")
+        call(api, "POST /messages", topic="api_later", body="x", delay_level=1)
 
 
 def test_a_fault_hits_until_it_is_undone(api: ApiServer, rmq_sandbox: Sandbox) -> None:

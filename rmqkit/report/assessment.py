@@ -16,9 +16,16 @@ _MAX_TRACE_LINES: Final = 8
 _INDENT: Final = "   "
 
 
+def untested_reasons(assessment: Assessment) -> list[str]:
+    """Return each reason why something was not tested, in the order of the tables."""
+    rows = [row for role in Role for row in assessment.rows if row.party.role is role]
+    cells = [cell for row in rows for cell in row.cells.values()]
+    return list(dict.fromkeys(cell.reason for cell in cells if cell.outcome is Outcome.NOT_TESTED))
+
+
 def tables(assessment: Assessment) -> tuple[list[list[list[str]]], list[str]]:
     """Return the table of senders and that of handlers, each with its heading, and the footnotes of both."""
-    reasons: list[str] = []
+    reasons = untested_reasons(assessment)
 
     def text_of(cell: Cell) -> str:
         if cell.outcome is not Outcome.NOT_TESTED:
@@ -31,11 +38,7 @@ def tables(assessment: Assessment) -> tuple[list[list[list[str]]], list[str]]:
         if not rows:
             continue
         table = [[role.capitalize(), *rows[0].cells]]
-        for row in rows:
-            for cell in row.cells.values():
-                if cell.outcome is Outcome.NOT_TESTED and cell.reason not in reasons:
-                    reasons.append(cell.reason)
-            table.append([str(row.party), *map(text_of, row.cells.values())])
+        table += [[str(row.party), *map(text_of, row.cells.values())] for row in rows]
         found.append(table)
     return found, [f"({number}) not tested: {reason}" for number, reason in enumerate(reasons, 1)]
 

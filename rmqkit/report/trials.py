@@ -10,7 +10,8 @@ from rmqkit.artifacts.run_folder import FORMAT, TRIALS, RenderedVerdict, SavedRu
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.history import History
-from rmqkit.report.assessment import render_markdown, terminal_lines
+from rmqkit.report.assessment import render_markdown, untested_reasons
+from rmqkit.report.message_path import path_of
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import TrialResults
 from rmqkit.services.runner import MAX_TRACES, OUTPUT
@@ -48,8 +49,7 @@ def render_page(results: TrialResults) -> str:
     from rmqkit.report.page import escape_controls, style, templates  # noqa: PLC0415 - Markdown needs no extra
 
     template = templates(finalize=escape_controls).get_template("trials.html.jinja")
-    assessment = assess(results)
-    lines = terminal_lines(assessment, width=120)[2:]
+    functions = {"path_of": path_of, "untested_reasons": untested_reasons}
     return template.render(
-        results=results, assessment=assessment, lines=lines, style=style(), max_traces=MAX_TRACES, output=OUTPUT
+        functions, results=results, assessment=assess(results), style=style(), max_traces=MAX_TRACES, output=OUTPUT
     )

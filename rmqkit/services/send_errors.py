@@ -38,6 +38,8 @@ _CLAIM: Final = re.compile(r"\b(must|should|if|when|although|though|yet|but(?! w
 """An assertion about a failed send, such as "no order may exist if the send failed"."""
 _WAITED: Final = re.compile(r"ConditionTimeoutException|Condition never satisfied|WaitTimeoutError")
 """Awaitility, testify and rmqkit: the test went on after the send, and its result did not come."""
+_TRACED_ANSWER: Final = re.compile(r", answer \d+ [A-Z_]+")
+"""In the trace of a message, which a test may add to any failure."""
 _STACK_LINE: Final = re.compile(r"\s|$|goroutine \d|exit status \d|\S+\(.*\)$")
 
 
@@ -45,7 +47,7 @@ def is_send_error(message: str) -> bool:
     """Return whether a test's failure, with its causes, is the error or the status of a send."""
     if _WAITED.search(message):
         return False
-    if _SEND_ERROR.search(message):
+    if _SEND_ERROR.search(_TRACED_ANSWER.sub("", message)):
         return True
     return bool(_IN_OWN_WORDS.search(message)) and not _CLAIM.search(message)
 

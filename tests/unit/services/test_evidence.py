@@ -11,8 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from trial_records import USUAL, attempt, deliver, send, trial
+from trial_records import USUAL, attempt, deliver, history_of, refuse, send, trial
 
+from rmqkit.checks import traces
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import accept_findings
 from rmqkit.services.assessment import Assessment
@@ -141,6 +142,12 @@ def test_a_plain_script_is_judged_by_its_exit_code() -> None:
     usual = run("echo 'ERROR logs.py::place - send failed, retrying'; echo 'ERROR: send (orders)'")
     assert judge(usual, usual=usual).status == "PASSED"
     assert judge(run("exit 1"), usual=usual).status == "FAILED"
+
+
+def test_a_trace_in_an_assertion_is_no_error_of_a_send() -> None:
+    (trace,) = traces(history_of(refuse()))
+    text = " ".join(["order-1 was not shipped", *trace.lines()])
+    assert attempt(refuse(), failed={"T.a": text}).wrong_results == ["T.a"]
 
 
 def test_a_random_name_is_no_missing_test() -> None:

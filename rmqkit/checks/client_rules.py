@@ -8,20 +8,25 @@ from __future__ import annotations
 from rmqkit.checks.rules import DOUBT, NOTE, VIOLATION, Rule
 
 _MEMBER_PAIRS = """
--- ``pairs``: two members of a group at one broker at the same time. A shorter overlap may be a restart.
+-- ``spans``: a member of a group at one broker, for as long as it keeps one subscription.
+-- ``pairs``: the spans of two members that were there at the same time. A shorter overlap may be a restart.
 WITH changes AS (
-  SELECT *, count(*) FILTER (kind = 'leave') OVER (PARTITION BY connection, client_group ORDER BY seq DESC) AS stay
-  FROM client_events WHERE kind IN ('subscribe', 'leave')),
-members AS (
-  SELECT client_group, connection, address, any_value(client) AS client, min(at_ns) AS joined_ns,
-    coalesce(max(at_ns) FILTER (kind = 'leave'), 9e18::BIGINT) AS left_ns,
-    list((is_broadcast, subscription) ORDER BY seq) FILTER (subscription <> '') AS subscriptions,
-    arg_max(is_broadcast, seq) FILTER (subscription <> '') AS is_broadcast,
-    arg_max(if(is_broadcast, 'broadcast of ', '') || subscription, seq) FILTER (subscription <> '') AS description
-  FROM changes GROUP BY client_group, connection, address, stay),
+  SELECT *, count(*) FILTER (kind = 'leave') OVER member AS stay,
+    lead(at_ns, 1, 9e18::BIGINT) OVER member AS until_ns
+  FROM client_events WHERE kind IN ('subscribe', 'leave')
+  WINDOW member AS (PARTITION BY connection, client_group ORDER BY seq)),
+spans AS (
+  SELECT client_group, address, connection, client, at_ns, until_ns, is_broadcast,
+    if(is_broadcast, 'broadcast of ', '') || nullif(subscription, '') AS description,
+    min(at_ns) OVER membership AS joined_ns, max(until_ns) OVER membership AS left_ns,
+    list((is_broadcast, subscription)) FILTER (subscription <> '') OVER membership AS subscriptions,
+    (is_broadcast, subscription) AS subscribed
+  FROM changes WHERE kind = 'subscribe' WINDOW membership AS (PARTITION BY connection, client_group, stay)),
 pairs AS (
-  SELECT a.client_group, a, b FROM members a JOIN members b USING (client_group, address)
-  WHERE a.connection < b.connection AND least(a.left_ns, b.left_ns) - greatest(a.joined_ns, b.joined_ns) > 1e8)
+  SELECT client_group, a, b, greatest(a.at_ns, b.at_ns) AS began_ns, least(a.until_ns, b.until_ns) AS ended_ns,
+    least(a.left_ns, b.left_ns) AS parted_ns
+  FROM spans a JOIN spans b USING (client_group, address)
+  WHERE a.connection < b.connection AND began_ns < ended_ns AND parted_ns - greatest(a.joined_ns, b.joined_ns) > 1e8)
 """
 
 _DROPPED = """
@@ -39,15 +44,185 @@ WITH dropped AS (
   GROUP BY refusal.seq, refusal.client_group, refusal.label, refusal.at_ns)
 """
 
+_SPLIT_KEYS = """
+-- ``split_keys``: different messages of one sender had the same key, and were stored in different queues. A route that
+-- changes or is missing moves keys in any service. ``in_order``: an orderly group received the topic.
+WITH split_keys AS (
+  SELECT topic, sharding_key <> '' AS is_sharded, coalesce(nullif(sharding_key, ''), keys) AS key,
+    count(DISTINCT (broker_group, queue)) AS queues,
+    topic IN (SELECT topic FROM client_events WHERE kind = 'deliver' AND is_orderly) AS in_order
+  FROM client_events
+  WHERE kind = 'send' AND (queue_offset >= 0 AND code = 0 OR is_oneway) AND fault = '' AND key <> '' AND topic IN (
+    SELECT topic FROM client_events GROUP BY topic
+    HAVING count(DISTINCT queue_count) FILTER (kind = 'send') = 1 AND NOT bool_or(kind = 'route' AND code <> 0))
+  GROUP BY client_group, topic, is_sharded, key HAVING queues > 1 AND count(DISTINCT checksum) > 1)
+SELECT topic AS about, format('{} in {} queues', key, queues) AS example FROM split_keys
+"""
+_ONE_QUEUE = (
+    "choose the queue by the key: in Go with producer.WithQueueSelector(producer.NewHashQueueSelector()), "
+    "in Java with a MessageQueueSelector or syncSendOrderly"
+)
+
+_TRANSACTIONS = """
+-- ``transactions``: the half messages that were sent once, with SEND_OK. Other sends can leave a half message behind
+-- that the service does not know. ``own`` is the result of the local transaction, ``answer`` that of a check-back.
+WITH steps AS (
+  SELECT *, decision IN ('commit', 'rollback') AS decides FROM client_events
+  WHERE message_id <> '' AND (is_half OR kind IN ('end-transaction', 'check-timeout'))),
+transactions AS (
+  SELECT any_value(client_group) FILTER (is_half) AS about, any_value(label) FILTER (is_half) AS example,
+    arg_min(decision, seq) FILTER (decides AND NOT answers_check) AS own,
+    arg_min(decision, seq) FILTER (decides AND answers_check) AS answer,
+    arg_min(answers_check, seq) FILTER (decides) AS answer_came_first,
+    bool_or(decides AND code = 0) AS is_decided, bool_or(answers_check) AS is_answered,
+    arg_max(kind, seq) = 'check-timeout' AS is_ignored
+  FROM steps GROUP BY message_id HAVING count(*) FILTER (is_half) = 1 AND bool_or(is_half AND code = 0))
+SELECT about, example FROM transactions
+"""
+
+_LEASES = """
+-- ``leases``: the deliveries through the proxy. A fault's copy shares the handle of its original, and a message that
+-- a fault holds back loses some of its time. An acknowledgement right after an extension may have raced with it.
+WITH leases AS (
+  SELECT client_group AS about, any_value(label) AS example,
+    bool_or(kind = 'send-back' OR kind = 'ack' AND NOT is_outdated) AS is_settled,
+    coalesce(max(at_ns) FILTER (is_outdated) - max(at_ns) FILTER (kind = 'extend') > 5e8, false) AS kept_old_handle,
+    attempt < max(attempt) OVER message AS came_again,
+    bool_or(bool_or(fault <> '' OR is_copy OR code <> 0)) OVER message AS is_disturbed,
+    count(*) FILTER (kind = 'deliver' AND is_pop) AS deliveries
+  FROM client_events WHERE kind IN ('deliver', 'extend', 'ack', 'send-back', 'hit') AND attempt > 0
+  GROUP BY client_group, message_id, checksum, attempt
+  WINDOW message AS (PARTITION BY client_group, message_id, checksum))
+SELECT DISTINCT about, example FROM leases WHERE deliveries = 1 AND NOT is_disturbed AND NOT is_settled
+"""
+
+_ORDER_RULES = (
+    Rule(
+        "sharding-key-ignored",
+        VIOLATION,
+        f"{_SPLIT_KEYS} WHERE is_sharded AND in_order",
+        text="messages with one sharding key went to several queues of {about}, but only a queue is consumed in order",
+        advice=_ONE_QUEUE,
+    ),
+    Rule(
+        "key-in-several-queues",
+        NOTE,
+        f"{_SPLIT_KEYS} WHERE is_sharded <> in_order",
+        text="messages with one key went to several queues of {about}, so they can arrive in any order",
+        advice=f"if their order matters, {_ONE_QUEUE}",
+    ),
+    Rule(
+        "consumed-without-order",
+        NOTE,
+        """
+        -- A group that does not consume in order received different messages with one sharding key.
+        SELECT client_group AS about, sharding_key AS example FROM client_events
+        WHERE kind = 'deliver' AND is_concurrent AND sharding_key <> ''
+        GROUP BY client_group, topic, sharding_key HAVING count(DISTINCT checksum) > 1
+        """,
+        text="{about} does not consume in order, but received several messages with one sharding key",
+        advice="if their order matters, use an orderly listener; a gRPC client needs --consumer-group NAME:FIFO",
+    ),
+)
+
+_DELAY_RULES = (
+    Rule(
+        "timer-unsupported",
+        NOTE,
+        "SELECT DISTINCT topic AS about, label AS example FROM client_events WHERE delay = 'no-timers'",
+        text="RocketMQ 4 has no timer messages, so it did not delay {count:message} to {about}",
+        advice="test with --version 5.5.1 (pytest: --rmq-version), or use a delay level if you run RocketMQ 4",
+    ),
+    Rule(
+        "delay-ignored",
+        NOTE,
+        """
+        -- A timer that has only just expired may have waited for a retry.
+        SELECT DISTINCT topic AS about, label || CASE
+            WHEN delay = 'in-batch' THEN ' (a batch is never delayed)'
+            WHEN delay = 'cloud-only' THEN ' (only Alibaba Cloud honours __STARTDELIVERTIME)'
+            WHEN delay = 'expired' AND timer_ms < -6e5 THEN ' (its time, in milliseconds since 1970, is long past)'
+            WHEN delay = 'level' AND timer_ms > 0 THEN ' (its delay level overrides its timer)'
+          END AS example
+        FROM client_events WHERE kind = 'send' AND example IS NOT NULL
+        """,
+        text="the broker ignored the delay of {count:message} to {about}",
+    ),
+    Rule(
+        "delay-level-too-high",
+        NOTE,
+        """
+        SELECT DISTINCT topic AS about, 'level ' || delay_level AS example
+        FROM client_events WHERE delay = 'level' AND delay_level > 18
+        """,
+        text="messages to {about} have a delay level above 18, which with the default levels means 2 hours",
+        advice="a level is a position in the broker's messageDelayLevel, not a duration",
+    ),
+)
+
+_TRANSACTION_RULES = (
+    Rule(
+        "check-back-guessed",
+        VIOLATION,
+        f"{_TRANSACTIONS} WHERE answer <> own AND answer_came_first",
+        text="{about} decided {count:transaction} at a check-back, and the local transaction then ended the other way",
+        advice="answer UNKNOWN while the local transaction may still be running",
+    ),
+    Rule(
+        "check-back-contradicts",
+        NOTE,  # a test may have emptied the database in between
+        f"{_TRANSACTIONS} WHERE answer <> own AND NOT answer_came_first",
+        text="{about} ended {count:transaction}, and answered the opposite at a check-back",
+        advice="unless a test had deleted the data, answer check-backs from what the local transaction has stored",
+    ),
+    Rule(
+        "check-back-unanswered",
+        NOTE,
+        f"{_TRANSACTIONS} WHERE NOT is_decided AND is_ignored",
+        text="{about} did not answer the check-back of {count:transaction} within 3 s",
+        advice="no consumer gets the message until then; every producer of the group needs a transaction listener, "
+        "and in Go its own instance name, because only the first client of an instance gets check-backs",
+    ),
+    Rule(
+        "transaction-open",
+        NOTE,
+        f"{_TRANSACTIONS} WHERE NOT is_decided AND NOT is_ignored AND (own IS NULL OR is_answered)",
+        text="{about} left {count:transaction} undecided",
+        advice="commit or roll back at a check-back at the latest; by default, a broker drops the message after 15",
+    ),
+)
+
+_INVISIBLE_TIME_RULES = (
+    Rule(
+        "outdated-receipt-handle",
+        VIOLATION,
+        f"{_LEASES} AND kept_old_handle",
+        text="{about} extended the invisible time of {count:message}, and then acknowledged with the outdated receipt "
+        "handle, which has no effect",
+        advice="use the handle that the extension returns; the Python client 5.0.3 does not, but 5.1.2 does",
+    ),
+    Rule(
+        "invisible-time-expired",
+        NOTE,
+        f"{_LEASES} AND came_again AND NOT kept_old_handle",
+        text="{about} received {count:message} again, because the invisible time ended without a valid acknowledgement",
+        advice="unless the handler failed, ask for more time or extend it, and acknowledge with the newest handle",
+    ),
+)
+
 CLIENT_RULES = (
     Rule(
         "different-subscriptions",
         VIOLATION,
         f"""{_MEMBER_PAIRS}
-        -- Two members never had the same subscription. While they start, they may have different parts of it.
+        -- Two members never had the same subscription, or messages were sent during a lasting difference: for their
+        -- last 5 s, or for longer than a heartbeat takes. Members start, change and stop one after the other.
         SELECT DISTINCT client_group AS about,
           unnest([a.client || ': ' || a.description, b.client || ': ' || b.description]) AS example
-        FROM pairs WHERE NOT list_has_any(a.subscriptions, b.subscriptions)
+        FROM pairs WHERE a.subscribed <> b.subscribed AND a.description IS NOT NULL AND b.description IS NOT NULL AND (
+          NOT list_has_any(a.subscriptions, b.subscriptions)
+          OR ended_ns - began_ns > if(ended_ns = parted_ns, 5e9, 35e9)
+            AND EXISTS (FROM client_events WHERE kind = 'send' AND at_ns BETWEEN began_ns AND ended_ns))
         """,
         text="the members of {about} have different subscriptions, so some messages reach none of them",
         advice="give each subscription its own consumer group",
@@ -58,7 +233,7 @@ CLIENT_RULES = (
         f"""{_MEMBER_PAIRS}
         -- Two members that divide the queues have the same client id.
         SELECT DISTINCT client_group AS about, a.client AS example
-        FROM pairs WHERE a.client = b.client AND NOT a.is_broadcast
+        FROM pairs WHERE a.client = b.client AND NOT a.is_broadcast AND a.description IS NOT NULL
         """,
         text="two members of {about} have the same client id, so both read the same queues and nobody reads the others",
         advice="give each process its own instance name",
@@ -74,6 +249,28 @@ CLIENT_RULES = (
         """,
         text="{about} committed past messages that it had not received",
         advice="commit the nextBeginOffset of a pull, after its messages are handled",
+    ),
+    Rule(
+        "not-committed",
+        NOTE,
+        """
+        -- A member stayed for 20 s after a delivery, and its group never committed past it. Clients need up to 15 s.
+        WITH committed AS (
+          SELECT client_group, broker_group, topic, queue, max(queue_offset) AS next_offset
+          FROM client_events WHERE kind = 'commit' GROUP BY ALL),
+        changes AS (FROM client_events WHERE kind IN ('subscribe', 'leave'))
+        SELECT client_group AS about, arg_min(label, queue_offset) AS example
+        FROM client_events delivery LEFT JOIN committed USING (client_group, broker_group, topic, queue)
+        WHERE kind = 'deliver' AND NOT is_pop AND NOT is_copy AND queue_offset >= coalesce(next_offset, 0)
+          AND at_ns + 20e9 < (SELECT max(at_ns) FROM client_events)
+          AND (
+            SELECT arg_max(kind = 'subscribe' AND NOT is_broadcast, seq) FROM changes
+            WHERE connection = delivery.connection AND client_group = delivery.client_group
+              AND at_ns < delivery.at_ns + 20e9)
+        GROUP BY client_group, broker_group, topic, queue
+        """,
+        text="{about} did not commit what it had received in {count:queue}, so a restart delivers it again",
+        advice="unless the service stores its offsets elsewhere, commit them, and check that no handler is stuck",
     ),
     Rule(
         "lost-after-send-back",
@@ -124,6 +321,10 @@ CLIENT_RULES = (
         """,
         text="a client asked for the topic {about}, which does not exist",
     ),
+    *_ORDER_RULES,
+    *_DELAY_RULES,
+    *_TRANSACTION_RULES,
+    *_INVISIBLE_TIME_RULES,
     Rule(
         "connection-rejected",
         DOUBT,

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, EventKind, History, TransactionEnd, execute, open_database
+from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, TransactionEnd, execute, open_database
 from rmqkit.protocol.codes import response_name
 
 
@@ -86,17 +86,22 @@ def describe_event(event: ClientEvent) -> str:
     """Return an event of a trace as a sentence."""
     group = event.client_group
     answer = _describe_answer(event.code)
+    sharding_key = f"sharding key {event.sharding_key}" if event.sharding_key else ""
+    attempt = f"attempt {event.attempt}" if event.attempt > 1 else ""
+    invisible = f"invisible for {event.invisible_ms / 1000:g} s" if event.invisible_ms else ""
     parts = {
-        EventKind.SEND: (f"sent by {group}", _describe_storage(event), answer),
+        EventKind.SEND: (f"sent by {group}", sharding_key, _describe_storage(event), answer),
         EventKind.LATE_ANSWER: (f"the answer to the send reached {group}",),
         EventKind.MADE_DUE: ("made due by the test",),
-        EventKind.DELIVER: (f"delivered to {group}", f"attempt {event.attempt}" if event.attempt > 1 else ""),
+        EventKind.DELIVER: (f"delivered to {group}", attempt, invisible),
+        EventKind.EXTEND: (_describe_extension(event), answer),
         EventKind.COMMIT: (f"committed by {group}",),
-        EventKind.ACK: (f"acknowledged by {group}", answer),
+        EventKind.ACK: (_describe_ack(event), answer),
         EventKind.SEND_BACK: (f"failed in {group}", _describe_send_back(event), answer),
         EventKind.DEAD_LETTER: (f"moved to the dead-letter topic of {group}",),
-        EventKind.END_TRANSACTION: (f"transaction ended by {group}: {event.decision}", "lost" if event.code else ""),
+        EventKind.END_TRANSACTION: (_describe_decision(event), "lost" if event.code else ""),
         EventKind.CHECK_BACK: (f"checked back with {group}",),
+        EventKind.CHECK_TIMEOUT: (f"no answer from {group}",),
     }.get(event.kind, (event.kind,))
     text = ", ".join(filter(None, parts))
     return f"{text} [{event.fault}]" if event.fault else text
@@ -113,18 +118,50 @@ def _describe_storage(send: ClientEvent) -> str:
         return "not stored" if send.fault else ""
     if send.is_half:
         return "stored as a half message"
-    if send.is_delayed:
-        return "stored as a delayed message"
-    return f"stored in queue {send.queue} at offset {send.offset}"
+    if send.delay is Delay.LEVEL:
+        return f"stored with delay level {send.delay_level}"
+    if send.delay is Delay.TIMER:
+        return f"stored with a timer of {round(send.timer_ms / 1000, 1):g} s"
+    stored = f"stored in queue {send.queue} at offset {send.offset}"
+    if send.delay is Delay.NONE:
+        return stored
+    reasons = {
+        Delay.EXPIRED: "its timer had expired",
+        Delay.NO_TIMERS: "RocketMQ 4 has no timer messages",
+        Delay.IN_BATCH: "it is part of a batch",
+        Delay.CLOUD_ONLY: "only Alibaba Cloud honours __STARTDELIVERTIME",
+    }
+    return f"{stored} without a delay: {reasons[send.delay]}"
+
+
+def _describe_extension(extension: ClientEvent) -> str:
+    if extension.code:
+        return f"{extension.client_group} could not change the invisible time"
+    return f"invisible time set to {extension.invisible_ms / 1000:g} s by {extension.client_group}"
+
+
+def _describe_ack(ack: ClientEvent) -> str:
+    if ack.is_outdated:
+        return f"acknowledgement of {ack.client_group} ignored: its receipt handle was outdated"
+    if ack.code:
+        return f"acknowledgement of {ack.client_group} failed"
+    return f"acknowledged by {ack.client_group}"
+
+
+def _describe_decision(end: ClientEvent) -> str:
+    if end.answers_check:
+        return f"check-back answered by {end.client_group}: {end.decision}"
+    return f"local transaction of {end.client_group}: {end.decision}"
 
 
 def _describe_send_back(event: ClientEvent) -> str:
+    if event.code:
+        return "send-back refused"
     if event.is_pop:
         return "sent back through the proxy"
     if event.as_new_message:
         return "sent back as a new message"
-    with_known_bugs = {"GO": "sent back by a Go client", "CPP": "sent back by a C++ client"}
-    return with_known_bugs.get(event.language, "sent back")
+    return "sent back"
 
 
 _COLUMNS = ", ".join("queue_offset" if item.name == "offset" else item.name for item in fields(ClientEvent))
@@ -137,8 +174,7 @@ WITH chosen AS (
   ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit),
 own AS (
   FROM client_events JOIN chosen USING (message_id, checksum)
-  WHERE kind IN ('send', 'late-answer', 'deliver', 'ack', 'send-back', 'dead-letter', 'end-transaction', 'check-back',
-    'made-due')),
+  WHERE kind NOT IN ('hit', 'route', 'subscribe', 'leave', 'start', 'commit', 'rejected')),
 commits AS (
   SELECT first_seq, min(later.seq) AS seq
   FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)
@@ -171,4 +207,4 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
 
 def _event_of(row: tuple[Any, ...]) -> ClientEvent:
     event = ClientEvent(*row)
-    return replace(event, kind=EventKind(event.kind), decision=TransactionEnd(event.decision))
+    return replace(event, kind=EventKind(event.kind), delay=Delay(event.delay), decision=TransactionEnd(event.decision))

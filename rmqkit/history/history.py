@@ -199,16 +199,36 @@ class EventKind(StrEnum):
     REPLY = "reply"
     END_TRANSACTION = "end-transaction"
     CHECK_BACK = "check-back"
+    CHECK_TIMEOUT = "check-timeout"
     SUBSCRIBE = "subscribe"
     LEAVE = "leave"
     START = "start"
     DELIVER = "deliver"
     COMMIT = "commit"
+    EXTEND = "extend"
     ACK = "ack"
     SEND_BACK = "send-back"
     DEAD_LETTER = "dead-letter"
     HIT = "hit"
     REJECTED = "rejected"
+
+
+class Delay(StrEnum):
+    """What a broker did about the delay of a message. Only ``LEVEL`` and ``TIMER`` hold the message back."""
+
+    NONE = ""
+    LEVEL = "level"
+    TIMER = "timer"
+    EXPIRED = "expired"
+    NO_TIMERS = "no-timers"
+    """The message has a timer, and the broker is older than RocketMQ 5."""
+    IN_BATCH = "in-batch"
+    CLOUD_ONLY = "cloud-only"
+    """The message has __STARTDELIVERTIME, which only the brokers of Alibaba Cloud honour."""
+
+    @property
+    def holds_back(self) -> bool:
+        return self in (Delay.LEVEL, Delay.TIMER)
 
 
 class TransactionEnd(StrEnum):
@@ -253,12 +273,20 @@ class ClientEvent:
     detail: str = ""
     address: str = ""
     reached: int = -1
+    sharding_key: str = ""
+    """Go's sharding key, or the message group of a gRPC client. The argument of a Java selector is never sent."""
     # Of a send:
     is_half: bool = False
-    is_delayed: bool = False
     is_oneway: bool = False
+    queue_count: int = 0
+    """The number of queues in the topic's last route; 0 if it is unknown."""
+    delay: Delay = Delay.NONE
+    delay_level: int = 0
+    timer_ms: int = 0
+    """The time from the send until its timer is due; negative if that is in the past."""
     # Of the end of a transaction:
     decision: TransactionEnd = TransactionEnd.NONE
+    answers_check: bool = False
     # Of a member that subscribes:
     subscription: str = ""
     """The topics and their filters in a canonical form, which is the same for equal subscriptions."""
@@ -271,6 +299,14 @@ class ClientEvent:
     """Whether the client sent a failed message to the retry topic itself."""
     language: str = ""
     """The LanguageCode in the header of a send-back, such as JAVA, GO or CPP."""
+    # Of a delivery. Both are false if the traffic does not show how the group handles its messages.
+    is_orderly: bool = False
+    is_concurrent: bool = False
+    # Of a delivery through the proxy, or an extension:
+    invisible_ms: int = 0
+    # Of an acknowledgement:
+    is_outdated: bool = False
+    """Whether an extension had replaced its receipt handle. The broker then answers SUCCESS, but does nothing."""
 
 
 def group_of_broker(name: str) -> str:

@@ -397,13 +397,14 @@ class Pull(Delivery, _QueueExchange):
         if self.is_internal:
             return
         self.shared.active_at = self._clock.time()
+        is_concurrent = self.group.is_concurrent
         for record in records:
             message = record.message
             topic = message.properties.get("RETRY_TOPIC", message.topic)
             self.groups.delivered[self.queue.broker_group, message.physical_offset] = Delivered(topic, record.fields)
             if message.reconsume_times:
                 self.group.retrying.pop(identity_of(record.fields), None)
-            self._record_delivery(record)
+            self._record_delivery(record, is_orderly=self.group.is_orderly, is_concurrent=is_concurrent)
 
 
 def _with_copies(originals: list[Record], copies: Sequence[Record]) -> list[Record]:

@@ -186,7 +186,7 @@ class Delivery(Exchange):
         hits = self.defer_hits()
         return [replace(record, hit=hit) for record, hit in zip(self.taken, hits, strict=True)]
 
-    def _record_delivery(self, record: Record) -> None:
+    def _record_delivery(self, record: Record, **handling: object) -> None:
         self.shared.holding.delivered += 1
         if record.message.reconsume_times >= 2:
             self.shared.spares_sends_until = self.shared.clock.time() + _HANDLER_S
@@ -197,4 +197,11 @@ class Delivery(Exchange):
         elif any(record.raw == taken.raw for taken in self.taken):
             counted = [hit.trigger.fault for hit in (*self._hits_if_overtaken, *self._hits_if_batch) if hit.is_counted]
             fault = counted[0] if counted else self.fault
-        self.record(EventKind.DELIVER, fault=fault, is_copy=record.hit is not None, is_pop=self.is_pop, **record.fields)
+        self.record(
+            EventKind.DELIVER,
+            fault=fault,
+            is_copy=record.hit is not None,
+            is_pop=self.is_pop,
+            **handling,
+            **record.fields,
+        )

@@ -95,6 +95,7 @@ class Dispatcher:
                 return
             group = message.properties.get("PGROUP", "")
             self.shared.record(EventKind.CHECK_BACK, connection, client_group=group, **deliveries.fields_of(message))
+            self.transactions.expect_answer(connection, message.unique_key)
         connection.to_client(addresses.with_own_store_host(request, connection.endpoint).raw)
 
     def record_to(self, history: History) -> None:

@@ -132,6 +132,8 @@ class ConsumerGroup:
         """Until when handlers may be working on copies, whose end no commit shows."""
         self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
         """The ids and checksums of messages that were sent back, and not yet delivered again."""
+        self._left_behind: dict[Queue, Progress] = {}
+        """The queues of the members that have left during this test."""
         self._progress: LRUCache[tuple[Queue, str], Progress] = LRUCache(MAX_ENTRIES)
         self._shared = shared
 
@@ -210,6 +212,8 @@ class ConsumerGroup:
 
     def leave(self, connection: Connection) -> None:
         was_connected = self.is_connected
+        if not self.is_broadcast and (connection in self.members or connection in self.assigned):
+            self._left_behind.update(self._queues([*self._topics(), retry_topic(self.name)]))
         self.assigned.pop(connection, None)
         for progress in self._progress.values():
             progress.pulls.pop(connection, None)
@@ -242,6 +246,7 @@ class ConsumerGroup:
 
     def begin_test(self) -> None:
         """Record the members again. Without any, wait for nothing that earlier ones left unfinished."""
+        self._left_behind.clear()
         for connection in self.members:
             self.record_member(connection)
         if not self.is_connected:
@@ -338,7 +343,10 @@ class ConsumerGroup:
 
     def unfinished(self) -> Iterator[str]:
         """Describe everything that the group has not consumed."""
-        yield from self.unread()
+        if self.is_connected or not self._left_behind:
+            yield from self.unread()
+        else:
+            yield from self._uncommitted_after_end()
         yield from self.undelivered(dict(self._shared.ends))
         for queue, progress in self._queues([*self._topics(), retry_topic(self.name)]):
             if progress.is_handling:
@@ -346,6 +354,14 @@ class ConsumerGroup:
         if self.retrying:
             yield f"{self.name} waits for the retry of {plural(len(self.retrying), 'message')}"
         yield from self.under_fault()
+
+    def _uncommitted_after_end(self) -> Iterator[str]:
+        for queue, progress in self._left_behind.items():
+            # Filtered messages move the position, but not always the commit.
+            done = progress.committed if progress.is_handling else max(progress.committed, progress.position)
+            behind = self._shared.ends.get(queue, 0) - max(done, 0)
+            if behind > 0:
+                yield f"{self.name} has no member, and has not committed {plural(behind, 'message')} in {queue}"
 
     def _describe_handling(self, queue: Queue, progress: Progress) -> str:
         if not self.is_broadcast:

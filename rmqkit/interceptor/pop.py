@@ -6,7 +6,7 @@ import base64
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cachetools import LRUCache, TTLCache
@@ -59,6 +59,7 @@ class _Lease:
     until: float
     handlers: int = 0
     is_acked: bool = False
+    outdated_handles: set[str] = field(default_factory=set)
     blocks_queue: bool = False
     """Whether the broker gets only the acknowledgement of a copy, so that later FIFO messages cannot overtake it."""
     withheld_ack: Exchange | None = None
@@ -376,7 +377,12 @@ class Pop(Delivery, _GroupExchange):
             if not place.is_retry:
                 self.group.advance(place.queue, place.offset + 1)
             if record.message.reconsume_times <= self.group.max_retries:  # the proxy makes the others dead letters
-                self._record_delivery(record)
+                self._record_delivery(
+                    record,
+                    is_orderly=self._is_orderly,
+                    is_concurrent=not self._is_orderly,
+                    invisible_ms=int(self.ext["invisibleTime"]),
+                )
 
     def _lease_of(self, record: Record) -> _Lease:
         return self._leases[self._place(record)]
@@ -425,13 +431,22 @@ class Ack(Exchange):
             lease = group.leases.get(place)
             if lease is None:
                 continue
-            self.record(EventKind.ACK, client_group=group.name, code=answer.command.code, **lease.fields)
-            if answer.command.code == ResponseCode.SUCCESS:
-                lease.is_acked = True
+            code = answer.command.code
+            is_outdated = _handle_of(self.request) in lease.outdated_handles
+            self.record(EventKind.ACK, client_group=group.name, code=code, is_outdated=is_outdated, **lease.fields)
+            if code == ResponseCode.SUCCESS:
+                if not is_outdated:
+                    lease.is_acked = True
                 lease.handlers = max(lease.handlers - 1, 0)
-                if not lease.handlers:
+                if lease.is_acked and not lease.handlers:
                     del group.leases[place]
         super().reply(answer)
+
+
+def _handle_of(request: Frame) -> str:
+    """Return the popTime in a request's receipt handle (ExtraInfoUtil), which identifies it; empty for a batch."""
+    words = request.command.ext.get("extraInfo", "").split(" ")
+    return words[1] if len(words) > 1 else ""
 
 
 def _named_places(connection: Connection, request: Frame) -> Iterator[tuple[str, _Place]]:
@@ -470,9 +485,19 @@ class InvisibleTimeChange(_GroupExchange):
         if lease:
             if self._has_failed:
                 self.record(EventKind.SEND_BACK, code=answer.command.code, is_pop=True, **lease.fields)
+            elif self.ext.get("suspend") != "true":
+                self._note_extension(lease, answer)
             if answer.command.code == ResponseCode.SUCCESS:
                 lease.until = self._clock.time() + (0 if self._has_failed else self._delay_ms / 1000)
         super().reply(answer)
+
+    def _note_extension(self, lease: _Lease, answer: Frame) -> None:
+        code = answer.command.code
+        self.record(EventKind.EXTEND, code=code, invisible_ms=self._delay_ms, **lease.fields)
+        handle = _handle_of(self.request)
+        # A FIFO message keeps its handle.
+        if code == ResponseCode.SUCCESS and answer.command.ext.get("popTime") != handle and not self.group.is_orderly:
+            lease.outdated_handles.add(handle)
 
 
 class DeadLetter(_GroupExchange):

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 from cachetools import LRUCache
 
+from rmqkit.client.message import SHARDING_KEY
 from rmqkit.errors import WireError
 from rmqkit.history import NO_ANSWER, EventKind, TransactionEnd
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
+from rmqkit.interceptor.delays import Schedule, schedule_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
 from rmqkit.interceptor.pacing import BURST_GAP_S
 from rmqkit.interceptor.triggers import EventFields, Hit, Stage
@@ -44,6 +46,9 @@ _BROKER_DEFAULTS: Final = {"transactionTimeOut": 6000, "transactionCheckMax": 15
 """BrokerConfig of RocketMQ 4. RocketMQ 5 checks every 30 s."""
 _TRANSACTION_FLAGS: Final = 0xC  # MessageSysFlag
 _CHECK_TIMEOUT_S: Final = 5.0
+_UNANSWERED_S: Final = 3.0
+"""When a check-back is recorded as unanswered: before a test gives up waiting for its message."""
+_GO_SHARDING_KEY: Final = "SHARDING_KEY"
 _MAX_HALF_BYTES: Final = 64 << 20
 _OWN_RETRY_S: Final = (0.25, 0.045)
 """A client's two retries follow a refusal within these times. The first is slow in a new JVM."""
@@ -75,11 +80,15 @@ def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) ->
     if sys_flag & FLAG_COMPRESSED:  # the checksum must not change if a client compresses a retry
         with suppress(WireError):
             body = decompress(body, sys_flag, properties.get(UNIQUE_KEY, ""))
+    sharding_key = properties.get(SHARDING_KEY) or properties.get(_GO_SHARDING_KEY, "")
+    if "MAX_OFFSET" in properties:  # consumers add this, so a relay has only copied the key, and may use another
+        sharding_key = ""
     return {
         "message_id": properties.get(UNIQUE_KEY, "")[:BODY_CHARACTERS],
         "keys": properties.get(KEYS, "").strip()[:BODY_CHARACTERS],
         "body": body[: 4 * BODY_CHARACTERS].decode(errors="replace")[:BODY_CHARACTERS],
         "checksum": zlib.crc32(body),
+        "sharding_key": sharding_key[:BODY_CHARACTERS],
     }
 
 
@@ -98,6 +107,15 @@ class SendFields:
         batch = [(part, decode_properties(text)) for part, text in decode_batch(body)] if self.is_batch else []
         parts = batch or [(body, self.properties)]
         self.messages = [message_fields(part, properties, self.sys_flag) for part, properties in parts]
+        self._properties_of_parts = [properties for _, properties in parts]
+
+    def schedules(self, broker_version: int = 0) -> list[Schedule]:
+        """Return what a broker does about the delay of each message."""
+        born_ms = self.get("bornTimestamp")
+        return [
+            schedule_of(properties, born_ms=born_ms, is_batch=self.is_batch, broker_version=broker_version)
+            for properties in self._properties_of_parts
+        ]
 
     def get(self, name: str) -> str:
         return self._request.command.ext.get(self._key(name), "")
@@ -148,8 +166,7 @@ class Send(Exchange):
         self.client_group = fields.get("producerGroup")
         self.about = fields.messages[0]
         self.is_half = fields.properties.get("TRAN_MSG") == "true"
-        has_timer = any("TIMER_DEL" in name for name in fields.properties)  # such as TIMER_DELIVER_MS
-        self._is_delayed = has_timer or fields.properties.get("DELAY", "0") != "0"
+        self._schedules = fields.schedules()
         self._transactions = transactions
         self._repeat_until = self.shared.clock.time() + _REPEAT_S
         self.is_oneway = request.command.is_oneway
@@ -181,7 +198,7 @@ class Send(Exchange):
 
     @property
     def is_delivered_at_once(self) -> bool:
-        return not (self.is_half or self._is_delayed)
+        return not (self.is_half or self._schedules[0].delay.holds_back)
 
     def is_own_retry_of(self, refused: Send) -> bool:
         """Return whether the client library, and not the service, repeats an equal send that got SYSTEM_BUSY."""
@@ -265,7 +282,7 @@ class Send(Exchange):
         """Use the queue of the previous message, if a fault wants a batch. A small test has one message in each."""
         if not any(trigger.stage is Stage.BATCH for trigger in self.shared.triggers):
             return
-        has_sharding_key = any("SHARDING" in name for name in self.fields.properties)
+        has_sharding_key = any(message["sharding_key"] for message in self.fields.messages)
         if self.is_signed or has_sharding_key or not self.is_delivered_at_once:
             return
         self.request = self.fields.with_queue(self._groups.backlog_for(self.queue).queue)
@@ -273,6 +290,8 @@ class Send(Exchange):
 
     def _on_answer(self, overtaken: list[Send], answer: Frame) -> None:
         self._receipt = answer.command.ext
+        if self._schedules[0].timer_ms and "queueOffset" in self._receipt:
+            self._schedules = self.fields.schedules(answer.version)
         answer = with_own_ids(answer, self.connection.endpoint)
         if answer.command.code != self._success:
             self.reply(answer)
@@ -370,8 +389,9 @@ class Send(Exchange):
                 code=code,
                 fault=self.fault,
                 is_half=self.is_half,
-                is_delayed=self._is_delayed,
+                queue_count=len(self.shared.queues.get(self.topic, ())),
                 is_oneway=self.is_oneway,
+                **self._schedules[number]._asdict(),
                 **message,
             )
 
@@ -397,6 +417,7 @@ class _Half:
     receipt: Mapping[str, str]
     stored_at: float
     check_backs: int = 0
+    answers: int = 0
     awaited_until: float = 0.0
 
     @property
@@ -436,6 +457,19 @@ class Transactions:
         connection, server_losses = self.decided[message_id]
         return connection.server_losses == server_losses  # otherwise the decision may be lost
 
+    def expect_answer(self, producer: Connection, message_id: str) -> None:
+        """Record it if a producer stays connected, but does not answer the check-back that it is getting."""
+        half = self.halves.get(message_id)
+        if half is None:
+            return
+        answers = half.answers
+
+        def note_silence() -> None:
+            if producer.is_open and half.answers == answers and message_id in self.halves:
+                half.send.record(EventKind.CHECK_TIMEOUT, **half.send.about)
+
+        self.shared.clock.call_later(_UNANSWERED_S, note_silence)
+
     def forget_abandoned(self) -> None:
         """Leave the transactions of producers that have gone to the broker."""
         for message_id, half in list(self.halves.items()):
@@ -466,7 +500,7 @@ class EndTransaction(Exchange):
         self.about = self.half.send.about if self.half else {"message_id": self._message_id}
 
     def proceed(self) -> None:
-        self.record(EventKind.END_TRANSACTION, decision=self.decision, **self.about)
+        self._record_decision()
         if self.decision is TransactionEnd.UNKNOWN or not self.connection.has_server:
             self._schedule_check()
         else:
@@ -483,8 +517,14 @@ class EndTransaction(Exchange):
 
     def lose(self) -> None:
         """Keep the decision from the broker. No client waits for an answer."""
-        self.record(EventKind.END_TRANSACTION, decision=self.decision, code=NO_ANSWER, fault=self.fault, **self.about)
+        self._record_decision(code=NO_ANSWER, fault=self.fault)
         self._schedule_check()
+
+    def _record_decision(self, *, code: int = 0, fault: str = "") -> None:
+        if self.half is not None and self.answers_check:
+            self.half.answers += 1
+        decision: EventFields = {"decision": self.decision, "answers_check": self.answers_check}
+        self.record(EventKind.END_TRANSACTION, code=code, fault=fault, **decision, **self.about)
 
     def _schedule_check(self) -> None:
         half = self.half
@@ -540,6 +580,7 @@ class EndTransaction(Exchange):
         self.shared.record(
             EventKind.CHECK_BACK, producer, topic=self.topic, client_group=self.client_group, **self.about
         )
+        self._transactions.expect_answer(producer, self._message_id)
         producer.notify(Command.request(RequestCode.CHECK_TRANSACTION_STATE, ext=ext, body=record))
 
     def _stored_properties(self, half: _Half) -> str:

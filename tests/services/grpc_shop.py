@@ -32,10 +32,19 @@ class Shop(rocketmq.MessageListener, rocketmq.TransactionChecker):
         return rocketmq.TransactionResolution.COMMIT
 
 
+def extend(message):
+    handle = message.receipt_handle
+    consumer.change_invisible_duration(message, 4 if b"outdated" in message.body else 30)
+    if b"outdated" in message.body and message.delivery_attempt == 1:
+        message.receipt_handle = handle  # as in version 5.0.3 of this client
+
+
 def receive():
     while True:
         with suppress(Exception):  # the first call fails if the proxy does not have the client's settings yet
             for message in consumer.receive(16, 10):
+                if b"extended" in message.body:
+                    extend(message)
                 Shop().consume(message)
                 consumer.ack(message)
 

@@ -18,7 +18,7 @@ import pytest
 from official_clients import QUICK_START
 
 import rmqkit
-from rmqkit.checks import judge_clients, traffic_of
+from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import interception
@@ -251,6 +251,19 @@ def test_a_lost_commit_is_checked_back(sandbox: Sandbox, tmp_path: Path) -> None
         assert shop.handled() == shop.printed("checked") == ["transaction"]
         lost, answer = shop.events("end-transaction")
         assert answer.at_ns - lost.at_ns < 5e9
+
+
+@pytest.mark.rmq_accept("outdated-receipt-handle")
+def test_an_outdated_receipt_handle_is_named_as_the_cause_of_a_duplicate(sandbox: Sandbox, tmp_path: Path) -> None:
+    with open_shop(sandbox, tmp_path, consumer="simple") as shop:
+        shop.send("slow-extended")
+        assert shop.handled() == ["slow-extended"]
+        assert shop.findings() == []
+        shop.send("slow-extended-outdated")
+        assert shop.handled().count("slow-extended-outdated") == 2
+        assert shop.findings() == ["outdated-receipt-handle"]
+    (trace,) = traces(sandbox.history, key="outdated")
+    assert [event.kind for event in trace.events] == ["send", *["deliver", "extend", "ack"] * 2]
 
 
 def test_later_fifo_messages_do_not_overtake_a_copy(sandbox: Sandbox, tmp_path: Path) -> None:

@@ -16,7 +16,8 @@ import pytest
 from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
 
 from rmqkit import RmqAdmin, open_sandbox, start_cluster
-from rmqkit.checks import judge_clients, traffic_of
+from rmqkit.checks import judge_clients, traces, traffic_of
+from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Injection, MessageFault, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import ClientEvent, EventKind, History
@@ -73,6 +74,13 @@ class Service(ExitStack):
     def send(self, *bodies: str, **options: str) -> None:
         for body in bodies:
             assert self.client.produce(body, **options) == SEND_OK
+
+    def send_with(self, properties: dict[str, str], *bodies: str, mode: str = "sync", **fields: str) -> None:
+        assert self.client.do("send", bodies=bodies, mode=mode, tags="new", properties=properties, **fields) == SEND_OK
+
+    def trace(self, body: str) -> str:
+        (trace,) = traces(self.sandbox.history, topic=self.name, key=body)
+        return "\n".join(trace.lines())
 
     def assert_handled(self, *bodies: str) -> None:
         """Check that the handler gets exactly these bodies, and that the group then commits everything."""
@@ -529,6 +537,58 @@ def test_a_commit_beyond_the_delivery_is_found(service: Service) -> None:
     service.send(*ORDERS)
     assert service.client.do("commit-too-far") == ""
     assert service.findings() == {"commit-beyond-delivery"}
+
+
+@pytest.mark.parametrize(("mode", "expected"), [("sync", {"sharding-key-ignored"}), ("by-key", set())])
+@with_clients(GO)
+def test_go_ignores_a_sharding_key_without_the_hash_selector(service: Service, mode: str, expected: set[str]) -> None:
+    for order in ORDERS:
+        service.send_with({"SHARDING_KEY": "parcel-1"}, order, mode=mode)
+    service.consume("orderly")
+    service.assert_handled(*ORDERS)
+    assert service.findings() == expected
+    assert "sharding key parcel-1" in service.trace(ORDERS[0])
+
+
+@with_clients(JAVA, GO)
+def test_a_trace_says_whether_the_broker_delayed_a_message(service: Service) -> None:
+    in_an_hour_ms = int(1000 * (time.time() + 3600))
+    delays = {
+        "level": {"DELAY": "16"},
+        "timer": {"TIMER_DELIVER_MS": str(in_an_hour_ms)},
+        "seconds": {"TIMER_DELIVER_MS": str(in_an_hour_ms // 1000)},
+        "cloud": {"__STARTDELIVERTIME": str(in_an_hour_ms)},
+    }
+    at_once = ["seconds", "cloud"] if service.is_version_5 else ["seconds", "cloud", "timer"]
+    service.consume()
+    for body, properties in delays.items():
+        service.send_with(properties, body)
+    if service.language == GO:  # Java refuses such a batch
+        service.send_with(delays["level"], "first", "second")
+        at_once += ["first", "second"]
+    service.assert_handled(*at_once)
+    for body in {*delays, *at_once}:
+        assert ("without a delay" in service.trace(body)) == (body in at_once)
+    assert service.findings() == ({"delay-ignored"} if service.is_version_5 else {"delay-ignored", "timer-unsupported"})
+
+
+@with_clients(GO)
+def test_a_producer_that_shares_its_instance_does_not_answer_check_backs(service: Service) -> None:
+    with service.fault("lost-commit"):
+        service.send_with({}, "paid", mode="transaction", instance=service.name)
+        wait_until(lambda: service.events("check-timeout") or Pending("none"), label="a timeout", timeout_s=30)
+    assert service.client.calls == []
+    assert service.findings() == {"check-back-unanswered"}
+
+
+@with_clients(JAVA)
+def test_a_test_can_wait_for_a_job_that_has_ended(service: Service) -> None:
+    service.send(*ORDERS)
+    assert service.client.do("job", bodies=ORDERS) == ""
+    service.sandbox.wait_consumed(service.name, timeout_s=PROMPT_S)
+    service.send("too-late")
+    with pytest.raises(WaitTimeoutError, match=r"has not (committed|received) 1 message"):
+        service.sandbox.wait_consumed(service.name, timeout_s=0.5)
 
 
 @with_clients()

@@ -55,6 +55,7 @@ public class Client {
                 return flood(producer(group, null), topic, command.threads, command.ms);
             }
             case "consume" -> consume(topic, group, command);
+            case "job" -> runJob(topic, group, command.bodies.size());
             case "commit-too-far" -> commitTooFar(topic, group);
             case "skip-heartbeat" -> consumer.getDefaultMQPushConsumerImpl().getSubscriptionInner().get(topic)
                 .setSubVersion(System.currentTimeMillis());
@@ -215,6 +216,19 @@ public class Client {
                 consumer.poll(100).forEach(message -> handle(message, command));
             }
         }).start();
+    }
+
+    /** Reads this many messages from queues that it assigns to itself, commits them, and ends. */
+    static void runJob(String topic, String group, int count) throws Exception {
+        DefaultLitePullConsumer job = new DefaultLitePullConsumer(group);
+        job.setAutoCommit(false);
+        job.start();
+        job.assign(job.fetchMessageQueues(topic));
+        for (int polls = 0; polls < 30 && count > 0; polls++) {
+            count -= job.poll(1000).size();
+        }
+        job.commitSync();
+        job.shutdown();
     }
 
     /** The mistake of committing the end of a queue, instead of the end of a pull. */

@@ -20,6 +20,7 @@ type command struct {
 	ID, WorkMs, MaxRetries                   int
 	Verb, Topic, Group, Mode, Tags, Instance string
 	Bodies                                   []string
+	Properties                               map[string]string
 }
 
 var (
@@ -74,25 +75,36 @@ func (listener) CheckLocalTransaction(m *primitive.MessageExt) primitive.LocalTr
 	return primitive.CommitMessageState
 }
 
-func startProducers(group string) {
+func startProducers(c command) {
 	var err error
-	resolver, name := producer.WithNsResolver(primitive.NewEnvResolver()), producer.WithGroupName(group)
-	plain, err = rocketmq.NewProducer(resolver, name)
+	resolver, name := producer.WithNsResolver(primitive.NewEnvResolver()), producer.WithGroupName(c.Group)
+	options := []producer.Option{resolver, name}
+	if c.Mode == "by-key" {
+		options = append(options, producer.WithQueueSelector(producer.NewHashQueueSelector()))
+	}
+	if c.Instance != "" {
+		options = append(options, producer.WithGroupName("other"), producer.WithInstanceName(c.Instance))
+	}
+	plain, err = rocketmq.NewProducer(options...)
 	must(err)
 	must(plain.Start())
 	// Only the first client of an instance gets check-backs (GetOrNewRocketMQClient).
-	transactions, err = rocketmq.NewTransactionProducer(listener{}, resolver, name, producer.WithInstanceName(group))
+	transactions, err = rocketmq.NewTransactionProducer(listener{}, resolver, name, producer.WithInstanceName(c.Group))
 	must(err)
 	must(transactions.Start())
 }
 
 func send(c command) (string, error) {
 	if plain == nil {
-		startProducers(c.Group)
+		startProducers(c)
 	}
 	var messages []*primitive.Message
 	for _, body := range c.Bodies {
-		messages = append(messages, primitive.NewMessage(c.Topic, []byte(body)).WithTag(c.Tags))
+		message := primitive.NewMessage(c.Topic, []byte(body)).WithTag(c.Tags)
+		for name, value := range c.Properties {
+			message.WithProperty(name, value)
+		}
+		messages = append(messages, message)
 	}
 	ctx := context.Background()
 	switch c.Mode {

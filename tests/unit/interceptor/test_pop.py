@@ -91,7 +91,7 @@ def test_the_proxys_own_changes_of_the_invisible_time_are_not_failures(ext) -> N
     proxy = receive(wire := Wire())
     proxy.ask(RequestCode.CHANGE_MESSAGE_INVISIBLETIME, **GROUP, queueId=0, offset=0, **ext)
     proxy.serve()
-    assert [event.kind for event in wire.history.client_events()] == ["deliver"]
+    assert [event.kind for event in wire.history.client_events() if event.kind != "extend"] == ["deliver"]
 
 
 def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: pytest.MonkeyPatch) -> None:

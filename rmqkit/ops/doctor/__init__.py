@@ -72,6 +72,13 @@ checks.unchecked(
     fix="pass every file that the container mounts; render templates first, and write the result of scripts to a file",
 )
 checks.unchecked(
+    "command-unknown",
+    what="a container whose command does not show what it starts",
+    why="the doctor runs no scripts and does not look into images. The command may start anything, or may not exist",
+    fix="check that the command exists: RocketMQ's own are mqnamesrv, mqbroker, mqcontroller and mqproxy. Then copy "
+    "the configuration files from the running containers, and pass these",
+)
+checks.unchecked(
     "operator-resource",
     what="a resource of the RocketMQ operator, of which only the version, memory and storage are checked",
     why="the operator writes the configuration files when it starts the pods",
@@ -107,7 +114,27 @@ def diagnose(snapshot: ConfigSnapshot) -> list[ConfigFinding]:
         occurrences = [(note.where, note.detail) for note in snapshot.notes if note.check_name == check.name]
         occurrences += (occurrence for detect in check.detectors for occurrence in detect(snapshot))
         findings += [ConfigFinding(check, where, reveal(detail)) for where, detail in dict.fromkeys(occurrences)]
+    findings += _diagnose_fragments(snapshot.fragments)
     return sorted(findings, key=lambda finding: list(Level).index(finding.check.severity))
+
+
+def _diagnose_fragments(fragments: Sequence[ProcessConfig]) -> Iterator[ConfigFinding]:
+    """Judge only the lines that fragments have. A script may change even these, so no finding is an error."""
+    if not fragments:
+        return
+    # A missing key is reported at the line of its process, which must not be the line of another key.
+    processes = [replace(fragment, line=0) for fragment in fragments]
+    snapshot = ConfigSnapshot(
+        brokers=[process for process in processes if process.role is Role.BROKER],
+        controllers=[process for process in processes if process.role is Role.CONTROLLER],
+    )
+    lines = {setting.where for fragment in fragments for setting in fragment.settings.values()}
+    for check, places in group_by_check(each for each in diagnose(snapshot) if each.where in lines).items():
+        severity = Level.WARNING if check.severity is Level.ERROR else check.severity
+        uncertain = replace(
+            check, severity=severity, what=f"{check.what}, unless the container changes or ignores this file"
+        )
+        yield from (replace(place, check=uncertain) for place in places)
 
 
 def group_by_check(findings: Iterable[ConfigFinding]) -> dict[Check, list[ConfigFinding]]:
@@ -168,7 +195,7 @@ def build_snapshot(
         snapshot.add(services)
         switched_off |= bool(services.switched_off)
     # If the broker.conf of a container is unknown, any file that is not mounted may be the one in its image.
-    in_container = any(note.check_name in ("broker-not-read", "operator-resource") for note in snapshot.notes)
+    in_container = snapshot.has_unread_container
     others = [file for file in documents if posixpath.normpath(file.path) not in mounted]
     for document in others:
         snapshot.add(_read(document, version, in_container=in_container))
@@ -195,7 +222,7 @@ _WRONG_ENCODING: Final = {
 }
 _WHY_NO_BROKER: Final = frozenset(
     ("spec-invalid", "unreadable", "broker-not-read", "controller-not-read", "nothing-runs", "prints-and-exits")
-) | {"operator-resource", "proxy-not-read"}
+) | {"operator-resource", "proxy-not-read", "command-unknown"}
 
 
 def _read(document: Document, version: str | None, *, in_container: bool) -> ConfigSnapshot:

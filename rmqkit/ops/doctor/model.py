@@ -271,6 +271,7 @@ class ConfigSnapshot:
 
     ``containers`` are those that run RocketMQ's own scripts, even if their configuration is unknown; they have only a
     version and runtime settings. ``owners`` has the ``folders`` that were examined, with None for a missing one.
+    ``fragments`` are files of brokers and controllers that a container may use, complete or ignore.
     """
 
     brokers: list[ProcessConfig] = field(default_factory=list)
@@ -278,6 +279,7 @@ class ConfigSnapshot:
     controllers: list[ProcessConfig] = field(default_factory=list)
     proxies: list[ProcessConfig] = field(default_factory=list)
     containers: list[ProcessConfig] = field(default_factory=list)
+    fragments: list[ProcessConfig] = field(default_factory=list)
     folders: list[WritableFolder] = field(default_factory=list)
     owners: Mapping[str, Ownership | None] = field(default_factory=dict)
     omissions: list[Omission] = field(default_factory=list)
@@ -301,13 +303,20 @@ class ConfigSnapshot:
     def processes(self) -> list[ProcessConfig]:
         return [*self.nameservers, *self.brokers, *self.controllers, *self.proxies]
 
+    @property
+    def has_unread_container(self) -> bool:
+        """Whether a container may run a broker whose configuration is unknown."""
+        return any(
+            note.check_name in ("broker-not-read", "command-unknown", "operator-resource") for note in self.notes
+        )
+
     def machine_of(self, process: ProcessConfig) -> str | None:
         """Return the ``machine_id`` of a process. Brokers on the examined machine have one even without an address."""
         return process.machine_id or ("this machine" if process in self.local_brokers else None)
 
     def add(self, other: ConfigSnapshot) -> None:
         """Add everything that another snapshot read from its files."""
-        processes = ("brokers", "nameservers", "controllers", "proxies", "containers")
+        processes = ("brokers", "nameservers", "controllers", "proxies", "containers", "fragments")
         for name in (*processes, "folders", "omissions", "hosts", "notes"):
             getattr(self, name).extend(getattr(other, name))
         self.staging |= other.staging

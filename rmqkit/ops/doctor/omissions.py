@@ -36,7 +36,7 @@ def _about(subject: str, processes: Iterable[ProcessConfig], detail: str) -> Ite
 
 def _in_files(snapshot: ConfigSnapshot) -> Iterator[Omission]:
     brokers = snapshot.brokers
-    everything = [*snapshot.processes, *snapshot.containers]
+    everything = [*snapshot.processes, *snapshot.containers, *snapshot.fragments]
     yield from _about(
         "the version",
         (process for process in everything if process.release is None),
@@ -58,6 +58,13 @@ def _in_files(snapshot: ConfigSnapshot) -> Iterator[Omission]:
         "accounts",
         (broker for broker in brokers if broker.flag("authenticationEnabled")),
         "the users and rules of ACL 2.0 are in the store of {}",
+    )
+    yield from _about("missing keys", snapshot.fragments, "a script may add them to {}")
+    limited = [container for container in snapshot.containers if {"@heap", "@memory"} <= container.runtime.keys()]
+    yield from _about(
+        "heap sizes",
+        (container for container in limited if not container.runtime["@heap"].value),
+        "whether the heap of {} fits its memory limit",
     )
     yield from _about("most settings of proxies", snapshot.proxies, "only the ports of {} were checked")
     yield from _about(

@@ -6,7 +6,7 @@ import json
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import dropwhile, groupby, takewhile
 from typing import Any, Final, Self
@@ -360,12 +360,16 @@ def read_manifests(texts: Mapping[str, str], *, version: str | None = None) -> S
         for manifest in manifests:
             if str(manifest.get("apiVersion")).startswith("rocketmq.apache.org/"):
                 reader.add_operator_resource(manifest, configs)
+    may_be_copied = reader.has_unread_container
     for filename, config, key, file in files:
-        if file not in reader.inline_files_read and BROKER_CONF_LINE.search(file.text):
-            # No container here mounts it, or a script copies it. The command that starts the broker is unknown.
+        if file in reader.inline_files_read or not _may_be_properties(key) or not BROKER_CONF_LINE.search(file.text):
+            continue
+        reader.filename = filename
+        if may_be_copied:
+            reader.add_fragment(key, file, version=version)
+        else:  # the pods that mount it are in other files
             mount = _Mount(f"/{key}", Setting("", ""), file)
             service = {"command": ["mqbroker", "-c", mount.target], "env_file": "?", "@mounts": [mount]}
-            reader.filename = filename
             reader.read({YamlText.at(f"{config}-{key}", file.line): service})
     return reader
 
@@ -466,8 +470,10 @@ class _Mount:
 _OFFICIAL_IMAGE: Final = re.compile(r"(?:.*/)?(?:apache|apacherocketmq|rocketmqinc|foxiswho)/rocketmq(?:[:@].*)?$")
 _UID_3000_IMAGE: Final = re.compile(r"(?:.*/)?(?:apache|apacherocketmq)/rocketmq(?:[:@].*)?$")
 _HEAP_VARIABLE: Final = re.compile(r"HEAP|XMX|_MEM$|RAMPercentage", re.IGNORECASE)
+_MAX_HEAP: Final = re.compile(r"-Xmx(\w*)")
+_DEFAULT_STORE: Final = "/store"
 _OPERATOR_IMAGES: Final = {"Broker": "brokerImage", "NameService": "nameServiceImage", "Controller": "controllerImage"}
-_NAMESERVER_NAME: Final = re.compile(r"name[-_]?serve?r?|namesrv|:server", re.IGNORECASE)
+_NAMESERVER_IMAGE: Final = re.compile(r"rocketmq(-namesrv|:server)")
 _PROGRAM_ROLES: Final = {
     "mqbroker": "broker",
     "org.apache.rocketmq.broker.BrokerStartup": "broker",
@@ -491,6 +497,7 @@ _FLAGS: Final = {
 }
 _SEPARATOR: Final = re.compile("[;&|]+")
 _SHELLS: Final = ("sh", "bash", "ash")
+_CONDITIONS: Final = frozenset({"if", "case", "test", "[", "[["})
 
 
 @dataclass(frozen=True, slots=True)
@@ -503,6 +510,14 @@ class _Command:
     """The options of every program by its role."""
     changes_conf: bool = False
     """Whether a script also does something else with the broker's configuration file, such as writing it."""
+    has_choice: bool = False
+    """Whether a script has conditions and several ways to start RocketMQ. Its ``role`` is then "unknown"."""
+    words: Sequence[str] = ()
+
+    @property
+    def starts_java(self) -> bool:
+        """Whether it starts the JVM without RocketMQ's scripts, which would choose a heap size."""
+        return any(word.endswith("Startup") for word in self.words) and "java" in map(posixpath.basename, self.words)
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> Self:
@@ -525,13 +540,16 @@ class _Command:
             if local or "--enable-proxy" in command:
                 options.setdefault("conf", "conf/broker.conf")  # ProxyConfig.brokerConfigPath
             programs.append(("broker" if local or "-bc" in command else role, options))
+        servers = [program for program in programs if program[0] != "other"]
+        if any(server != servers[0] for server in servers) and not _CONDITIONS.isdisjoint(words):
+            return cls("unknown", has_choice=True, words=words)
         role, options = next(
             (program for program in programs if program[0] == "broker"), programs[0] if programs else ("", {})
         )
         if "--enable-proxy" in words or (role == "broker" and any(word.endswith("mqproxy") for word in words)):
             programs.insert(0, ("proxy", options))
         changes = sum(word.lstrip(">") == options.get("conf") for word in words) > 1
-        return cls(role, options, dict(programs), changes)
+        return cls(role, options, dict(programs), changes, words=words)
 
 
 def _words(command: Any) -> list[str]:
@@ -724,12 +742,8 @@ class ServiceReader(ConfigSnapshot):
         mounts = self.mounts(name, service)
         command = self.command_of(name, words, mounts)
         role = command.role
-        conf = self.mounted_file(command.options.get("conf", ""), mounts)
         if not role and _hides_its_program(image, words):
-            # The file that it mounts may show what it runs.
-            files = (self.mounted_file(mount.target, [mount]) for mount in mounts)
-            conf = next((file for file in files if file and BROKER_CONF_LINE.search(file.text)), None)
-            role = "broker" if conf else _role_by_name(" ".join(words) or f"{name} {image}")
+            role = "namesrv" if not words and _NAMESERVER_IMAGE.search(image) else "unknown"
         base = ProcessConfig(name, self.filename, Source.CONTAINER, {}, host=self.host, line=self.line)
         base = replace(base, own_network=self.network_of(name, service), files=tuple(mount.target for mount in mounts))
         base = replace(base, version=self.version or _version_of(image))
@@ -737,7 +751,7 @@ class ServiceReader(ConfigSnapshot):
             if not service.get("profiles"):
                 self.omissions.append(Omission("other containers", name))
             return
-        self.add_container(replace(base, role=Role.BROKER if role == "broker" else Role.NAMESERVER), service)
+        self.add_container(replace(base, role=Role.BROKER if role == "broker" else Role.NAMESERVER), service, command)
         self.add_folders(name, service, image, mounts)
         if "proxy" in command.programs:
             self.add_proxy(base, service, command.programs["proxy"].get("proxy-conf", ""), mounts)
@@ -745,29 +759,85 @@ class ServiceReader(ConfigSnapshot):
             if program in (role, *command.programs):
                 path = command.programs.get(program, {"conf": ""}).get("conf")
                 self.add_non_broker(base, program, path, self.mounted_file(path, mounts) if path else None)
-        if role not in ("broker", "unknown"):
-            return
+        if role == "unknown":
+            self.note("command-unknown", f"{name} runs {_describe_unknown(command, words)}")
+            for store in self.add_fragments(base, mounts):
+                self.check_empty_dirs(name, service, store)
+        elif role == "broker":
+            self.add_broker_if_readable(base, service, command, image, mounts)
+
+    def add_broker_if_readable(
+        self, base: ProcessConfig, service: Mapping[str, Any], command: _Command, image: str, mounts: list[_Mount]
+    ) -> None:
+        """Add the broker that a command starts, or report why its configuration is unknown."""
+        conf = self.mounted_file(command.options.get("conf", ""), mounts)
+        reason = _unreadable_reason(image, command, conf, mounts)
         if "print" in command.options:
-            self.note("prints-and-exits", f"{name}: {' '.join(words)}")
-        elif reason := _unreadable_reason(role, image, command, conf, mounts):
-            self.note("broker-not-read", f"{name} {reason}", f"{conf.filename}:{conf.line}" if conf else "")
+            self.note("prints-and-exits", base.name)
+        elif reason:
+            self.note("broker-not-read", f"{base.name} {reason}", f"{conf.filename}:{conf.line}" if conf else "")
+            stores = [_store_in(conf)] if conf else self.add_fragments(base, mounts)
+            for store in stores or [_DEFAULT_STORE]:
+                self.check_empty_dirs(base.name, service, store)
         else:
             self.add_broker(base, service, command, conf, mounts)
 
-    def add_container(self, base: ProcessConfig, service: Mapping[str, Any]) -> None:
-        """Add the memory settings of a container that runs RocketMQ's own scripts."""
+    def add_fragments(self, base: ProcessConfig, mounts: Sequence[_Mount]) -> list[str]:
+        """Add the files that a container mounts for an unknown use. Return the stores of the brokers in them."""
+        files = self.mounted_properties(mounts)
+        for target, file in files.items():
+            self.add_fragment(posixpath.basename(target), file, version=base.version, files=base.files)
+        return [_store_in(file) for file in files.values() if BROKER_CONF_LINE.search(file.text)]
+
+    def add_fragment(self, name: str, file: _File, *, version: str | None, files: tuple[str, ...] = ()) -> None:
+        """Add a file that may be part of the configuration of a broker or a controller. Other files are ignored."""
+        is_added = any((each.filename, each.line) == (file.filename, file.line) for each in self.fragments)
+        if is_added or is_template(file.text):
+            return
+        if BROKER_CONF_LINE.search(file.text):
+            role = Role.BROKER
+        elif CONTROLLER_CONF_LINE.search(file.text):
+            role = Role.CONTROLLER
+        else:
+            return
+        settings, _ = read_properties(file.text, file.filename, first_line=file.line)
+        network = ContainerNetwork(self.filename, f"{file.filename}:{file.line}")
+        fragment = ProcessConfig(name, file.filename, Source.CONTAINER, settings, line=file.line, role=role)
+        self.fragments.append(replace(fragment, version=version, own_network=network, files=files))
+
+    def add_container(self, base: ProcessConfig, service: Mapping[str, Any], command: _Command) -> None:
+        """Add the version and the memory settings of a container that does not run rmqkit's image."""
         runtime = {"@version": self.resolve(base.name, "@version", service.get("image"))}
         if limit := service.get("mem_limit") or _memory_limit(service.get("deploy")):
             runtime["@memory"] = self.resolve(base.name, "@memory", limit)
-        environment = _key_values(service.get("environment"))
-        if service.get("env_file") or any(map(_HEAP_VARIABLE.search, map(str, (*environment, *environment.values())))):
-            runtime["@heap"] = Setting("", self.location)  # it may be set, but its size is unknown
-        # The scripts put their own -Xmx after JAVA_OPT, and the last one counts.
-        for key in ("BROKER_MEM", "JAVA_OPT_EXT"):
-            options = self.resolve(base.name, "@heap", environment.get(key))
-            if sizes := re.findall(r"-Xmx(\w+)", options.value):
-                runtime["@heap"] = Setting(sizes[-1], options.where)
+        heap = self.heap_of(base.name, service, command)
+        if heap is not None:
+            runtime["@heap"] = heap
         self.containers.append(replace(base, runtime=runtime))
+
+    def heap_of(self, name: str, service: Mapping[str, Any], command: _Command) -> Setting | None:
+        """Return a container's heap size, which is empty if it is unknown; None if RocketMQ's scripts choose it."""
+        environment = _key_values(service.get("environment"))
+        unknown = Setting("", self.location)
+        script = " ".join(command.words)
+
+        def sizes_in(keys: Iterable[str]) -> list[Setting]:
+            values = (self.resolve(name, "@heap", environment.get(key)) for key in keys)
+            return [Setting(size, value.where) for value in values for size in _MAX_HEAP.findall(value.value)]
+
+        if command.starts_java:
+            sizes = sizes_in(environment.keys() & set(re.findall(r"\$[{(]?(\w+)", script)))
+            sizes += [Setting(size, self.location) for size in _MAX_HEAP.findall(script)]
+            return sizes[0] if len(sizes) == 1 else unknown
+        if _HEAP_VARIABLE.search(script):
+            return unknown
+        # The scripts put their own -Xmx after JAVA_OPT, and the last one counts.
+        sizes = sizes_in(("BROKER_MEM", "JAVA_OPT_EXT"))
+        if sizes:
+            return sizes[-1]
+        if service.get("env_file") or any(map(_HEAP_VARIABLE.search, map(str, (*environment, *environment.values())))):
+            return unknown
+        return None
 
     def add_operator_resource(self, manifest: Mapping[str, Any], configs: Mapping[str, Mapping[str, _File]]) -> None:
         """Add a resource of the RocketMQ operator: its version, its memory and its storage."""
@@ -784,7 +854,7 @@ class ServiceReader(ConfigSnapshot):
         base = ProcessConfig(name, self.filename, Source.CONTAINER, {}, version=version, line=self.line, role=role)
         self.note("operator-resource", name)
         try:
-            self.add_container(base, service)
+            self.add_container(base, service, _Command())
         except SpecError as error:
             self.note("unreadable", f"{name}: {error.what}")
         if role is Role.BROKER and (mode := spec.get("storageMode")) == "EmptyDir":
@@ -859,20 +929,18 @@ class ServiceReader(ConfigSnapshot):
     ) -> None:
         """Add a broker with the settings of ``conf``, its command and its environment."""
         settings: dict[str, Setting] = {}
-        unused = next((mount for mount in mounts if mount.target.endswith("/broker.conf")), None)
         if conf:
             settings, notes = read_properties(conf.text, conf.filename, first_line=conf.line)
             self.notes += notes
         elif "conf" in command.options:
             settings["brokerName"] = Setting("broker-a", self.location)  # the image's own broker.conf
-        if unused and not conf:
-            self.mounted_file(unused.target, [unused])  # so that it is not mistaken for another broker's file
-            self.note("mounted-file-unused", f"{base.name} mounts {unused.target}")
+        if conf is None:
+            self.note_unused_files(base.name, mounts)
         runtime = {"@env-file": Setting("", self.location)} if service.get("env_file") else {}
         address = self.namesrv_addr(base.name, service, command)
         if address and ("namesrv" in command.options or "namesrvAddr" not in settings):
             settings["namesrvAddr"] = address
-        store = settings["storePathRootDir"].value if "storePathRootDir" in settings else "/store"
+        store = _store_in(conf) if conf else _DEFAULT_STORE
         for mount in mounts:
             if mount.source.value and _holds_store(mount.target, store):
                 rest = store.removeprefix(mount.target) if store.startswith(mount.target) else ""
@@ -887,6 +955,14 @@ class ServiceReader(ConfigSnapshot):
         if not by_name and (port := self.published_port(base.name, service, broker.listen_port, DEFAULT_LISTEN_PORT)):
             runtime["@published"] = port
         self.brokers.append(replace(broker, acl=self.acl_file(broker, mounts)))
+
+    def note_unused_files(self, name: str, mounts: Sequence[_Mount]) -> None:
+        """Report the mounted files that are meant for a broker, in a container whose broker reads none."""
+        files = self.mounted_properties(mounts)
+        for mount in mounts:
+            file = files.get(mount.target)
+            if mount.target.endswith("/broker.conf") or (file and BROKER_CONF_LINE.search(file.text)):
+                self.note("mounted-file-unused", f"{name} mounts {mount.target}")
 
     def network_of(self, name: str, service: Mapping[str, Any]) -> ContainerNetwork | None:
         """Return the network of a service; None if it is that of the host."""
@@ -943,6 +1019,15 @@ class ServiceReader(ConfigSnapshot):
             return None
         return Setting(str(int(match[1]) + listen - int(match[2])), setting.where)
 
+    def mounted_properties(self, mounts: Sequence[_Mount]) -> dict[str, _File]:
+        """Return the mounted files that may have RocketMQ's keys, by their paths in the container."""
+        files = {
+            mount.target: self.mounted_file(mount.target, [mount])
+            for mount in mounts
+            if _may_be_properties(mount.target)
+        }
+        return {target: file for target, file in files.items() if file}
+
     def mounted_file(self, path: str, mounts: Sequence[_Mount]) -> _File | None:
         """Return a mounted file; None if it is not here."""
         for mount, rest in _mounts_of(path, mounts):
@@ -986,8 +1071,19 @@ def _version_of(image: str) -> str | None:
     return match[0] if match else None
 
 
-def _role_by_name(text: str) -> str:
-    return "namesrv" if _NAMESERVER_NAME.search(text) else "unknown"
+def _may_be_properties(path: str) -> bool:
+    return not path.endswith((".sh", ".json", ".xml", ".yml", ".yaml", ".jar"))
+
+
+def _store_in(file: _File) -> str:
+    settings, _ = read_properties(file.text, file.filename)
+    return settings["storePathRootDir"].value if "storePathRootDir" in settings else _DEFAULT_STORE
+
+
+def _describe_unknown(command: _Command, words: Sequence[str]) -> str:
+    if command.has_choice:
+        return "a script that can start RocketMQ in several ways"
+    return f"`{' '.join(words[:2])[:60]}`" if words else "the default command of its image"
 
 
 def _hides_its_program(image: str, words: Sequence[str]) -> bool:
@@ -998,11 +1094,9 @@ def _hides_its_program(image: str, words: Sequence[str]) -> bool:
     return hidden and program in ("rocketmq", "rocketmq-broker", "rocketmq-namesrv")
 
 
-def _unreadable_reason(role: str, image: str, command: _Command, conf: _File | None, mounts: Sequence[_Mount]) -> str:
+def _unreadable_reason(image: str, command: _Command, conf: _File | None, mounts: Sequence[_Mount]) -> str:
     """Return why the configuration of a broker is unknown; "" if it is known."""
     path = command.options.get("conf", "")
-    if role == "unknown":
-        return "runs a command that is in its image"
     if command.changes_conf:
         return f"has a command that changes {path}"
     if conf:

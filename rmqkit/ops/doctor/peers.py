@@ -331,8 +331,9 @@ def _controller_at_loopback(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
 @checks.warning(
     "controller-one-of-several",
     what="a controller is missing in controllerAddr, or cannot be found there",
-    why="if the others fail, this broker finds no controller, and a dead master is not replaced (ReplicasManager)",
-    fix="list every controller, separated by ';'",
+    why="a broker sends heartbeats only to these addresses. While another controller leads, the broker counts as dead, "
+    "and no failover can elect it (ReplicasManager.sendHeartbeatToController; rocketmq-operator #213)",
+    fix="list every controller, separated by ';', and not a Service or load balancer in front of them",
 )
 def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker in snapshot.brokers:
@@ -343,12 +344,16 @@ def _controller_one_of_several(snapshot: ConfigSnapshot) -> Iterator[Occurrence]
         yield from ((where, f"{address} is not host:port") for address in sorted(listed) if not _is_address(address))
         if not broker.own_network:
             yield from ((where, detail) for detail in _without_controller(snapshot, broker).values())
+        if broker.flag("fetchControllerAddrByDnsLookup"):  # one name stands for all of its addresses
+            continue
         groups = [
             {peer.address for peer in controller.peers or ()}
             for controller in snapshot.controllers
             if controller.network_file == broker.network_file
         ]
         known = [peers for peers in groups if broker.own_network or peers & listed]
+        if not known and not any(is_loopback(address.rpartition(":")[0]) for address in listed):
+            known = groups  # it reaches them under another name, such as that of a Service
         if known and all(len(listed) < len(peers) for peers in known):
             yield where, f"{';'.join(sorted(listed))}, but {len(known[0])} controllers run"
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from rmqkit.ops.diagnosis import Diagnosis, examine_paths
+from rmqkit.ops.doctor.model import Level
 from rmqkit.ops.text_files import MAX_FILE_BYTES
 
 COMPOSE = """\
@@ -60,7 +61,7 @@ def test_a_broker_of_an_official_image_is_read_with_its_command_and_its_file(com
         ("command: sh mqbroker -n localhost:9876", "namesrv-nowhere"),
         ("command: sh mqbroker -n namesrv:9876 -c /somewhere/broker.conf", "broker-not-read"),
         ("image: xuchengen/rocketmq", "unreadable"),  # the key `image` occurs twice
-        ("command: sh mqbrokercontainer", "broker-not-read"),
+        ("command: sh mqbrokercontainer", "command-unknown"),
     ],
 )
 def test_mistakes_in_a_container_are_found(command: str, finding: str, tmp_path: Path) -> None:
@@ -174,7 +175,7 @@ def test_mounted_files_that_are_no_configuration_are_skipped(tmp_path: Path) -> 
     mounts = ["./acl.jar:/lib/acl.jar", f"./{'long' * 100}:/lib/long", "./broker.conf:/conf/broker.conf"]
     compose = f"services:\n  broker:\n    image: apache/rocketmq:5.3.2\n    volumes: {mounts}\n"
     seen = examined(tmp_path, compose__yaml=compose)
-    assert (seen.brokers, found(seen)) == (1, {"broker-ip-malformed"})
+    assert (seen.brokers, found(seen)) == (0, {"command-unknown", "broker-ip-malformed"})
 
 
 MANIFEST = """\
@@ -415,7 +416,7 @@ def test_a_broker_looks_for_its_controllers_in_other_containers(
 
 def test_a_missing_script_is_not_mistaken_for_a_nameserver(tmp_path: Path) -> None:
     compose = COMPOSE.format(command="command: sh mqbroker -n namesrv:9876").replace("mqnamesrv", "x")
-    assert found(examined(tmp_path, compose__yaml=compose)) == {"broker-not-read"}
+    assert found(examined(tmp_path, compose__yaml=compose)) == {"command-unknown"}
 
 
 @pytest.mark.parametrize(
@@ -440,3 +441,89 @@ def test_a_mounted_script_shows_what_its_container_runs(script: str, finding: se
 def test_direct_memory_without_a_heap_does_not_crash_the_doctor(tmp_path: Path) -> None:
     compose = "services:\n  n0: {image: ours, command: broker, mem_limit: 1g, environment: {RMQ_DIRECT: 1g}}\n"
     assert examined(tmp_path, compose__yml=compose).brokers == 1
+
+
+@pytest.mark.parametrize(
+    ("program", "brokers", "findings"),
+    [("broker.sh", 0, {"command-unknown", "broker-ip-malformed"}), ("mqbroker", 1, {"mounted-file-unused"})],
+)
+def test_a_mounted_file_that_no_option_names_is_not_taken_for_the_configuration(
+    program: str, brokers: int, findings: set[str], tmp_path: Path
+) -> None:
+    compose = COMPOSE.format(command=RUNS.replace("mqbroker", program)).replace('["', '["./a.conf:/etc/raft.conf", "')
+    seen = examined(tmp_path, compose__yaml=compose, a__conf="brokerRole=SLAVE\nbrokerId=1\nbrokerIP1=10.0.0.256\n")
+    assert (seen.brokers, found(seen)) == (brokers, findings)
+    assert not seen.has(Level.ERROR)
+
+
+CHART = """\
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: mq}
+data:
+  common.conf: |
+    enableControllerMode=true
+    controllerAddr=a:9878;b:9878;c:9878
+    allAckInSyncStateSet=true
+    aclEnable=false
+  controller.conf: |
+    controllerDLegerPeers=n0-a:9878;n1-b:9878;n2-c:9878
+    enableElectUncleanMaster=false
+  start.sh: |
+    brokerName=shop
+    { cat /etc/mq/common.conf; echo brokerName=$brokerName; } > /tmp/run.conf
+    case $ROLE in
+      broker) java $HEAP $MORE org.apache.rocketmq.broker.BrokerStartup -c /tmp/run.conf;;
+      nameserver) java $HEAP org.apache.rocketmq.namesrv.NamesrvStartup;;
+    esac
+---
+apiVersion: v1
+kind: Pod
+spec:
+  containers:
+    - name: broker
+      image: apache/rocketmq:5.3.3
+      command: [sh, /etc/mq/start.sh]
+      env: [{name: ROLE, value: broker}, {name: UNUSED, value: -Xmx9g}, {name: HEAP, value: -Xmx1g}]
+      resources: {limits: {memory: 2Gi}}
+      volumeMounts: [{name: files, mountPath: /etc/mq}, {name: store, mountPath: /home/rocketmq/store}]
+  volumes: [{name: files, configMap: {name: mq}}, {name: store, persistentVolumeClaim: {}}]
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "findings"),
+    [
+        ("", "", set()),
+        ("allAckInSyncStateSet=true", "", {"acknowledged-by-one"}),
+        ("aclEnable=false", "aclEnable=true", {"acl-ignored"}),
+        (";n2-c:9878", "", {"replica-count"}),
+        ("UncleanMaster=false", "UncleanMaster=true", {"unclean-election"}),
+        ("persistentVolumeClaim", "emptyDir", {"store-in-empty-dir"}),
+        ("-Xmx1g", "-Xmx3g", {"heap-over-limit"}),
+        ("UNUSED", "MORE", set()),
+    ],
+)
+def test_a_script_for_every_role_is_not_guessed_at_and_hides_no_mistake(
+    old: str, new: str, findings: set[str], tmp_path: Path
+) -> None:
+    seen = examined(tmp_path, chart__yaml=CHART.replace(old, new))
+    assert (seen.brokers, seen.nameservers, found(seen)) == (0, 0, {"command-unknown", *findings})
+    assert ("heap sizes" in {omission.subject for omission in seen.omissions}) == (new == "MORE")
+
+
+@pytest.mark.parametrize("volume", ["configMap", "emptyDir"], ids=["a script", "an init container"])
+def test_a_config_map_that_is_copied_need_not_be_complete(volume: str, tmp_path: Path) -> None:
+    chart = CHART.replace("/etc/mq/start.sh", "mqbroker, -c, /tmp/run.conf").replace("configMap:", f"{volume}:")
+    seen = examined(tmp_path, chart__yaml=chart.replace("allAckInSyncStateSet=true", ""))
+    assert found(seen) == {"broker-not-read", "acknowledged-by-one"}
+
+
+@pytest.mark.parametrize(
+    ("address", "is_reported"),
+    [("service:9878", True), ("a:9878;b:9878;c:9878", False), ("all:9878\nfetchControllerAddrByDnsLookup=true", False)],
+)
+def test_one_address_cannot_stand_for_three_controllers(address: str, is_reported: bool, tmp_path: Path) -> None:
+    broker = f"{CONF}enableControllerMode=true\ncontrollerAddr={address}\n"
+    seen = examined(tmp_path, broker__conf=broker, controller__conf=CONTROLLER.format(own="n0"))
+    assert ("controller-one-of-several" in found(seen)) == is_reported

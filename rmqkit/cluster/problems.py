@@ -271,6 +271,7 @@ def _find_closed_topics(pool: Requester, group: GroupStatus) -> Findings:
 
 def _check_group(pool: Requester, group: GroupStatus, mode: Replication, moved: set[str]) -> Findings:
     yield from _check_disks(group, mode)
+    yield from _check_heartbeats(group)
     master = _master(group)
     if master is None:
         return
@@ -281,6 +282,19 @@ def _check_group(pool: Requester, group: GroupStatus, mode: Replication, moved: 
     yield from _check_load(group, master, master.runtime)
     if not mode.has_raft:  # a Raft leader without a majority steps down
         yield from _check_slaves(pool, group, master, mode, moved)
+
+
+def _check_heartbeats(group: GroupStatus) -> Findings:
+    """Find running brokers that the leading controller considers dead (ReplicasManager.sendHeartbeatToController)."""
+    for view in group.peers:
+        if view.is_heard is False and not view.broker_error:
+            peer = view.peer.id
+            cause = f"{peer} runs, but the leading controller gets no heartbeats from it, so no failover can elect it"
+            remedy = (
+                f"list every controller in the controllerAddr of {peer} (now {view.peer.leadership_address}), not a "
+                "Service or load balancer in front of them, and check that the broker reaches each one"
+            )
+            yield BrokerProblem(group.name, "no-heartbeats", peer, cause, remedy)
 
 
 def _check_disks(group: GroupStatus, mode: Replication) -> Findings:

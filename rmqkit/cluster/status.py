@@ -80,6 +80,8 @@ class PeerStatus:
     """The live configuration of its broker. It may contain passwords."""
     refuses_requests: bool = False
     """Whether ``broker_error`` is the broker's own answer, as with access control."""
+    is_heard: bool | None = None
+    """Whether the leading controller gets its heartbeats; None if that is unknown."""
 
     @property
     def leads(self) -> bool:
@@ -319,7 +321,7 @@ def _fetch_leader_view(
         view = peer_set.replication.view(pool, peer, peer_set.of(peer.group), term=metrics, timeout_s=timeout_s)
     except RmqkitError as error:
         return {"leadership_error": error_summary(error)}
-    return {"reported_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync}
+    return {"reported_leader": view.leader_id, "term": view.term, "in_sync": view.in_sync, "is_heard": view.is_heard}
 
 
 def _fetch_broker_status(
@@ -442,7 +444,10 @@ def join_views(
         leaders = ", ".join(
             f"{v.peer.id}→{v.reported_leader or ('?' if v.leadership_error else 'none')}" for v in views
         )
-        problems.append(f"{peer_set.replication.no_leader} ({leaders})")
+        reason = peer_set.replication.no_leader
+        if peer_set.replication.has_controllers and any(view.leadership_error for view in views):
+            reason = "no leading controller answers at the controllerAddr of some brokers"
+        problems.append(f"{reason} ({leaders})")
     if not serving:
         problems.append("no broker serves as master (SYNC_MASTER with brokerId 0)")
     elif len(serving) > 1:

@@ -127,7 +127,10 @@ class Controller(Replication):
         state = _controllers(pool, peer, timeout_s=timeout_s).state(peer.group)
         replica = state.replica(peer.address)
         master_id = next((each.id for each in group if state.master and each.address == state.master), None)
-        return LeaderView(master_id, state.epoch if term else None, replica is not None and replica.in_sync)
+        epoch = state.epoch if term else None
+        if replica is None:
+            return LeaderView(master_id, epoch, in_sync=False)
+        return LeaderView(master_id, epoch, replica.in_sync, replica.is_heard)
 
     def try_transfer(self, pool: Requester, target: Peer, group: Sequence[Peer]) -> bool | Pending:
         assert target.address is not None
@@ -167,6 +170,8 @@ class BrokerReplica:
     address: str
     number: int
     in_sync: bool
+    is_heard: bool | None = None
+    """Whether the leading controller gets its heartbeats; None if this version does not say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,14 +197,16 @@ class ControllerClient:
 
     def state(self, group: str) -> SyncState:
         """Return the master of ``group`` and its replicas. Both are empty if none of its brokers has registered."""
-        answer = self._request(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, body=json.dumps([group]).encode())
+        answer = self._ask_leader(RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, json.dumps([group]).encode())
         body = parse_json(answer.body)
         info = body.get("replicasInfoTable", {}).get(group)
         if info is None:
             return SyncState()
         replicas = [
             # Before 5.1.1, the address was called "address".
-            BrokerReplica(item.get("brokerAddress") or item["address"], int(item["brokerId"]), in_sync)
+            BrokerReplica(
+                item.get("brokerAddress") or item["address"], int(item["brokerId"]), in_sync, item.get("alive")
+            )
             for in_sync, key in ((True, "inSyncReplicas"), (False, "notInSyncReplicas"))
             for item in info.get(key) or ()
         ]
@@ -221,6 +228,16 @@ class ControllerClient:
             brokerId=number,
             designateElect="true",
         )
+
+    def _ask_leader(self, code: RequestCode, body: bytes) -> Command:
+        """Send a request to the leading controller, even if a broker's controllerAddr does not list it."""
+        try:
+            return self._request(code, body=body)
+        except RemoteError as error:
+            leader = self.leader() if error.code == CONTROLLER_NOT_LEADER else ""
+            if not leader or leader in self._addresses:
+                raise
+        return send_request(self._pool, leader, code, body=body, timeout_s=self._timeout_s)
 
     def _request(self, code: RequestCode, *, body: bytes = b"", **ext: object) -> Command:
         errors: list[RmqkitError] = []

@@ -56,6 +56,8 @@ class LeaderView:
     leader_id: str | None
     term: int | None = None
     in_sync: bool | None = None
+    is_heard: bool | None = None
+    """Whether the leading controller gets the peer's heartbeats; None if that is unknown."""
 
 
 class Replication(abc.ABC):

@@ -129,6 +129,7 @@ class ControlledGroup(ScriptedGroup):
         super().__init__(peers)
         self.master = peers[0]
         self.behind: set[Peer] = set()
+        self.unheard: set[Peer] = set()
         self.followed = dict.fromkeys(controllers, controllers[-1])
         self.controlled = PeerSet(
             tuple(replace(peer, leadership_address=";".join(controllers)) for peer in peers), CONTROLLER
@@ -156,7 +157,10 @@ class ControlledGroup(ScriptedGroup):
 
     def _state(self, _address: str, command: Command) -> Command:
         assert json.loads(command.body) == [GROUP]
-        entries = [{"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1} for peer in self.peer_set.peers]
+        entries = [
+            {"brokerAddress": peer.address, "brokerId": int(peer.id[1:]) + 1, "alive": peer not in self.unheard}
+            for peer in self.peer_set.peers
+        ]
         behind = {peer.address for peer in self.behind}
         group = {
             "masterAddress": self.master.address,

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from scripted_group import GROUP, LEADING, N1, N2, NAMESRV, PEER_SET, ControlledGroup
+from scripted_group import FOLLOWING, GROUP, LEADING, N1, N2, NAMESRV, PEER_SET, ControlledGroup
 
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.problems import examine
 from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
@@ -25,6 +26,19 @@ def test_the_leading_controller_names_the_master_and_its_epoch() -> None:
     assert {view.term for view in status.peers} == {3}
     group.master = N1
     assert "the controller says n1 leads, but n0 serves as master" in group.status().summary
+
+
+def test_a_broker_that_knows_only_a_following_controller_is_told_to_list_all() -> None:
+    group = ControlledGroup()
+    group.unheard = {N2}
+    behind_a_service = tuple(replace(peer, leadership_address=FOLLOWING) for peer in group.controlled.peers)
+    group.controlled = replace(group.controlled, peers=behind_a_service)
+    status = examine(group.pool, fetch_status(group.pool, group.controlled, [NAMESRV]))
+    assert str(status.group(GROUP).leader) == "n0"
+    assert [(problem.kind, problem.subject) for problem in status.problems] == [("no-heartbeats", "n2")]
+    assert "list every controller" in status.problems[0].remedy
+    group.followed[FOLLOWING] = ""
+    assert "no leading controller answers" in group.status().summary
 
 
 def test_a_replica_outside_the_sync_state_set_is_not_healthy() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tarfile
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 
@@ -91,8 +91,11 @@ def group_losses(
         loss = Loss(str(place.kind), place.peers, group=searched.pop() if len(searched) == 1 else "")
         ack = acks.get(place.message_id)
         if ack:
-            during = {fault.kind for fault in faults if _is_during(ack.end_ns, fault) and may_affect(fault, loss.group)}
-            loss = replace(loss, during=tuple(sorted(during)), delayed=ack.delay_ms != 0)
+            during = [fault for fault in faults if _is_during(ack.end_ns, fault) and may_affect(fault, loss.group)]
+            members = peers.named(loss.group or None)
+            others = {name for name, peer in members.items() if peer.address != ack.address}
+            replacing = [fault for fault in during if _elects(fault, others, elections)]
+            loss = replace(loss, during=_kinds(during), replaced_by=_kinds(replacing), delayed=ack.delay_ms != 0)
             if place.kind is MessageState.DATA_LOSS:
                 groups = [loss.group] if loss.group else peers.groups  # if it is unknown, all must allow the loss
                 reasons = [_allowed(ack, faults, elections, peers, config, group=group) for group in groups]
@@ -103,6 +106,15 @@ def group_losses(
 
 def _is_during(at_ns: int, fault: FaultInterval) -> bool:
     return fault.start_ns - _MARGIN_NS <= at_ns <= (fault.end_ns or at_ns) + _MARGIN_NS
+
+
+def _elects(fault: FaultInterval, brokers: Set[str], elections: Sequence[Event]) -> bool:
+    """Return whether one of these brokers was elected during a fault."""
+    return any(not brokers.isdisjoint(event.brokers) and _is_during(event.at_ns, fault) for event in elections)
+
+
+def _kinds(faults: Iterable[FaultInterval]) -> tuple[str, ...]:
+    return tuple(sorted({fault.kind for fault in faults}))
 
 
 def _allowed(
@@ -122,7 +134,7 @@ def _allowed(
     copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(members))  # slaves give nothing back
     for fault in faults:
         hit = members.keys() & set(fault.brokers)
-        elected = any(members.keys() & set(event.brokers) and _is_during(event.at_ns, fault) for event in elections)
+        elected = _elects(fault, members.keys(), elections)
         if (hit or elected) and _is_during(ack.end_ns, fault) and (setting := mode.single_copy_setting(config)):
             return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
         age_ns = fault.start_ns - ack.end_ns

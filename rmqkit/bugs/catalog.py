@@ -23,6 +23,7 @@ class Signature:
       allow its loss. With ``findings``, such messages are explained, but not required; with ``delayed-lost``, only
       delayed ones.
     * ``lost_during``: that message was acknowledged during or just before one of these faults.
+    * ``leader_replaced``: during such a fault, the group elected another broker than the one that acknowledged it.
     * ``faults``, ``without_faults``: the run had one of these faults, or none of them.
     * ``hits``: ``faults`` hit each replica that lacks the message at least this often.
     * ``together``: one of these faults hit at least this many brokers of one group.
@@ -40,6 +41,7 @@ class Signature:
     workload: str = ""
     lost: Sequence[str] = ()
     lost_during: Sequence[str] = ()
+    leader_replaced: bool = False
     faults: Sequence[str] = ()
     without_faults: Sequence[str] = ()
     hits: int = 0

@@ -28,6 +28,7 @@ class Loss:
 
     They were acknowledged during or just before the faults ``during``. ``allowed`` says why the configuration does not
     protect them; it is empty if it should. ``group`` is their broker group, if there are several and it is known.
+    ``replaced_by`` has the faults of ``during`` in which that group elected another leader.
     """
 
     state: str
@@ -37,6 +38,7 @@ class Loss:
     count: int = 1
     delayed: bool = False
     group: str = ""
+    replaced_by: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,11 +169,12 @@ def _is_about(signature: Signature, finding: Finding, history: History) -> bool:
 def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     faults = (fault for fault in fault_intervals(history.fault_events) if fault.kind in signature.faults)
     hits = Counter(broker for fault in faults for broker in fault.brokers)
+    during = loss.replaced_by if signature.leader_replaced else loss.during
     return (
         not loss.allowed
         and loss.state in signature.lost
         and (loss.delayed or "delayed-lost" not in signature.findings)
-        and (not signature.lost_during or any(kind in signature.lost_during for kind in loss.during))
+        and (not signature.lost_during or any(kind in signature.lost_during for kind in during))
         and all(hits[peer] >= signature.hits for peer in loss.peers)
     )
 
@@ -199,6 +202,7 @@ def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circums
         f"RocketMQ {' and '.join(releases)}" if bug.releases else "",
         f"the mode {run.mode}" if bug.modes else "",
         *(f"{key}={run.config[key]}" for key in signature.config),
+        "another leader was elected" if signature.leader_replaced else "",
         signature.shows,
         f'"{logged[0]}" in a log' if signature.log else "",
     ]

@@ -72,7 +72,8 @@ def replace_the_master(cluster: Cluster, *, kill_again: bool) -> BugFinding:
     cluster.kill(old)
     for slave in slaves:
         thaw(cluster, slave)
-    master_with(2)
+    successor = master_with(2)
+    history.add_fault_event("kill", "elected", successor.id)
     cluster.start_process(old)
     master = master_with(3)
     if kill_again:

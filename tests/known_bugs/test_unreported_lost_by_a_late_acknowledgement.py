@@ -72,6 +72,7 @@ def replace_the_master(cluster: Cluster) -> BugFinding:
         copies = [f"-p tcp -m tcp --sport {port} --dport {connection}" for connection in connections]
         with dropped(cluster, [*unaware, *copies]):
             CONTROLLER.transfer_leadership(cluster.pool, new, cluster.peers)
+            history.add_fault_event("isolate", "elected", new.id)
             wait_until(left, label=f"{new} leaves {old}", timeout_s=60)
         history.add_fault_event("isolate", "undone", str(old))
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=1, min_acked_after=0), on=[new])

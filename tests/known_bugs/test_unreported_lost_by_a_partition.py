@@ -56,6 +56,7 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
         history.add_fault_event("isolate", "injected", master.id, companion.id)
         with raw_fault(cluster, Isolate(f"{master.id},{companion.id}", traffic="raft,copy,nameserver")):
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
+            history.add_fault_event("isolate", "elected", successor.id)
         history.add_fault_event("isolate", "undone", master.id, companion.id)
     cluster.wait_ready()
     send_acked(cluster, topic, history)

@@ -68,11 +68,16 @@ def history_of(faults: Sequence[str], target: str = "n0") -> History:
     return history
 
 
-def match(run: str, *losses: Loss, findings: str = "acknowledged-lost", target: str = "n0", **more: Any) -> BugMatches:
+def match(
+    run: str, *losses: Loss, findings: str = "acknowledged-lost", target: str = "n0", elected: str = "", **more: Any
+) -> BugMatches:
     release, mode, *faults = run.split()
     verdict = Verdict(VerdictStatus.FAILED, tuple(Finding(kind, 1, kind) for kind in findings.split()), (), (), {})
     circumstances = Circumstances(releases=[release], mode=mode, config=OURS, losses=losses)
-    return match_bugs(verdict, history_of(faults, target), replace(circumstances, **more))
+    history = history_of(faults, target)
+    if elected:
+        history.add_fault_event(faults[0], "elected", elected, at_ns=105 * SECOND)
+    return match_bugs(verdict, history, replace(circumstances, **more))
 
 
 @pytest.mark.parametrize(
@@ -89,12 +94,14 @@ def match(run: str, *losses: Loss, findings: str = "acknowledged-lost", target: 
         ("5.3.2 dledger kill", HIDDEN, {"config": {"recheckReputOffsetFromCq": "false"}}, "queue-ends-cut"),
         ("5.3.2 dledger kill", HIDDEN, {"findings": "acknowledged-lost corrupt"}, "damaged-queues"),
         ("5.3.2 dledger kill damage", HIDDEN, {"findings": "corrupt"}, "damaged-bodies"),
-        ("5.5.1 controller kill pause", replace(GONE, during=("pause",)), {}, "late-acknowledgement"),
-        ("5.5.1 controller kill pause", replace(GONE, during=("kill",)), {}, ""),
-        ("5.3.2 controller pause", replace(GONE, during=("pause",)), {}, ""),
-        ("5.5.1 controller kill kill", ON_ONE, {}, "truncation-undone"),
-        ("5.5.1 controller kill", ON_ONE, {}, ""),
-        ("5.5.1 controller kill kill", replace(ON_ONE, peers=("n1",)), {}, ""),
+        ("5.5.1 controller kill pause", replace(GONE, replaced_by=("pause",)), {}, "late-acknowledgement"),
+        ("5.5.1 controller pause", replace(GONE, during=("pause",)), {}, ""),
+        ("5.5.1 controller kill pause", replace(GONE, replaced_by=("kill",)), {}, ""),
+        ("5.3.2 controller pause", replace(GONE, replaced_by=("pause",)), {}, ""),
+        ("5.5.1 controller kill kill", ON_ONE, {"elected": "n2"}, "truncation-undone"),
+        ("5.5.1 controller kill kill", ON_ONE, {}, ""),
+        ("5.5.1 controller kill", ON_ONE, {"elected": "n2"}, ""),
+        ("5.5.1 controller kill kill", replace(ON_ONE, peers=("n1",)), {"elected": "n2"}, ""),
         ("4.9.8 dledger stop", GONE, {"findings": "outage", "config": {"forceRegister": "true"}}, ""),
     ],
 )
@@ -168,6 +175,37 @@ def test_only_a_fault_or_an_election_in_its_group_allows_a_loss(
     assert (loss.group, bool(loss.during), bool(loss.allowed)) == ("RaftNode01", is_during, is_allowed)
 
 
+@pytest.mark.parametrize(
+    ("elected", "at_s", "matches"),
+    [
+        ("RaftNode01/n1", 105, True),
+        ("RaftNode01/n1", 50, False),
+        ("RaftNode01/n0", 105, False),
+        ("RaftNode00/n1", 105, False),
+    ],
+)
+def test_a_late_acknowledgement_needs_a_master_that_was_replaced(elected: str, at_s: int, *, matches: bool) -> None:
+    peers = from_spec(ClusterSpec.local(base_port=21000, version="5.5.1", mode="controller", groups=2))
+    history = history_of(["pause"], "RaftNode01/n0")
+    history.add_fault_event("pause", "elected", elected, at_ns=at_s * SECOND)
+    history.add_send(SendRecord("m", "T", 0, 105 * SECOND, Outcome.ACKNOWLEDGED, 0, 0, str(peers.peers[3].address), ""))
+    place = MessageLocation("m", MessageState.DATA_LOSS, (), "", None, (ReplicaView("RaftNode01/n0"),))
+    losses = group_losses(LocationReport((place,)), history, peers, OURS)
+    assert bool(match("5.5.1 controller pause", *losses, target="RaftNode01/n0").matches) == matches
+
+
+@pytest.mark.parametrize(
+    ("rocksdb", "early_s", "matches"), [("true", 1, True), ("true", 3, False), ("false", 1, False)]
+)
+def test_the_rocksdb_timer_explains_only_two_seconds(rocksdb: str, early_s: int, *, matches: bool) -> None:
+    history = History()
+    history.workloads.append(WorkloadRecord("timer", "T"))
+    history.add_send(SendRecord("m", "T", 0, 0, Outcome.ACKNOWLEDGED, -1, -1, "", "", delay_ms=5000))
+    history.add_receive(ReceiveRecord("g/0", "m", "T", 0, 0, (5 - early_s) * SECOND))
+    verdict = Verdict(VerdictStatus.FAILED, (Finding("delayed-early", 1, "", ("m",)),), (), (), {})
+    assert bool(match_bugs(verdict, history, Circumstances(config={"timerRocksDBEnable": rocksdb})).matches) == matches
+
+
 @pytest.mark.parametrize(("hit", "logged"), [("A", "A"), ("A", "B"), ("B", "A")])
 def test_another_group_gives_no_evidence_for_a_loss(hit: str, logged: str) -> None:
     loss, logs = replace(GONE, group="A"), {logged: {ELECTED: 2}}
@@ -188,7 +226,7 @@ def test_another_group_gives_no_evidence_for_a_loss(hit: str, logged: str) -> No
     ],
 )
 def test_a_partition_must_cut_off_two_brokers_of_the_group(target: str, group: str, *, matches: bool) -> None:
-    found = match("5.5.1 controller isolate", replace(GONE, during=("isolate",), group=group), target=target)
+    found = match("5.5.1 controller isolate", replace(GONE, replaced_by=("isolate",), group=group), target=target)
     assert ("lost-by-partition" in [each.id for each in found.matches]) == matches
 
 

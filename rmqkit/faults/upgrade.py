@@ -17,7 +17,7 @@ from rmqkit.cluster.status import ClusterStatus, GroupStatus
 from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError
 from rmqkit.faults.fault import Fault, Revert
 from rmqkit.faults.injection import wait_healthy
-from rmqkit.history.history import ROLLBACK, UPGRADE
+from rmqkit.history.history import REPLACEMENT_FAILED, ROLLBACK, UPGRADE, History
 from rmqkit.waiting import Deadline
 
 _USUAL: Final = re.compile(r"DISK_ERROR.* pos 0 != |RemotingConnectException")
@@ -110,6 +110,19 @@ class Rollback(Upgrade):
     """The same step on the way back."""
 
     kind: ClassVar[str] = ROLLBACK
+
+
+def record_exit(cluster: Cluster, service: str, history: History) -> None:
+    """Record that the latest step failed, because a process has exited by itself. Does nothing before the first step.
+
+    A process that still has its old version counts too: its replaced peers may have made it crash.
+    """
+    steps = [event for event in history.fault_events if event.kind in (UPGRADE, ROLLBACK)]
+    if not steps:
+        return
+    what = f"{service} exited by itself with {cluster.version_of(service)} (code {cluster.state(service).exit_code})"
+    line = error_line(cluster.logs(service, tail=50))
+    history.add_fault_event(steps[-1].kind, REPLACEMENT_FAILED, target=f"{what}; its log says: {line}")
 
 
 def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False) -> str:

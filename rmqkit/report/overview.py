@@ -43,7 +43,7 @@ def rehearsal_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str
     if not any(timeline.fault in (UPGRADE, ROLLBACK) for timeline in timelines):
         return []
     lines = []
-    if [finding.kind for finding in verdict.violations] == [REPLACEMENT_FAILED]:
+    if {finding.kind for finding in verdict.violations} == {REPLACEMENT_FAILED}:
         lines.append(f"messages: {reasons(replace(verdict, violations=()))[0]}")
     for kind, title in ((UPGRADE, "upgrade"), (ROLLBACK, "way back")):
         steps = [timeline for timeline in timelines if timeline.fault == kind]
@@ -51,8 +51,12 @@ def rehearsal_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str
         outages = [_step_outage(step) for step in steps if not is_without_outage(step)]
         if events[CAUGHT_UP] < len(steps):
             outcome = f"{'FAILED' if events[REPLACEMENT_FAILED] else 'stopped'} at {steps[-1].target}"
+        elif events[REPLACEMENT_FAILED]:
+            outcome = f"FAILED after {steps[-1].target}"
+        elif verdict.status is VerdictStatus.PASSED and not events[RESTARTED]:
+            outcome = f"works, {plural(len(steps), 'step')} done"
         else:
-            outcome = f"{'works, ' if verdict.status is VerdictStatus.PASSED else ''}{plural(len(steps), 'step')} done"
+            outcome = f"{plural(len(steps), 'step')} done"
         outcome += f", with {plural(events[RESTARTED], 'extra restart')}" if events[RESTARTED] else ""
         lines.append(f"{title}: {outcome}; outages: {', '.join(outages) or 'none'}" if steps else f"{title}: not tried")
     return lines

@@ -44,6 +44,7 @@ from rmqkit.cluster.topics import (
 from rmqkit.errors import NotReadyError, NotSupportedError, ReplacementError, RmqkitError, WaitTimeoutError, plural
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
+from rmqkit.faults.upgrade import record_exit
 from rmqkit.history import Cause, History
 from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
 from rmqkit.interceptor.server import Interceptor
@@ -165,6 +166,7 @@ def run_schedule(
     case. Too little traffic after the faults, or an unread replica, makes the verdict INCONCLUSIVE. If a replica
     never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
     exits by itself is restarted once, and so is a replica that stays outside the SyncStateSet. The verdict notes both.
+    Once an upgrade has begun, such an exit fails the run, and the remaining steps are left out.
 
     ``on_recorded`` is called when the history is complete. ``on_verdict`` gets the result before the search for lost
     messages, and again before the clean-up, because both may fail or be interrupted. Signals are deferred from the
@@ -182,6 +184,7 @@ def run_schedule(
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, target=service)
+        record_exit(cluster, service, history)
         logger.info(text)
 
     with (
@@ -240,6 +243,9 @@ def _inject_all(
         logger.info("%s/%s %s", number, len(schedule.steps), step)
         traffic.run_for(step.gap_s)
         cluster.check_alive()
+        if any(event.step == REPLACEMENT_FAILED for event in history.fault_events):
+            logger.info("the remaining steps are left out")
+            break
         try:
             with inject(
                 cluster,
@@ -262,6 +268,7 @@ def _inject_all(
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
         logger.info("%s; %s%s sends acknowledged so far", injection, hits, traffic.acknowledged)
     traffic.run_for(schedule.quiet_s)
+    cluster.check_alive()
     return injections, None
 
 

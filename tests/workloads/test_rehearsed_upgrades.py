@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from rmqkit.cli import main
 from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.cluster import Cluster, kill_if_running
+from rmqkit.faults import Fault, Injection, inject
+from rmqkit.runs import execution
 
 pytestmark = pytest.mark.cluster
 QUICK = ("--timing", "fast", "--rate", "50", "--acked", "40", "--gap", "0.1")
@@ -55,3 +61,26 @@ def test_a_broker_that_kept_its_version_is_noticed(
 
     assert main(["rehearse", "--from", "4.9.8", "--to", "5.5.1", "--backend", "process", *QUICK]) == 5
     assert "should run RocketMQ 5.5.1 now, but it still reports V4_9_8" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_a_broker_that_crashes_after_its_step_fails_the_upgrade(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    @contextmanager
+    def crashing_afterwards(cluster: Cluster, fault: Fault, **options: Any) -> Iterator[Injection]:
+        with inject(cluster, fault, **options) as injection:
+            yield injection
+        for peer in injection.targets:
+            kill_if_running(cluster, peer)
+            cluster.expected_down.discard(peer.service)
+
+    monkeypatch.setattr(execution, "inject", crashing_afterwards)
+
+    code = main(["rehearse", "--from", "4.9.8", "--to", "5.5.1", "--backend", "process", *QUICK])
+
+    out, err = (" ".join(text.split()) for text in capsys.readouterr())
+    assert code == 1, err
+    assert "exited by itself with 5.5.1 (code 137); its log says:" in out
+    assert "upgrade: FAILED after n" in out
+    assert "way back: not tried" in out

@@ -463,6 +463,38 @@ TABLES = (
         """,
     ),
     DerivedTable(
+        "replica_gaps",
+        """
+        -- The positions at which a replica that was read to its end has no message, while another replica has one, even
+        -- from another run. This query only defines the columns.
+        SELECT broker_group, topic, queue, queue_offset, replica
+        FROM divergent_offsets JOIN replicas USING (broker_group) LIMIT 0
+        """,
+    ),
+    DerivedTable(
+        "replica_gaps",
+        """
+        -- Adds the rows. Not counted: messages in "missing"; positions that the replica has deleted; delayed messages
+        -- that may not have been due; and messages that may have been stored after the replica was read: these are
+        -- beyond the end that it reported, and no other replica had them yet.
+        SELECT u.broker_group, topic, queue, queue_offset, replica
+        FROM (FROM divergent_offsets WHERE messages = 1) u
+        JOIN (FROM replicas WHERE complete) r ON r.broker_group = u.broker_group AND NOT in_mask(mask_here, number)
+        LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN deletions USING (replica, topic, queue)
+        LEFT JOIN delayed_messages USING (message)
+        WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
+          AND NOT is_trimmed(queue_offset, kept_from)
+          AND NOT coalesce(last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
+          AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
+            FROM (FROM replicas WHERE complete) o
+            LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
+            LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
+            WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
+              OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))
+        """,
+        needs_rows_in="divergent_offsets",
+    ),
+    DerivedTable(
         "unexpected_deliveries",
         """
         -- The messages of this run that a consumer group received early or again. ``by_several``: several of its
@@ -708,32 +740,14 @@ RULES = (
         "divergent",
         VIOLATION,
         """
-        -- Replicas have different messages at one position; or a replica that was read to its end has no message where
-        -- another replica has one, even from another run. Not counted: messages in "missing"; positions that the
-        -- replica has deleted; delayed messages that may not have been due; and messages that may have been stored
-        -- after the replica was read: these are beyond the end that it reported, and no other replica had them yet.
-        WITH gaps AS (
-          SELECT u.broker_group, topic, queue, queue_offset, replica
-          FROM (FROM divergent_offsets WHERE messages = 1) u
-          JOIN (FROM replicas WHERE complete) r ON r.broker_group = u.broker_group AND NOT in_mask(mask_here, number)
-          LEFT JOIN queue_ranges h USING (replica, topic, queue) LEFT JOIN deletions USING (replica, topic, queue)
-          LEFT JOIN delayed_messages USING (message)
-          WHERE (replica, message) NOT IN (SELECT (owner, message) FROM missing)
-            AND NOT is_trimmed(queue_offset, kept_from)
-            AND NOT coalesce(last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
-            AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
-              FROM (FROM replicas WHERE complete) o
-              LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
-              LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
-              WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
-                OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))),
-        contents AS (
+        -- Replicas have different messages at one position, or one of them has a gap there (see ``replica_gaps``).
+        WITH contents AS (
           SELECT l.broker_group, topic, queue, queue_offset, replica, readable_id(message) AS content, false AS is_gap
-          FROM (SELECT broker_group, topic, queue, queue_offset FROM gaps
+          FROM (SELECT broker_group, topic, queue, queue_offset FROM replica_gaps
             UNION SELECT broker_group, topic, queue, queue_offset FROM divergent_offsets WHERE messages > 1)
           JOIN locations l USING (broker_group, topic, queue, queue_offset)
           LEFT JOIN replicas ON in_mask(replica_mask, number)
-          UNION ALL SELECT *, 'nothing', true FROM gaps),
+          UNION ALL SELECT *, 'nothing', true FROM replica_gaps),
         differing AS (
           SELECT broker_group, topic, queue, queue_offset, is_gap,
             concat_ws(' on ', content, string_agg(replica, ', ' ORDER BY replica)) AS part
@@ -824,7 +838,7 @@ RULES = (
         SELECT consumer_group AS about, message FROM unexpected_deliveries WHERE early AND delayed
         """,
         text="delayed-early: {about} received {count:delayed message} too early",
-        advice="compare the brokers' clocks",
+        advice="compare the brokers' clocks, and check whether they have timerRocksDBEnable=true (docs/known-bugs.md)",
         needs_rows_in="unexpected_deliveries",
     ),
     Rule(
@@ -1313,7 +1327,7 @@ RULES = (
         "replacement-failed",
         VIOLATION,
         """
-        -- A broker or NameServer exited or did not rejoin after it was replaced with another version.
+        -- A broker or NameServer did not rejoin with another version, or exited by itself during an upgrade.
         SELECT target AS about FROM fault_events WHERE step = 'replacement-failed'
         """,
         text="replacement-failed: {about}",

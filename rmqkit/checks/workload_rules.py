@@ -33,10 +33,11 @@ WORKLOAD_TABLES = (
         """
         -- Each message that a handler failed on, or that is in a dead-letter topic (``is_dead``). ``exhausted``: its
         -- last retry failed, too. ``overdue``: its next retry or its dead letter would have been seen.
+        -- ``is_beyond_limit``: it came again after its last retry.
         WITH dead_letters AS (SELECT DISTINCT message % ids() AS message, true AS dead FROM locations
           WHERE starts_with(topic::VARCHAR, '%DLQ%') AND on_any_replica(replica_mask))
         SELECT message, consumer_group, bool_or(dead IS TRUE) AS is_dead,
-          NOT is_dead AND bool_and(failed) AS is_open,
+          NOT is_dead AND bool_and(failed) AS is_open, bool_or(retries > max_retries) AS is_beyond_limit,
           bool_or(failed AND retries >= max_retries) AS exhausted, bool_or(client <> '') AS is_official,
           bool_and(drained AND r.at_ns + overdue_ns <= e.at_ns) IS TRUE AND NOT EXISTS (FROM deletions)
             AND NOT EXISTS (FROM replicas WHERE complete IS NOT TRUE) AND NOT clock_was_skewed() AS overdue
@@ -95,6 +96,17 @@ WORKLOAD_RULES = (
         needs_rows_in="failed_messages",
     ),
     Rule(
+        "retry-beyond-limit",
+        VIOLATION,
+        """
+        -- A message came with a higher number of retries than its consumer allows. Copies of one retry do not count.
+        SELECT consumer_group AS about, message FROM failed_messages WHERE is_beyond_limit AND NOT is_official
+        """,
+        text="retry-beyond-limit: {about} received {count:message} again after the last retry",
+        advice="check maxReconsumeTimes of the consumer, and retryMaxTimes of its group",
+        needs_rows_in="failed_messages",
+    ),
+    Rule(
         "retry-pending",
         DOUBT,
         """
@@ -140,6 +152,17 @@ WORKLOAD_RULES = (
         needs_rows_in="failed_messages",
     ),
     Rule(
+        "extra-retries",
+        NOTE,
+        """
+        -- As ``retry-beyond-limit``, but an official client that cannot send a message back retries it by itself, and
+        -- counts that too (ConsumeMessageConcurrentlyService.processConsumeResult).
+        SELECT consumer_group AS about, message FROM failed_messages WHERE is_beyond_limit AND is_official
+        """,
+        text="extra-retries: {about} received {count:message} again after the last retry",
+        needs_rows_in="failed_messages",
+    ),
+    Rule(
         "driver",
         NOTE,
         """
@@ -161,17 +184,26 @@ WORKLOAD_RULES = (
 
 
 def _found_by(*kinds: str) -> str:
-    """Return SQL that counts the messages that the rules of these kinds find."""
+    """Return the SQL condition that a rule of one of these kinds finds a message."""
     queries = (f"SELECT message FROM ({rule.sql})" for rule in (*RULES, *WORKLOAD_RULES) if rule.kind in kinds)
-    return f"count(*) FILTER (message IN ({' UNION ALL '.join(queries)}))"
+    return f"message IN ({' UNION ALL '.join(queries)})"
 
 
+_LOST_KINDS = ("transaction-unresolved", "retry-lost", *(rule.kind for rule in RULES if rule.finds_lost))
 WORKLOAD_COUNTS = f"""
 -- A message is late two seconds after it was due. The timer wheel alone may take one.
+-- A dead letter is lost if the replicas differ at its position, and one of them has no copy of it.
+WITH dead_letters AS (FROM locations WHERE starts_with(topic::VARCHAR, '%DLQ%')),
+lost_dead_letters AS (
+  SELECT message % ids() FROM dead_letters d
+  SEMI JOIN (FROM replica_gaps UNION ALL BY NAME FROM divergent_offsets WHERE messages > 1)
+    USING (broker_group, topic, queue, queue_offset)
+  JOIN replicas USING (broker_group)
+  WHERE complete AND NOT EXISTS (FROM dead_letters c WHERE c.message = d.message AND in_mask(c.replica_mask, number)))
 SELECT workload, count(*) FILTER (acknowledged) AS acknowledged,
-  {_found_by("transaction-unresolved", "retry-lost", *(rule.kind for rule in RULES if rule.finds_lost))} AS lost,
+  count(*) FILTER ({_found_by(*_LOST_KINDS)} OR message IN (FROM lost_dead_letters)) AS lost,
   count(*) FILTER (message IN (SELECT message FROM overtaking)) AS reordered,
-  {_found_by("delayed-early", "uncommitted-delivered", "dead-letter-early")} AS early,
+  count(*) FILTER ({_found_by("delayed-early", "uncommitted-delivered", "dead-letter-early")}) AS early,
   count(*) FILTER (copies > 1) AS duplicated, coalesce(max(copies), 0) AS max_copies,
   count(*) FILTER (times > 1) AS redelivered, count(*) FILTER (received_ns - due_ns > to_ns(2000)) AS late,
   greatest(0, max(received_ns - due_ns)) // to_ns(1) AS max_late_ms, count(*) FILTER (checked_back) AS checked_back,

@@ -457,6 +457,8 @@ class History:
         """The offset ranges that replicas reported, in the order of the reports."""
         self.consumers: dict[str, ConsumerEnd] = {}
         """The consumer groups whose end was recorded."""
+        self._failed_readings: dict[str, dict[str, tuple[str, Cause]]] = {}
+        """The reason and the cause of each failed reading, by replica and topic."""
         # For rmqkit.history.files only:
         self.storage = Storage()
         self._sends = Table("sends", SendRecord, self.storage)
@@ -525,21 +527,33 @@ class History:
         self._reads.append(record)
 
     def add_read_end(
-        self, replica: str, *, reached_end: bool, reason: str = "", address: str = "", cause: Cause = Cause.OTHER
+        self,
+        replica: str,
+        *,
+        reached_end: bool,
+        reason: str = "",
+        address: str = "",
+        cause: Cause = Cause.OTHER,
+        topic: str = "",
     ) -> None:
         """Record that reading a replica back has ended. ``reason`` says why it did not reach the end.
 
         With several broker groups, the verdict needs the replica's ``address`` to know its group (:meth:`add_peer`).
+        A complete reading of a ``topic`` replaces a failed one of the same topic. A failure without a topic stays.
         """
         with self.storage.lock:
             if address:
                 is_same = self.read_from.get(replica, address) == address
                 self.read_from = {**self.read_from, replica: address if is_same else ""}
-            self.readers = {**self.readers, replica: self.readers.get(replica, True) and reached_end}
-            if reason:
-                self.unread = {replica: reason, **self.unread}
-            if cause:
-                self.unread_causes = {replica: Cause(cause), **self.unread_causes}
+            failures = self._failed_readings.setdefault(replica, {})
+            if not reached_end:
+                failures.setdefault(topic, (reason, Cause(cause)))
+            elif topic:
+                failures.pop(topic, None)
+            self.readers = {**self.readers, replica: not failures}
+            first = {name: next(iter(failed.values())) for name, failed in self._failed_readings.items() if failed}
+            self.unread = {name: text for name, (text, _) in first.items() if text}
+            self.unread_causes = {name: known for name, (_, known) in first.items() if known}
 
     def add_range(self, record: RangeRecord) -> None:
         """Record which offsets of a queue a replica has, as it reported before the queue was read."""

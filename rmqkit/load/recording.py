@@ -335,7 +335,9 @@ def read_back(
         except BaseException:  # such as Ctrl-C or a test's time limit: the unread messages must not count as lost
             history.incomplete = "reading the replicas was interrupted"
             raise
-        history.add_read_end(name, reached_end=name not in errors, reason=errors.get(name, ""), address=address)
+        history.add_read_end(
+            name, reached_end=name not in errors, reason=errors.get(name, ""), address=address, topic=topic
+        )
     return errors
 
 

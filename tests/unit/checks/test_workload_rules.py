@@ -86,6 +86,7 @@ ANSWERED = withheld(20).plus(sent("x", 30, UNKNOWN, transaction="commit", cause=
 FAILING = good_run("retry").plus(sent("d", 20), *stored("d", 0), received("d", 20, failed=True))
 EXHAUSTED = FAILING.plus(received("d", 30, retries=1, failed=True))
 RETRY = EXHAUSTED.plus(*stored("d", 0, topic=DEAD))
+BEYOND_LIMIT = RETRY.plus(received("d", 35, retries=2, failed=True))
 FAILED_ONCE = RETRY.plus(sent("x", 20), *stored("x", 1), received("x", 20, failed=True))
 UNACKNOWLEDGED = good_run("pop").plus(sent("x", 20), *stored("x", 0), received("x", 20, failed=True))
 X = *stored("x", 0), received("x", 31)
@@ -134,6 +135,9 @@ MUTANTS: dict[str, tuple[Run, str, dict[str, int]]] = {
     "retried": (FAILED_ONCE.plus(received("x", 30, retries=1)), "", {"dead_letters": 1}),
     "retried twice": (FAILED_ONCE.plus(*[received("x", 30, retries=1)] * 2), "", {"redelivered": 1}),
     "dead twice": (RETRY.plus(*stored("d", 1, topic=DEAD)), "", {"duplicated": 1, "max_copies": 2}),
+    "dead on one replica": (EXHAUSTED.plus(stored("d", 0, topic=DEAD)[0]), "!divergent", {"lost": 1}),
+    "dead twice on one replica": (RETRY.plus(stored("d", 1, topic=DEAD)[0]), "!divergent", {"duplicated": 1}),
+    "retried too often": (BEYOND_LIMIT, "!retry-beyond-limit", {}),
     "never retried": (FAILED_ONCE, "!retry-lost", {"lost": 1}),
     "not retried yet": (FAILED_ONCE.plus(received("x", 50, retries=1, failed=True)), "?retry-pending", {}),
     "no dead letter": (EXHAUSTED, "!retry-lost ?workload-untested", {"lost": 1}),
@@ -158,7 +162,12 @@ def test_a_mutant_gets_its_findings_and_counts(run: Run, kinds: str, counts: dic
 
 def test_every_rule_has_a_mutant() -> None:
     found = {kind[1:] for _, kinds, _ in MUTANTS.values() for kind in kinds.split()}
-    assert {rule.kind for rule in WORKLOAD_RULES} - found == {"intervals-shortened", "driver", "retries-used-up"}
+    assert {rule.kind for rule in WORKLOAD_RULES} - found == {
+        "intervals-shortened",
+        "driver",
+        "retries-used-up",
+        "extra-retries",
+    }
 
 
 @pytest.mark.parametrize(("run", "doubt"), [(FAILED_ONCE, "?retry-pending"), (ANSWERED, "?transaction-pending")])
@@ -175,9 +184,11 @@ def test_a_saved_history_has_the_counts_and_the_shortened_intervals(tmp_path: Pa
     ]
 
 
-def test_an_official_client_is_named_and_may_use_up_retries() -> None:
-    run = FAILING.plus(*stored("d", 0, topic=DEAD))
+@pytest.mark.parametrize(
+    ("run", "kind"), [(MUTANTS["dead too soon"][0], "retries-used-up"), (BEYOND_LIMIT, "extra-retries")]
+)
+def test_an_official_client_is_named_and_may_count_retries_differently(run: Run, kind: str) -> None:
     verdict = judge(history_of(replace(run, workloads=(replace(run.workloads[0], client="java, 4.9.8"),))), ENOUGH)
     assert not kinds_of(verdict)
-    assert "retries-used-up" in {note.kind for note in verdict.notes}
+    assert kind in {note.kind for note in verdict.notes}
     assert verdict.workload_lines[-1] == "driver: java, 4.9.8"

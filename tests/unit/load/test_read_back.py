@@ -158,6 +158,19 @@ def test_a_silent_replica_is_reported_as_unread(pool: ScriptedPool) -> None:
     assert history.readers == {"n0": False, "n1": True}
 
 
+@pytest.mark.parametrize(("failed_topic", "status"), [("T", "PASSED"), ("other", "INCONCLUSIVE")])
+def test_a_complete_reading_replaces_a_failed_one_of_its_topic(
+    pool: ScriptedPool, failed_topic: str, status: str
+) -> None:
+    history = History()
+    history.add_send(replace(acknowledged(0), message_id="ID0.0"))
+    assert read_back(pool, REPLICAS, topic=failed_topic, history=history)
+    for address in REPLICAS.values():
+        MemoryBroker(pool, address, queues={0: [stored(0, 0)]})
+    assert read_back(pool, REPLICAS, topic="T", history=history) == {}
+    assert judge(history, Thresholds(min_acked_before=1, fault_required=False)).status == status
+
+
 def test_a_replica_without_a_used_queue_is_incomplete(pool: ScriptedPool) -> None:
     """A successor that recreated the topic with fewer queues has the messages, but nobody can consume them."""
     broker = MemoryBroker(pool, REPLICAS["n0"], queues={0: [stored(0, 0)]})

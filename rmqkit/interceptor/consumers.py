@@ -204,7 +204,7 @@ class Pull(Delivery, _QueueExchange):
             self._ask_broker()
 
     def end_wait(self) -> None:
-        if not self.is_answered and not self.taken:  # a fault may be holding its messages back
+        if not self.is_answered and not self.records:  # a fault may be holding its messages back
             self._answer_here(ResponseCode.PULL_NOT_FOUND, "OFFSET_OVERFLOW_ONE")
 
     def _recognize_member(self) -> None:

@@ -96,6 +96,13 @@ class Delivery(Exchange):
                 self.taken = taken
                 self._hand_to(trigger, [record.fields for record in taken])
                 return
+        # A test that polls must not see the right result before an overtaken send spoils it.
+        self.call_when(self._may_finish, self._finish, timeout_s=_UNWINDING_S)
+
+    def _may_finish(self) -> bool:
+        return not (self.records and self.shared.holding.has_sends_to(self.topic))
+
+    def _finish(self) -> None:
         if self.connection.is_open:
             self._send()
         else:

@@ -45,6 +45,9 @@ class Holding:
             if send.connection is connection:
                 send.release()
 
+    def has_sends_to(self, topic: str) -> bool:
+        return any(send.topic == topic for send in self.sends)
+
     def has_gathered(self, since: float, pause_s: float) -> bool:
         """Return whether a delivery that arrived at ``since`` has waited long enough for further messages."""
         return self._has_paused(pause_s) or self._clock.time() >= since + pause_s + _STEADY_TRAFFIC_S

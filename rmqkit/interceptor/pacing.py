@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rmqkit.interceptor.producers import Send
     from rmqkit.interceptor.triggers import EventFields
 
-BURST_GAP_S: Final = 0.05
+_BURST_GAP_S: Final = 0.015
 """A request begins a new burst if it comes this long after the last answer."""
 _BUDGET_S: Final = 1.5
 """How long a fault may hold up a sender or handler before it has to pause."""
@@ -29,6 +29,8 @@ _RETRY_S: Final = 10.0
 """For this long, a message with the body or the keys of a failed one is its retry."""
 _UNKNOWN_RETRY_S: Final = 0.5
 """For this long after a failure, any message without keys may be its retry with a new body."""
+_MESSAGES_AT_ONCE: Final = 10
+_MESSAGES_PER_S: Final = 5
 _MAX_ENTRIES: Final = 10_000
 
 
@@ -41,18 +43,23 @@ class Pacing:
 
 
 class EachMessage(Pacing):
-    """Chooses each message, but not its copies. They would multiply in a chain of handlers."""
+    """Chooses each message, but not its copies, and only part of a flood. Copies multiply in a chain of handlers."""
 
     pause_s = 1.0
 
     def __init__(self) -> None:
         self._chosen_at: LRUCache[Hashable, float] = LRUCache(_MAX_ENTRIES)
+        self._booked_until: LRUCache[Hashable, float] = LRUCache(_MAX_ENTRIES)
 
     def is_due(self, exchange: Exchange, message: EventFields, /) -> bool:
         now = exchange.shared.clock.time()
         key = self._key(exchange, message)
         if now < self._chosen_at.get(key, -math.inf) + self.pause_s:
             return False
+        booked_until = max(now, self._booked_until.get(exchange.party, now))
+        if round((booked_until - now) * _MESSAGES_PER_S) >= _MESSAGES_AT_ONCE:
+            return False
+        self._booked_until[exchange.party] = booked_until + 1 / _MESSAGES_PER_S
         self._chosen_at[key] = now
         return True
 
@@ -89,7 +96,7 @@ class _Budget:
     def admit(self, exchange: Exchange, per_burst: float) -> bool:
         """Note a request. Return whether it is among the first of its burst, and time is left."""
         clock = exchange.shared.clock
-        if clock.time() >= self.updated_at + BURST_GAP_S:
+        if clock.time() >= self.updated_at + _BURST_GAP_S:
             self.in_burst = 0
         self.in_burst += 1
         self.update(clock.time())

@@ -320,7 +320,7 @@ class Pop(Delivery, _GroupExchange):
 
     def _skip_filtered(self) -> None:
         """Skip the messages that the broker has not delivered since the last call: they were filtered out."""
-        if self.is_answered or self.taken:
+        if self.is_answered or self.records:
             return
         self.call_later(_FILTERED_S, self._skip_filtered)
         if self._is_orderly and (self.group.leases or self.group.copies):  # later messages have to wait

@@ -20,7 +20,6 @@ from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
 from rmqkit.interceptor.delays import Schedule, schedule_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
-from rmqkit.interceptor.pacing import BURST_GAP_S
 from rmqkit.interceptor.triggers import EventFields, Hit, Stage
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -55,6 +54,8 @@ _OWN_RETRY_S: Final = (0.25, 0.045)
 _RETRIES_WHEN_BUSY: Final = 472
 """MQVersion of 5.3.0, the first Java client that has SYSTEM_BUSY in its retryResponseCodes."""
 _UNORDERED_HOLD_S: Final = 0.1
+_NEXT_SEND_S: Final = 0.25
+"""How long a send that was overtaken waits for yet another one."""
 _REPEAT_S: Final = 2.7
 """How long the interceptor may repeat a send. Clients time out after 3 s."""
 _SHORT_NAMES: Final = {
@@ -241,7 +242,7 @@ class Send(Exchange):
             timeout_s = min(timeout_s, _UNORDERED_HOLD_S)
 
         def is_overtaken() -> bool:
-            return self.overtaken_at is not None and self.shared.clock.time() >= self.overtaken_at + BURST_GAP_S
+            return self.overtaken_at is not None and self.shared.clock.time() >= self.overtaken_at + _NEXT_SEND_S
 
         self._hits_if_overtaken = self.defer_hits()
         self.shared.holding.sends.append(self)

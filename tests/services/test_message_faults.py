@@ -288,7 +288,8 @@ def test_redeliver_repeats_the_retry_that_succeeded(service: Service) -> None:
     assert (fault.hits, [call.retries for call in service.client.handled]) == (1, [0, 1, 1])
 
 
-@pytest.mark.parametrize("kind", ["redeliver", long("duplicate-send-new-id"), long("rebalance")])
+@pytest.mark.long  # a busy machine can take longer than a send waits
+@pytest.mark.parametrize("kind", ["redeliver", "duplicate-send-new-id", "rebalance"])
 @with_clients()
 def test_a_copy_is_handled_before_the_test_begins_to_poll(service: Service, kind: str) -> None:
     service.consume(work_ms=50)
@@ -299,6 +300,7 @@ def test_a_copy_is_handled_before_the_test_begins_to_poll(service: Service, kind
         assert steps_of(service.client, "order").count("begin") == 2
 
 
+@pytest.mark.long
 @with_clients()
 def test_several_faults_each_hit_every_message(service: Service) -> None:
     service.consume(work_ms=50)
@@ -310,7 +312,7 @@ def test_several_faults_each_hit_every_message(service: Service) -> None:
     assert all(fault.hits >= 2 for fault in faults)
 
 
-@pytest.mark.parametrize("mode", ["push", "orderly", long("broadcast")])
+@pytest.mark.parametrize("mode", [long("push"), "orderly", long("broadcast")])
 @with_clients()
 def test_reorder_keeps_only_the_order_that_is_guaranteed(service: Service, mode: str) -> None:
     service.consume(mode)
@@ -326,6 +328,7 @@ def test_reorder_keeps_only_the_order_that_is_guaranteed(service: Service, mode:
     assert service.findings() == set()
 
 
+@pytest.mark.long
 def test_reorder_works_across_topics_and_groups(sandbox: Sandbox, jvm: Client, history: History) -> None:
     with Service(sandbox, JAVA, jvm) as orders, Service(sandbox, GO) as payments:
         orders.consume()
@@ -352,7 +355,7 @@ def test_messages_for_several_queues_arrive_as_one_batch(service: Service) -> No
 # -- Faults on sends
 
 
-@pytest.mark.parametrize("mode", ["one-way", "sync"])
+@pytest.mark.parametrize("mode", ["one-way", long("sync")])
 @with_clients()
 def test_only_a_send_that_is_not_awaited_is_overtaken(service: Service, mode: str) -> None:
     service.consume("broadcast")

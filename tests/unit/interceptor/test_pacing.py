@@ -112,3 +112,35 @@ def test_a_held_send_reaches_the_broker_if_its_client_exits() -> None:
     wire.dispatcher.shared.holding.flush(client.connection)
     wire.advance(1)
     assert [request.code for request in client.at_server] == [RequestCode.SEND_MESSAGE_V2]
+
+
+def test_a_delivery_waits_for_the_send_that_it_has_overtaken() -> None:
+    wire = Wire(ReorderSends())
+    Client(wire).send()
+    consumer = consuming(wire)
+    assert not consumer.got[-1].body
+    wire.advance(1)
+    assert consumer.got[-1].body
+
+
+def test_only_part_of_a_flood_is_copied_and_the_next_test_is_hit_again() -> None:
+    wire = Wire(create_fault("duplicate-send"))
+    client = Client(wire)
+    for number in range(40):
+        client.send(f"order-{number}")
+    assert len(wire.hits()) == 10
+    wire.advance(0.2)
+    client.send("next")
+    assert len(wire.hits()) == 11
+
+
+def test_a_send_returns_after_its_copy_is_handled() -> None:
+    wire = Wire(Redeliver())
+    consumer = consuming(wire)
+    producer = Client(wire)
+    producer.send()
+    wire.advance(0.1)
+    consumer.pull(1, commit=1)
+    assert (wire.hits(), producer.last_code) == (["redeliver"], None)
+    wire.advance(0.3)
+    assert producer.last_code == OK

@@ -88,7 +88,8 @@ class MessageFault(Fault):
             client_group=self.client_group,
             nth=self.nth,
             times=self.times,
-            pacing=self.pacing(),
+            pacing=self.pacing().is_due,
+            waits_for_copies=Delays(per_burst=3).is_due,
             stage=self.stage,
             copies_take_s=self.copies_take_s if self.times is None else 0.0,
         )

@@ -108,12 +108,22 @@ class OffsetLookup(Exchange):
     def __init__(self, groups: ConsumerGroups, connection: Connection, request: Frame) -> None:
         super().__init__(groups.shared, connection, request)
         self._queue = Queue(connection.endpoint.group, self.ext["topic"], parse_int(self.ext["queueId"]))
-        self._looked_up = groups.looked_up
+        self._groups = groups
 
     def reply(self, answer: Frame) -> None:
         offset = int(answer.command.ext.get("offset", 0))
-        self._looked_up[self._queue] = max(offset, self._looked_up.get(self._queue, 0))
-        super().reply(answer)
+        looked_up = self._groups.looked_up
+        looked_up[self._queue] = max(offset, looked_up.get(self._queue, 0))
+        start = self._end_of_backlog(offset)
+        super().reply(answer if start == offset else answer.with_ext(offset=str(start)))
+
+    def _end_of_backlog(self, offset: int) -> int:
+        """A group whose offset a fault has hidden must not skip what a test sent right after starting it."""
+        for group in self._groups.readers_of(self._queue.topic):
+            progress = group.progress(self._queue, self.connection)
+            if self.connection in group.members and progress.has_no_offset and progress.hidden_by is not None:
+                offset = min(offset, group.backlog_ends.get(self._queue, offset))
+        return offset
 
 
 class MemberQuery(Exchange):

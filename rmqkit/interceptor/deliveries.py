@@ -78,6 +78,11 @@ class Delivery(Exchange):
         return False
 
     @property
+    def stored_at(self) -> tuple[int, int]:
+        first = self.records[0].message
+        return first.store_ms, first.physical_offset
+
+    @property
     def is_handled(self) -> bool:
         """Whether the client has got the messages, and has finished them as far as the traffic shows."""
         raise NotImplementedError

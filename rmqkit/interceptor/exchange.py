@@ -11,7 +11,6 @@ from cachetools import LRUCache
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, OnAnswer
 from rmqkit.interceptor.holding import Holding
-from rmqkit.interceptor.pacing import Delays
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
 from rmqkit.protocol.frames import ACCESS_KEY, Command
 
@@ -69,9 +68,7 @@ class Shared:
         self.history = history
         self.connections: list[Connection] = []
         self.triggers: list[Trigger] = []
-        self.holding = Holding(clock)
-        self.waits_for_copies = Delays(per_burst=3)
-        """Chooses the sends whose answers wait for copies."""
+        self.holding = Holding(clock.time)
         self.spares_sends_until = 0.0
         """Until when a send may come from a handler that is running out of retries."""
         self.queues: LRUCache[str, list[Queue]] = LRUCache(MAX_ENTRIES)

@@ -124,6 +124,8 @@ class ConsumerGroup:
         self.is_broadcast = False
         self.is_orderly = False
         self.is_rebalancing = False
+        self.backlog_ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
+        """The end of each queue before the first message that was sent while the group had members."""
         self.asked_for_members: dict[str, float] = {}
         """When each client last did so during a forced rebalance."""
         self.owed_copies: LRUCache[tuple[str, int], Hit | None] = LRUCache(MAX_ENTRIES)
@@ -225,6 +227,7 @@ class ConsumerGroup:
             self._end_waits_after_change()
         is_last = was_connected and not self.is_connected
         if is_last:  # the next member may belong to another test
+            self.backlog_ends.clear()
             self.drop_copies()
 
     def note_own_queue(self, connection: Connection, queue: Queue) -> None:
@@ -277,7 +280,7 @@ class ConsumerGroup:
         self.is_rebalancing = True
         self.asked_for_members = {}
         progress.rewind = rewind
-        self._notify_members()
+        self._shared.clock.call_later(0.1, self._notify_members)  # or the client may drop the delivery unhandled
         self._shared.clock.call_later(_REWIND_TIMEOUT_S, give_up)
 
     def has_given_up_queues(self) -> bool:
@@ -428,6 +431,19 @@ class ConsumerGroups:
 
     def readers_of(self, topic: str) -> list[ConsumerGroup]:
         return [group for group in self.select(None) if group.reads(topic)]
+
+    def keep_order_of(self, topic: str) -> bool:
+        """Return whether any group may handle the queues of a topic in order."""
+        return not all(group.is_concurrent for group in self.readers_of(topic))
+
+    def are_busy_with(self, queue: Queue) -> bool:
+        """Return whether any group has not finished the messages of a queue and their copies."""
+        return any(group.is_busy_with(queue) for group in self.readers_of(queue.topic))
+
+    def note_send(self, queue: Queue) -> None:
+        """Note that a message is about to be stored. It is no backlog for the groups that have started."""
+        for group in self.readers_of(queue.topic):
+            group.backlog_ends.setdefault(queue, self.shared.ends.get(queue, 0))
 
     def backlog_for(self, chosen: Queue) -> Queue:
         """Return the queue for a new message: that of the one just before it if all readers want a batch."""

@@ -8,14 +8,13 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from cachetools import LRUCache
 
-if TYPE_CHECKING:
-    from rmqkit.interceptor.exchange import Exchange
-    from rmqkit.interceptor.producers import Send
-    from rmqkit.interceptor.triggers import EventFields
+from rmqkit.interceptor.exchange import Exchange
+from rmqkit.interceptor.producers import Send
+from rmqkit.interceptor.triggers import EventFields
 
 _BURST_GAP_S: Final = 0.015
 """A request begins a new burst if it comes this long after the last answer."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from cachetools import LRUCache
 
@@ -20,6 +20,7 @@ from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
 from rmqkit.interceptor.delays import Schedule, schedule_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
+from rmqkit.interceptor.holding import HeldSend
 from rmqkit.interceptor.triggers import EventFields, Hit, Stage
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
@@ -34,9 +35,6 @@ from rmqkit.protocol.messages import (
     encode_properties,
     encode_record,
 )
-
-if TYPE_CHECKING:
-    from rmqkit.interceptor.groups import ConsumerGroups
 
 BODY_CHARACTERS: Final = 200
 """How much of a body is recorded."""
@@ -141,6 +139,18 @@ class SendFields:
         return name if self._has_long_names else _SHORT_NAMES[name]
 
 
+class Readers(Protocol):
+    """What a send needs to know about consumers. ``ConsumerGroups`` describes the methods."""
+
+    def keep_order_of(self, topic: str) -> bool: ...
+
+    def are_busy_with(self, queue: Queue) -> bool: ...
+
+    def backlog_for(self, chosen: Queue) -> Queue: ...
+
+    def note_send(self, queue: Queue) -> None: ...
+
+
 @dataclass
 class _Copy:
     """The second copy of a send. Once it is stored, ``record`` adds it to the history."""
@@ -156,7 +166,7 @@ class Send(Exchange):
     def __init__(
         self,
         transactions: Transactions,
-        groups: ConsumerGroups,
+        readers: Readers,
         connection: Connection,
         request: Frame,
         fields: SendFields,
@@ -177,7 +187,7 @@ class Send(Exchange):
         """The time to record, because a delivery can overtake the broker's answer."""
         self.own_retries = 0
         """How often the client library has sent this message before, in the same call."""
-        self._groups = groups
+        self._readers = readers
         self._answered_at = 0.0
         # What faults have asked for:
         self._when_stored: OnAnswer = self.reply
@@ -210,12 +220,12 @@ class Send(Exchange):
             return has_same_id
         if self.shared.clock.time() > refused._answered_at + _OWN_RETRY_S[refused.own_retries]:
             return False
-        # Clients try the next queue, and make only one attempt if the service chose the queue.
+        if self.request.language != "JAVA":
+            return self.request.language == "CPP"
+        # Java tries the next queue, and makes only one attempt if the service chose the queue.
         if self.queue == refused.queue and len(self.shared.queues.get(self.topic, ())) > 1:
             return False
-        if self.request.language == "JAVA":
-            return has_same_id and self.request.version >= _RETRIES_WHEN_BUSY
-        return self.request.language == "CPP"
+        return has_same_id and self.request.version >= _RETRIES_WHEN_BUSY
 
     # -- What faults can do
 
@@ -238,7 +248,7 @@ class Send(Exchange):
 
     def store_after_later_ones(self, timeout_s: float) -> None:
         """Hold the message until later ones of its sender are stored. A sender that waits for the answer has none."""
-        if all(group.is_concurrent for group in self._groups.readers_of(self.topic)):
+        if not self._readers.keep_order_of(self.topic):
             timeout_s = min(timeout_s, _UNORDERED_HOLD_S)
 
         def is_overtaken() -> bool:
@@ -257,9 +267,10 @@ class Send(Exchange):
             self._hits_if_stored += self._hits_if_overtaken
         self.pass_on()
 
-    def overtakes(self) -> list[Send]:
+    def overtakes(self) -> list[HeldSend]:
         """Return the sends of the same sender that are being held."""
-        return [held for held in self.shared.holding.sends if held.party[:2] == self.party[:2]]
+        held = self.shared.holding.sends
+        return [send for send in held if send.client_group == self.client_group and send.topic == self.topic]
 
     def drop_answer(self, answer: Frame) -> None:
         self._record_outcome(NO_ANSWER)
@@ -276,6 +287,8 @@ class Send(Exchange):
 
     def proceed(self) -> None:
         self._join_backlog()
+        if self.shared.triggers:
+            self._readers.note_send(self.queue)
         self._forwarded_at = self.shared.clock.time()
         self.forward(partial(self._on_answer, self.overtakes()))
 
@@ -286,10 +299,10 @@ class Send(Exchange):
         has_sharding_key = any(message["sharding_key"] for message in self.fields.messages)
         if self.is_signed or has_sharding_key or not self.is_delivered_at_once:
             return
-        self.request = self.fields.with_queue(self._groups.backlog_for(self.queue).queue)
+        self.request = self.fields.with_queue(self._readers.backlog_for(self.queue).queue)
         self.fields = SendFields(self.request)
 
-    def _on_answer(self, overtaken: list[Send], answer: Frame) -> None:
+    def _on_answer(self, overtaken: list[HeldSend], answer: Frame) -> None:
         self._receipt = answer.command.ext
         if self._schedules[0].timer_ms and "queueOffset" in self._receipt:
             self._schedules = self.fields.schedules(answer.version)
@@ -333,17 +346,17 @@ class Send(Exchange):
 
     def _time_for_copies_s(self) -> float:
         """A test that stops polling at the first right value misses a copy, unless its send returns after that."""
-        triggers = [trigger for trigger in self.shared.triggers if trigger.topic in (None, self.topic)]
-        timeout_s = max((trigger.copies_take_s for trigger in triggers), default=0.0)
-        if timeout_s and self.shared.waits_for_copies.is_due(self, self.about):
-            return timeout_s
-        return 0.0
+        timeout_s = 0.0
+        for trigger in self.shared.triggers:
+            makes_copies = trigger.copies_take_s > 0 and trigger.topic in (None, self.topic)
+            if makes_copies and trigger.waits_for_copies(self, self.about):
+                timeout_s = max(timeout_s, trigger.copies_take_s)
+        return timeout_s
 
     def _may_answer(self) -> bool:
         if self.shared.clock.time() < self._answered_at + self._min_delay_s:
             return False
-        readers = self._groups.readers_of(self.topic)
-        return not (self.is_delivered_at_once and any(group.is_busy_with(self.queue) for group in readers))
+        return not (self.is_delivered_at_once and self._readers.are_busy_with(self.queue))
 
     def _reply_late(self, answer: Frame) -> None:
         if self._max_delay_s and self.connection.is_open:

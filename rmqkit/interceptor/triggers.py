@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import Any, Protocol
-
-from rmqkit.interceptor.pacing import Pacing
 
 EventFields = dict[str, Any]
 """Some fields of a ``ClientEvent``, such as those that describe a message."""
@@ -44,11 +42,13 @@ class Trigger:
     client_group: str | None = None
     nth: int = 1
     times: int | None = None
-    pacing: Pacing = field(default_factory=Pacing)
+    pacing: Callable[[Any, EventFields], bool] = lambda _exchange, _message: True
     """Chooses what is due if ``times`` is None."""
     stage: Stage = Stage.OUTCOME
     copies_take_s: float = 0.0
     """How long the answer to a send may wait until consumers have handled the copies of this fault."""
+    waits_for_copies: Callable[[Any, EventFields], bool] = lambda _send, _message: False
+    """Chooses the sends whose answers do so."""
     follows_first_message: bool = False
     """Whether the first message that is due stays due for ``times`` attempts, whatever comes in between."""
     hits: int = 0
@@ -72,7 +72,7 @@ class Trigger:
         if self._seen < self.nth:
             return False
         if self.times is None:
-            return self.pacing.is_due(exchange, message)
+            return self.pacing(exchange, message)
         if self.times == 0:
             return True
         checksum = message.get("checksum")

@@ -321,7 +321,9 @@ def test_reorder_keeps_only_the_order_that_is_guaranteed(service: Service, mode:
     with service.fault("reorder", pause_s=1) as fault:
         service.send(*ORDERS)  # to the two queues in turn
     service.assert_handled("warm-up", *ORDERS)
-    numbers = [int(call.body[-1]) for call in service.client.handled[1:]]
+    # In a broadcast, the client's own threads race.
+    seen = service.events("deliver") if mode == "broadcast" else service.client.handled
+    numbers = [int(message.body[-1]) for message in seen[1:]]
     assert (numbers.index(1) < numbers.index(3)) == (numbers.index(2) < numbers.index(4)) == (mode != "push")
     assert numbers.index(4) < numbers.index(1)
     assert fault.hits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 import pytest
-from wire import Client, Wire, consuming
+from wire import QUEUE, Client, Wire, consuming
 
 from rmqkit.faults import Busy, Redeliver, Reorder, ReorderSends, SlowAck, create_fault
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -144,3 +144,16 @@ def test_a_send_returns_after_its_copy_is_handled() -> None:
     assert (wire.hits(), producer.last_code) == (["redeliver"], None)
     wire.advance(0.3)
     assert producer.last_code == OK
+
+
+@pytest.mark.parametrize(("starts_first", "begins_at"), [(True, "0"), (False, "1")])
+def test_no_offset_skips_only_what_was_sent_before_the_start(starts_first: bool, begins_at: str) -> None:
+    client = Client(Wire(create_fault("no-offset")))
+    if starts_first:
+        client.join()
+    client.send()
+    client.join()
+    client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
+    client.ask(RequestCode.GET_MAX_OFFSET, **QUEUE)
+    client.serve(offset=1)
+    assert client.got[-1].ext["offset"] == begins_at

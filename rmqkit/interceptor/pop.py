@@ -205,7 +205,6 @@ class Pop(Delivery, _GroupExchange):
         self._is_orderly = self.ext.get("order") == "true"
         self._invisible_s = parse_int(self.ext["invisibleTime"]) / 1000
         self._leases: dict[_Place, _Lease] = {}
-        self._asked_at = self._clock.time()
         self.group.is_orderly = self._is_orderly
         self._ends: dict[Queue, int] = {}
         """The ends of the queues at the last call of :meth:`_skip_filtered`."""
@@ -254,8 +253,8 @@ class Pop(Delivery, _GroupExchange):
                 self._drop_revived_leases()
             then()
 
-        born_ms = int(self.ext.get("bornTime", 0)) + int(1000 * (self._clock.time() - self._asked_at))
-        self.connection.ask(self.request.with_ext(bornTime=str(born_ms), pollTime="0"), on_answer)
+        # The broker replaces a born time of 0 by its own, and so does not take the request for expired.
+        self.connection.ask(self.request.with_ext(bornTime="0", pollTime="0"), on_answer)
 
     def _deliver_overtaken(self, overtaken: _Overtaken) -> None:
         self.group.overtaken.remove(overtaken)

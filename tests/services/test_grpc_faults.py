@@ -198,6 +198,7 @@ def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop:
     assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
 
 
+@pytest.mark.long
 def test_later_messages_overtake_the_first_as_a_batch(shop: Shop) -> None:
     with shop.sandbox.inject("reorder:pause_s=1") as reorder, shop.sandbox.inject("batch") as batch:
         shop.send(ORDERS[0])

@@ -104,7 +104,7 @@ def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: p
 
 def test_rocketmq_4_has_no_proxy() -> None:
     cluster = SimpleNamespace(require=lambda *_, **__: None, spec=ClusterSpec.local(version="4.9.8", base_port=20000))
-    with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), _proxy(cluster, "", "127.0.0.1"):
+    with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), _proxy(cluster, "", "127.0.0.1", 0):
         pass
 
 

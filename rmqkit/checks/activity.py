@@ -114,9 +114,8 @@ class Incident:
     @property
     def label(self) -> str:
         """The name of the message for people; empty if no client sent it."""
-        if self.keys and self.keys != self.message_id:
-            return self.keys
-        return self.body[:60] or self.message_id
+        own_keys = [key for key in self.keys.split() if key != self.message_id]
+        return " ".join(own_keys) or self.body[:60] or self.message_id
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,6 +136,11 @@ def test_a_retry_is_told_from_the_next_message(events: Events, expected: list[st
     assert outcomes(results_of(trial("busy", attempt(events)), usual=send() + send(body="order-2"))) == expected
 
 
+def test_a_lost_message_is_named_by_its_business_key() -> None:
+    lost = refuse(message_id="7F01", keys="7F01 payment-3")
+    assert "never stored (busy): payment-3\n" in text_of(results_of(trial("busy", attempt(lost))))
+
+
 def test_messages_that_got_no_route_are_lost_and_no_problem_of_the_setup() -> None:
     events = [ClientEvent(0, EventKind.HIT, topic="orders", fault="no-route")]
     results = results_of(trial("no-route", attempt(events, clients=judge_clients(history_of(events)))))

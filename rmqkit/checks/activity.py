@@ -181,7 +181,9 @@ def _by_party(role: Role, events: Sequence[ClientEvent]) -> dict[Party, list[Cli
 
 def _identity(event: ClientEvent) -> _Identity:
     """A message that is sent again may have a new id. rmqkit's own producer adds the id to the keys."""
-    return event.topic, event.keys.replace(event.message_id, ""), event.checksum
+    start_of_id = event.message_id[:16]  # a copy from duplicate-send-new-id has another end
+    keys = [key for key in event.keys.split() if key[:16] != start_of_id]
+    return event.topic, " ".join(keys), event.checksum
 
 
 def _incident(role: Role, effect: Effect, event: ClientEvent) -> Incident:
@@ -217,14 +219,16 @@ def _hits(events: Sequence[ClientEvent]) -> Iterator[Incident]:
 
 
 def _had_backlog(hit: ClientEvent, events: Sequence[ClientEvent]) -> bool:
-    """Return whether a queue had messages when a fault hit its offset. If not, there was nothing to skip."""
+    """Return whether a queue had messages when its consumer started. If not, there was nothing to skip."""
     own = [event for event in events if event.queue == hit.queue and event.topic == hit.topic]
     starts = [start for start in _of_kind(own, EventKind.START) if start.client_group == hit.client_group]
     if any(start.offset > 0 for start in starts):
         return True
     sends = _of_kind(own, EventKind.SEND)
     if sends:
-        return own.index(sends[0]) < own.index(hit)
+        joins = [join for join in _of_kind(events, EventKind.SUBSCRIBE) if join.connection == hit.connection]
+        joins = [join for join in joins if join.client_group == hit.client_group]
+        return events.index(sends[0]) < min(map(events.index, [*joins, hit]))
     # rmqkit's own sends bypass the interceptor, but the first pull gets a backlog at once.
     deliveries = _of_kind(own, EventKind.DELIVER)
     return any(0 <= delivery.at_ns - start.at_ns < _AT_ONCE_NS for start in starts for delivery in deliveries)

@@ -248,6 +248,11 @@ def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> 
 def _failure_notes(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
     if _always_fails_alike(results):
         yield "a test failed in the same way in every later run; does it leave data behind, such as in a database?"
+    blamed = [symptom for symptom in symptoms if symptom.faults and symptom.outcome is not Outcome.ACCEPTED]
+    senders = {party.group for symptom in blamed for party in symptom.parties if party.role is Role.SENDER}
+    if senders and not results.test_groups:
+        option = "--test-group" if results.command else "--rmq-test-group"
+        yield f"if a sender belongs to your tests and not to your service, name its group with {option}"
     for line in _stale_lines(results, symptoms):
         yield f"accepted, but did not fail; remove the line if it is fixed: {line}"
 

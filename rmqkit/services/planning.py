@@ -19,7 +19,7 @@ HOLD_S: Final = 10.0
 _OWN_PRODUCER: Final = "rmqkit_producer"
 """The group in which rmqkit sends messages for a test."""
 _WORD: Final = re.compile(r"(?i:e2e)|[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
-_TEST_WORD: Final = re.compile(r"(?i)i?test(s|er|ing)?|it|e2e|probe|fixture|harness|stub|mock|fake|spy")
+_TEST_WORD: Final = re.compile(r"(?i)i?test(s|er|ing)?|it|e2e|feeder|probe|fixture|harness|stub|mock|fake|spy")
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,9 +82,10 @@ def test_concurrent_senders_do_not_share_the_refusals_that_make_a_client_give_up
 @pytest.mark.parametrize("backlog", [0, 1])
 def test_no_offset_says_if_there_was_nothing_to_skip(backlog) -> None:
     wire = Wire(create_fault("no-offset"))
-    client = Client(wire).join()
+    client = Client(wire)
     for _ in range(backlog):
         client.send()
+    client.join().send("order-1")
     client.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
     client.send()
     assert len(activity_of(wire.history).hit_parties) == backlog

@@ -174,6 +174,18 @@ def test_a_service_that_only_consumes_needs_two_rounds(baseline: Attempt) -> Non
     assert "busy" in results.left_out
 
 
+def test_a_producer_of_the_tests_with_another_name_gets_a_hint() -> None:
+    lost = attempt(refuse(), failed={"T.a": "no charge"})
+    assert any("test-group" in note for note in assess(run("busy", BASELINE, lost, lost)).notes)
+
+
+def test_a_copy_with_a_new_id_counts_although_its_keys_have_the_old_one() -> None:
+    first = send(fault="duplicate-send-new-id") + deliver()
+    events = [replace(each, message_id="A" * 32, keys="A" * 32) for each in first]
+    events.append(replace(events[-1], message_id="A" * 16 + "B" * 16))
+    assert assess(run("duplicate-send-new-id", BASELINE, attempt(events))).status == "PASSED"
+
+
 def test_an_outage_that_outlasts_the_producer_of_the_tests_blames_nobody() -> None:
     lost = attempt(refuse("test-feed", fault="kill"), failed={"T.a": "no charge"})
     assert assess(run("kill", attempt(send("test-feed") + deliver()), lost)).status == "INCONCLUSIVE"

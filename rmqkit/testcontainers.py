@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Self
 
 from docker.errors import NotFound
@@ -19,8 +20,9 @@ from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend, client_options
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
+from rmqkit.cluster.interception import check_fixed_ports, run_proxy
 from rmqkit.cluster.ownership import Owner
-from rmqkit.cluster.ports import exposure_warning, reserve_block
+from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
@@ -29,6 +31,7 @@ from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.spec.broker_conf import CONF
 from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS, proxy_java_opts
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -110,15 +113,38 @@ class RocketMQContainer(DockerContainer):
             topics.create_topic(cluster, topic, queues=queues)
 
     @contextmanager
-    def sandbox(self, **options: Any) -> Iterator[Sandbox]:
-        """Put a sandbox around the running broker. Message faults hit the clients that use its ``namesrv_addr``.
+    def sandbox(
+        self, *, advertise: str = LOOPBACK, grpc: bool = False, grpc_port: int | None = None, **options: Any
+    ) -> Iterator[Sandbox]:
+        """Put a sandbox around the running broker. The arguments and errors are those of ``open_sandbox``.
 
-        ``options`` are those of ``open_sandbox``, such as ``namesrv_port``. It has no proxy for gRPC clients.
+        Its proxy for gRPC clients is a second container, in the network of this machine.
         """
-        with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
+        with ExitStack() as stack:
+            cluster = stack.enter_context(
+                Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s)
+            )
             cluster.is_disposable = True
-            with open_sandbox(cluster, **options) as sandbox:
-                yield sandbox
+            sandbox = stack.enter_context(open_sandbox(cluster, advertise=advertise, **options))
+            if grpc or grpc_port is not None:
+                check_fixed_ports(grpc_port, host=advertise)
+                backend = stack.enter_context(DockerBackend.connect(**self._client_options))
+                name = cluster.broker(cluster.leader()).config()["brokerClusterName"]
+                spec = ClusterSpec.local(
+                    base_port=FIRST_PORT, version=self._settings.version, image=self.image, broker_cluster_name=name
+                )
+                start = partial(backend.start_proxy_beside, self.get_container_id(), spec)
+                proxy = run_proxy(
+                    backend,
+                    start,
+                    spec=spec,
+                    namesrv_addr=sandbox.namesrv_addr,
+                    host=advertise,
+                    port=grpc_port,
+                    timeout_s=cluster.timeout_s,
+                )
+                sandbox.interceptor.grpc_endpoint = stack.enter_context(proxy)
+            yield sandbox
 
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""

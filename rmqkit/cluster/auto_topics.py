@@ -7,9 +7,8 @@ and gRPC clients cannot start at all.
 from __future__ import annotations
 
 import logging
-import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rmqkit.client.broker import MIXED, BrokerClient
 from rmqkit.client.message import DLQ_PREFIX, check_topic
@@ -23,11 +22,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_PATIENCE_S: Final = 3.0
+"""How long clients wait for a route."""
+
 
 class AutoTopics:
     """The topics that were created on first use. With ``any_type``, gRPC clients may send them every message type.
 
-    A client waits only 3 s for a route, and followers need up to 10 s to copy a topic. So nothing waits for them, and
+    Followers need up to 10 s to copy a topic, which is too long for a client. So nothing waits for them, and
     :meth:`restore` gives a new master the topics that it has missed. Any thread may call the methods.
     """
 
@@ -37,24 +39,19 @@ class AutoTopics:
         self._nameservers = [NameServerClient(cluster.pool, address, timeout_s=1.0) for address in cluster.nameservers]
         self._created: set[str] = set()
         self._refused: set[str] = set()
-        self._lock = threading.Lock()
-        self._is_closed = False
-
-    def close(self) -> None:
-        """End the waits for a master."""
-        self._is_closed = True
 
     def ensure(self, topic: str) -> None:
-        """Create a topic unless a master has it. A failure is logged; the client then finds no route."""
+        """Create a topic unless a master has it. After a failure, the client finds no route, and asks again."""
         try:
             check_topic(topic)
-            with self._lock:
-                wait_until(
-                    lambda: self._try_create(topic),
-                    label=f"the masters have topic {topic}",
-                    timeout_s=self._cluster.timeout_s,
-                    tolerate=(TransportError, WaitTimeoutError),
-                )
+            wait_until(
+                lambda: self._try_create(topic),
+                label=f"the masters have topic {topic}",
+                timeout_s=_PATIENCE_S,
+                tolerate=(TransportError,),
+            )
+        except WaitTimeoutError as error:  # a fault has broken the cluster
+            logger.debug("%s", error)
         except RmqkitError as error:
             if topic not in self._refused:
                 self._refused.add(topic)
@@ -65,12 +62,10 @@ class AutoTopics:
         if not self._created:
             return
         master = BrokerClient(self._cluster.pool, master_address)
-        for topic in self._created.difference(master.topic_configs()):
+        for topic in self._created - set(master.topic_configs()):
             self._create_on(master, topic)
 
     def _try_create(self, topic: str) -> bool | Pending:
-        if self._is_closed:
-            return False
         masters = self._masters()
         if not masters:
             return Pending("no master is registered")
@@ -84,8 +79,7 @@ class AutoTopics:
         except RemoteError:
             self._created.discard(topic)
             raise
-        if lacking:
-            wait_routed(self._nameservers, topic, lacking, timeout_s=3.0)
+        wait_routed(self._nameservers, topic, masters, timeout_s=_PATIENCE_S)
         return True
 
     def _masters(self) -> dict[str, BrokerClient]:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv4Address
 from typing import Final
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.auto_topics import AutoTopics
 from rmqkit.cluster.backends import features
+from rmqkit.cluster.backends.backend import Sidecars
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import check_ports, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
@@ -23,6 +25,7 @@ from rmqkit.interceptor.server import Interceptor
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -77,8 +80,9 @@ def intercept(
             endpoints[0] = replace(endpoints[0], port=namesrv_port)
         has_proxy = grpc or grpc_port is not None
         creates_topics = auto_create and cluster.is_disposable
-        topics = AutoTopics(cluster, any_type=has_proxy)
-        stack.callback(topics.close)
+        has_failovers = len(cluster.peers) > 1
+        # On 5.3.2, a topic with a type keeps followers from copying any topic (rocketmq #9804).
+        topics = AutoTopics(cluster, any_type=has_proxy or not has_failovers)
         interceptor = stack.enter_context(
             Interceptor(
                 endpoints,
@@ -90,10 +94,21 @@ def intercept(
                 ensure_topic=topics.ensure if creates_topics else None,
             )
         )
-        if len(cluster.peers) > 1 and (stable_address or creates_topics):
+        if has_failovers and (stable_address or creates_topics):
             stack.enter_context(_following_masters(cluster, interceptor, topics))
         if has_proxy:
-            proxy = _proxy(cluster, interceptor.namesrv_addr, advertise, grpc_port)
+            backend = cluster.require(features.PROXY, to="start a proxy for gRPC clients")
+            assert cluster.spec is not None
+            start = partial(backend.start_proxy, cluster.name)
+            proxy = run_proxy(
+                backend,
+                start,
+                spec=cluster.spec,
+                namesrv_addr=interceptor.namesrv_addr,
+                host=advertise,
+                port=grpc_port,
+                timeout_s=cluster.timeout_s,
+            )
             interceptor.grpc_endpoint = stack.enter_context(proxy)
         yield interceptor
 
@@ -118,11 +133,20 @@ def check_advertise(text: str) -> IPv4Address:
 
 
 @contextmanager
-def _proxy(cluster: Cluster, namesrv_addr: str, host: str, port: int | None) -> Iterator[str]:
-    """Run RocketMQ's proxy, and yield its address. One in the cluster's own network could not reach the interceptor."""
-    backend = cluster.require(features.PROXY, to="start a proxy for gRPC clients")
-    spec = cluster.spec
-    assert spec is not None
+def run_proxy(
+    backend: Sidecars,
+    start: Callable[..., str],
+    *,
+    spec: ClusterSpec,
+    namesrv_addr: str,
+    host: str,
+    port: int | None,
+    timeout_s: float,
+) -> Iterator[str]:
+    """Run RocketMQ's proxy, and yield its address. One in the cluster's own network could not reach the interceptor.
+
+    ``start`` takes its configuration and its ``address``, and returns the id of a sidecar. Raises BrokerExitedError.
+    """
 
     def probe() -> bool | Pending:
         if not (state := backend.state(proxy)).running:
@@ -140,10 +164,10 @@ def _proxy(cluster: Cluster, namesrv_addr: str, host: str, port: int | None) -> 
         config["grpcServerPort"] = str(port)
         config["transactionHeartbeatPeriodSecond"] = "1"  # a producer gets no check-back before its first heartbeat
         with signals_deferred():
-            proxy = backend.start_proxy(cluster.name, config, address=host)
+            proxy = start(config, address=host)
             stack.callback(backend.remove_sidecar, proxy)
         label = f"the proxy at {endpoint} answers gRPC clients"
-        wait_until(probe, label=label, timeout_s=cluster.timeout_s, details=lambda: backend.logs(proxy, tail=5))
+        wait_until(probe, label=label, timeout_s=timeout_s, details=lambda: backend.logs(proxy, tail=5))
         yield endpoint
 
 

@@ -54,8 +54,6 @@ class Sandbox:
         self.cluster = cluster
         self.interceptor = interceptor
         self.namesrv_addr = interceptor.namesrv_addr
-        self.grpc_endpoint = interceptor.grpc_endpoint
-        """The address for gRPC clients; "" without a proxy."""
         self.addressing = interceptor.addressing
         """How clients find a new master, as a line for results."""
         self.whole_history = interceptor.history
@@ -66,6 +64,11 @@ class Sandbox:
         """How often :meth:`send` was called."""
         self.intercepts_test_sends = False
         """Whether the messages that rmqkit sends for a test go through the interceptor."""
+
+    @property
+    def grpc_endpoint(self) -> str:
+        """The address for gRPC clients; "" without a proxy."""
+        return self.interceptor.grpc_endpoint
 
     def environment(self) -> dict[str, str]:
         """Return the environment variables that point clients at the sandbox."""
@@ -399,10 +402,13 @@ def sandbox_cluster(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[C
     if plan.namespace:
         starting = plan.attach(allow_faults=plan.allow_faults, settings=settings)
     else:
+        config = {"autoCreateTopicEnable": "false"}
+        if settings.mode == "single":  # each flush of the timer wheel takes half a second of processor time
+            config["timerFlushIntervalMs"] = "600000"
         starting = start_cluster(
             settings=settings,
             if_supported=fault.spec_overrides if fault else {},
-            config={"autoCreateTopicEnable": "false", **broker_keys(plan.config)},
+            config=config | broker_keys(plan.config),
         )
     with starting as cluster:
         for wait in (False, True):  # all are created first, so that the followers copy them in one round

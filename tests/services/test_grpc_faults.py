@@ -22,7 +22,7 @@ from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import interception
-from rmqkit.cluster.ports import ports_in_use
+from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
 from rmqkit.faults.registry import registered_faults
@@ -30,6 +30,7 @@ from rmqkit.history import ClientEvent
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.spec.broker_conf import proxy_config
+from rmqkit.testcontainers import RocketMQContainer
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.proxy]
@@ -319,6 +320,19 @@ def test_a_send_fails_without_a_route(sandbox: Sandbox, rmq_topic: str, request:
         label="the route is back",
         timeout_s=10,
     )
+
+
+@pytest.mark.long
+def test_the_sandbox_of_a_container_serves_a_fixed_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
+    with reserve_block(1) as free, RocketMQContainer() as mq:
+        with mq.sandbox(grpc_port=free.base) as sandbox, open_shop(sandbox, tmp_path, "orders") as shop:
+            assert sandbox.grpc_endpoint == f"127.0.0.1:{free.base}"
+            shop.send("fifo", "transaction")
+            sandbox.send("orders", b"delayed", tags="order", delay_level=16)
+            assert sandbox.make_due() == 1
+            assert sorted(shop.handled()) == ["delayed", "fifo", "transaction"]
+        assert not ports_in_use([free.base])
 
 
 @pytest.mark.long

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import secrets
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from official_clients import CPP, GO, JAVA, SEND_OK, Client
@@ -27,7 +29,8 @@ def topic() -> str:
 
 
 def queues_of(sandbox: Sandbox, topic: str) -> int:
-    return NameServerClient(sandbox.cluster.pool, sandbox.namesrv_addr).topic_route(topic).queues[0].read_queues
+    nameserver = NameServerClient(sandbox.cluster.pool, sandbox.namesrv_addr, timeout_s=30)
+    return nameserver.topic_route(topic).queues[0].read_queues
 
 
 # -- Topics
@@ -57,6 +60,12 @@ def test_no_topic_is_created_if_switched_off_or_on_a_foreign_cluster(rmq_cluster
         sandbox.use_topic(topic)
         with pytest.raises(NotFoundError):
             queues_of(sandbox, topic)
+
+
+def test_clients_that_ask_together_all_get_their_routes(rmq_sandbox: Sandbox, topic: str) -> None:
+    topics = [f"{topic}-{number // 3}" for number in range(12)]
+    with ThreadPoolExecutor(len(topics)) as clients:
+        assert set(clients.map(partial(queues_of, rmq_sandbox), topics)) == {8}
 
 
 def test_an_existing_topic_stays_as_it_is(rmq_sandbox: Sandbox, topic: str) -> None:

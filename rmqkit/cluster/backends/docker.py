@@ -696,6 +696,10 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
 
     def start_proxy(self, cluster_name: str, config: Mapping[str, str], *, address: str) -> str:
         spec, services = self.find(cluster_name)
+        return self.start_proxy_beside(services[NET_SERVICE], spec, config, address=address)
+
+    def start_proxy_beside(self, container: str, spec: ClusterSpec, config: Mapping[str, str], *, address: str) -> str:
+        """Do as :meth:`start_proxy`, with the image and the owner of a container."""
         if self.build_info(spec.version, image=spec.image_ref).facts.get("listen_on") != "yes":
             raise ImageError(
                 f"the proxy of image {spec.image_ref} would listen on all addresses of this machine",
@@ -706,7 +710,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         variables += [f"{CONF}{key}={value}" for key, value in config.items()]
         task = SidecarSpec(purpose=PROXY_PURPOSE, user=str(PROXY_UID))
         script = f"exec env {shlex.join(variables)} rmq proxy"
-        return self.start_sidecar(task, script, beside=services[NET_SERVICE], network="host")
+        return self.start_sidecar(task, script, beside=container, network="host")
 
     def _create(self, image: str, command: Sequence[str], *, host: Mapping[str, Any], **options: Any) -> str:
         """Create a container and return its id.

@@ -15,7 +15,7 @@ from rmqkit.interceptor.producers import message_fields
 from rmqkit.interceptor.triggers import EventFields, Hit, count_all
 from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
 
-MADE_DUE: Final = "RMQKIT_MADE_DUE"
+MADE_DUE: Final = "MADE_DUE_BY_TEST"
 """The property of a message that a test has made due. It has the born time, because a handler may send it anew."""
 _UNWINDING_S: Final = 1.5
 """How long a held delivery waits for its turn, in addition to the pause in the traffic."""

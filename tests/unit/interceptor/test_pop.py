@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from types import SimpleNamespace
 
 import pytest
 from wire import Client, Wire
 
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.interception import _proxy
+from rmqkit.cluster.interception import run_proxy
 from rmqkit.errors import SpecError
 from rmqkit.faults import DeliverConcurrently, Redeliver
 from rmqkit.interceptor import pop
@@ -103,8 +102,9 @@ def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: p
 
 
 def test_rocketmq_4_has_no_proxy() -> None:
-    cluster = SimpleNamespace(require=lambda *_, **__: None, spec=ClusterSpec.local(version="4.9.8", base_port=20000))
-    with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), _proxy(cluster, "", "127.0.0.1", 0):
+    spec = ClusterSpec.local(version="4.9.8", base_port=20000)
+    starting = run_proxy(None, None, spec=spec, namesrv_addr="", host="127.0.0.1", port=None, timeout_s=1)
+    with pytest.raises(SpecError, match=r"RocketMQ 4\.9\.8 has no proxy"), starting:
         pass
 
 

@@ -7,10 +7,11 @@ import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from rmqkit.client.request import ServerClient, header_int, refusal_error
-from rmqkit.errors import NotSupportedError, RemoteError, TransportError, UsageError, WireError
+from rmqkit.errors import NotSupportedError, RemoteError, RequestTimeoutError, TransportError, UsageError, WireError
 from rmqkit.protocol import bodies
 from rmqkit.protocol.bodies import ConsumerConnections, QueueRange, TopicConfig
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -378,6 +379,20 @@ class BrokerClient(ServerClient):
     def _offset(self, code: RequestCode, topic: str, queue_id: int) -> int:
         answer = self._request(code, topic=topic, queueId=queue_id)
         return header_int(answer, "offset", address=self.address)
+
+
+def create_on_leader(leader: BrokerClient, name: str, *, queues: int, message_type: str = "", timeout_s: float) -> None:
+    """Create or replace a topic on one leader, without waiting for NameServers or followers.
+
+    Raises RemoteError if the leader refuses, and WaitTimeoutError if it does not answer within ``timeout_s``.
+    """
+    # A broker that has just started can take longer than one request may. Asking again changes nothing.
+    wait_until(
+        partial(leader.create_topic, name, queues=queues, message_type=message_type),
+        label=f"the leader creates topic {name}",
+        timeout_s=timeout_s,
+        tolerate=(RequestTimeoutError,),
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,13 +9,12 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 
-from rmqkit.client.broker import BrokerClient
+from rmqkit.client.broker import BrokerClient, create_on_leader
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import send_once
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
-from rmqkit.cluster.topics import create_on_leader
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from rmqkit.client.broker import MESSAGE_TYPES, MIXED, BrokerClient
+from rmqkit.client.broker import MESSAGE_TYPES, MIXED, BrokerClient, create_on_leader
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
@@ -16,7 +16,6 @@ from rmqkit.client.request import CREATE_GROUP_HINT
 from rmqkit.errors import (
     NoLeaderError,
     NotFoundError,
-    RequestTimeoutError,
     RmqkitError,
     TransportError,
     UsageError,
@@ -89,20 +88,6 @@ def create_topic(
         for each in groups:
             wait_topic_everywhere(cluster, name, group=each, skip_silent=True)
     return queues
-
-
-def create_on_leader(leader: BrokerClient, name: str, *, queues: int, message_type: str = "", timeout_s: float) -> None:
-    """Create or replace a topic on one leader, without waiting for NameServers or followers.
-
-    Raises RemoteError if the leader refuses, and WaitTimeoutError if it does not answer within ``timeout_s``.
-    """
-    # A broker that has just started can take longer than one request may. Asking again changes nothing.
-    wait_until(
-        partial(leader.create_topic, name, queues=queues, message_type=message_type),
-        label=f"the leader creates topic {name}",
-        timeout_s=timeout_s,
-        tolerate=(RequestTimeoutError,),
-    )
 
 
 def _queue_count(config: TopicConfig) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Final
@@ -15,6 +16,9 @@ from rmqkit.services.symptoms import SEND_ERROR, Symptom
 _MAX_TESTS: Final = 5
 _MAX_TEXT: Final = 240
 _CAUSE: Final = "Caused by: "
+_NOISE: Final = re.compile(
+    r"[\w.]*Assertion(Failed)?Error: |Assertion condition defined as a Lambda expression in \S+ "
+)
 _SITUATIONS: Final = {
     Category.DUPLICATE: "if a message comes twice",
     Category.ORDER: "if messages come in another order",
@@ -156,7 +160,7 @@ def _test_lines(group: Sequence[Symptom]) -> list[str]:
 
 def _shortened(message: str) -> str:
     """Keep the beginning of a message, and of its root cause."""
-    first, *causes = " ".join(message.split()).split(_CAUSE)
+    first, *causes = _NOISE.sub("", " ".join(message.split())).split(_CAUSE)
     parts = [part if len(part) <= _MAX_TEXT else f"{part[:_MAX_TEXT]}… " for part in (first, *causes[-1:])]
     return _CAUSE.join(parts).strip()
 

@@ -70,7 +70,7 @@ def test_all_finds_each_mistake(tmp_path: Path, example: str, planted: str) -> N
         outcome, fault, failure = MISTAKES[mistake]
         assert (outcome, fault) in found
         assert failure in trials[fault]["failures"]
-    if len(trials) > 1:
+    if not trials["none"]["failures"]:
         assert len(findings) == len(planted.split(","))
 
 

@@ -13,7 +13,7 @@ from rmqkit.history import ClientEvent, EventKind
 MAX_STEPS: Final = 30
 _LAST_STEPS: Final = 5
 _OF_SENDERS: Final = (EventKind.SEND, EventKind.LATE_ANSWER, EventKind.END_TRANSACTION, EventKind.CHECK_BACK)
-_IN_BROKER: Final = (EventKind.DEAD_LETTER, EventKind.MADE_DUE)
+_IN_BROKER: Final = (EventKind.CHECK_TIMEOUT, EventKind.DEAD_LETTER, EventKind.MADE_DUE)
 _TO_CLIENTS: Final = (EventKind.DELIVER, EventKind.LATE_ANSWER, EventKind.CHECK_BACK)
 
 

@@ -91,6 +91,12 @@ def outlast_first_heartbeat() -> None:
     time.sleep(3)
 
 
+def assert_waited_for_heartbeat(clients: Ways, began: float) -> None:
+    """The next one comes with the client's rebalance 20 s after its start, or later."""
+    for client in (clients.switched_off, clients.direct):
+        assert client.handled[-1].at_s - began > 19
+
+
 @pytest.mark.parametrize(("level", "least_s", "most_s"), [(0, 0.9, 5), (3, 9.9, 15)])
 def test_a_retry_is_the_same_and_keeps_a_chosen_delay(clients: Ways, level: int, least_s: float, most_s: float) -> None:
     def retry(client: Client) -> float:
@@ -192,8 +198,9 @@ def test_a_consumer_that_skipped_a_heartbeat_does_not_wait_for_the_next_one(clie
         assert client.bodies == ["a", "b", "c"]
         return seconds
 
-    seconds = compare(clients, skip)
-    assert seconds.shortened < 8 < min(seconds.switched_off, seconds.direct)
+    began = time.monotonic()
+    assert compare(clients, skip).shortened < 8
+    assert_waited_for_heartbeat(clients, began)
 
 
 def test_a_consumer_whose_shared_connection_timed_out_reads_again_soon(clients: Ways, sandbox: Sandbox) -> None:
@@ -202,6 +209,7 @@ def test_a_consumer_whose_shared_connection_timed_out_reads_again_soon(clients: 
         pass_on(client, "before", instance=client.name)
         outlast_first_heartbeat()
 
+    began = time.monotonic()
     compare(clients, prepare)
     with sandbox.inject(Pause("leader"), allow_quorum_loss=True, wait=False):
         results = compare(clients, lambda client: client.produce("unanswered"))
@@ -209,6 +217,6 @@ def test_a_consumer_whose_shared_connection_timed_out_reads_again_soon(clients: 
     seconds = compare(clients, lambda client: pass_on(client, "after"))
     assert seconds.shortened < 8
     if sandbox.cluster.spec.version.startswith("4."):  # later clients send a heartbeat on each new connection
-        assert min(seconds.switched_off, seconds.direct) > 8
+        assert_waited_for_heartbeat(clients, began)
     assert all(client.bodies.count("before") == client.bodies.count("after") == 1 for client in clients)
     assert not judge_clients(sandbox.history).violations

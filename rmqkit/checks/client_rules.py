@@ -71,6 +71,7 @@ WITH steps AS (
   WHERE message_id <> '' AND (is_half OR kind IN ('end-transaction', 'check-timeout'))),
 transactions AS (
   SELECT any_value(client_group) FILTER (is_half) AS about, any_value(label) FILTER (is_half) AS example,
+    any_value(keys) FILTER (is_half) AS keys, any_value(checksum) FILTER (is_half) AS checksum,
     arg_min(decision, seq) FILTER (decides AND NOT answers_check) AS own,
     arg_min(decision, seq) FILTER (decides AND answers_check) AS answer,
     arg_min(answers_check, seq) FILTER (decides) AS answer_came_first,
@@ -78,6 +79,12 @@ transactions AS (
     arg_max(kind, seq) = 'check-timeout' AS is_ignored
   FROM steps GROUP BY message_id HAVING count(*) FILTER (is_half) = 1 AND bool_or(is_half AND code = 0))
 SELECT about, example FROM transactions
+"""
+_REVIVED = """(
+  -- A repeated request is rolled back too, and its check-back then finds the data of the one that succeeded.
+  own = 'rollback' AND answer = 'commit' AND NOT answer_came_first AND NOT EXISTS (
+    FROM steps twin WHERE twin.decision = 'commit' AND NOT twin.answers_check
+      AND (twin.keys = transactions.keys OR twin.checksum = transactions.checksum)))
 """
 
 _LEASES = """
@@ -169,9 +176,16 @@ _TRANSACTION_RULES = (
         advice="answer UNKNOWN while the local transaction may still be running",
     ),
     Rule(
+        "rollback-committed",
+        VIOLATION,
+        f"{_TRANSACTIONS} WHERE {_REVIVED}",
+        text="{about} rolled back {count:transaction}, and then answered COMMIT at a check-back",
+        advice="answer COMMIT only if the stored data shows that the local transaction succeeded",
+    ),
+    Rule(
         "check-back-contradicts",
         NOTE,  # a test may have emptied the database in between
-        f"{_TRANSACTIONS} WHERE answer <> own AND NOT answer_came_first",
+        f"{_TRANSACTIONS} WHERE answer <> own AND NOT answer_came_first AND NOT {_REVIVED}",
         text="{about} ended {count:transaction}, and answered the opposite at a check-back",
         advice="unless a test had deleted the data, answer check-backs from what the local transaction has stored",
     ),

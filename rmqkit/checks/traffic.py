@@ -23,6 +23,7 @@ class Traffic:
     send_backs: int = 0
     half_messages: int = 0
     committed_transactions: int = 0
+    rolled_back_transactions: int = 0
     divides_queues: bool = False
     """Whether a group whose members divide the queues among themselves got a message."""
     unconsumed_topics: tuple[str, ...] = ()
@@ -33,6 +34,7 @@ SELECT count(*) > 0, count(*) FILTER (kind = 'send'), count(*) FILTER (kind = 'd
   count(*) FILTER (kind = 'send-back' AND NOT is_pop AND NOT as_new_message),
   count(*) FILTER (kind = 'send' AND is_half),
   count(*) FILTER (kind = 'end-transaction' AND decision = 'commit'),
+  count(*) FILTER (kind = 'end-transaction' AND decision = 'rollback'),
   EXISTS (
     SELECT client_group FROM client_events WHERE kind = 'deliver' AND NOT is_pop
     INTERSECT SELECT client_group FROM client_events WHERE kind = 'subscribe' AND NOT is_broadcast),

@@ -27,12 +27,14 @@ from rmqkit.faults.message import ErrorAfterStore as ErrorAfterStore
 from rmqkit.faults.message import FlushTimeout as FlushTimeout
 from rmqkit.faults.message import LostAck as LostAck
 from rmqkit.faults.message import LostCommit as LostCommit
+from rmqkit.faults.message import LostRollback as LostRollback
 from rmqkit.faults.message import MessageFault as MessageFault
 from rmqkit.faults.message import NoOffset as NoOffset
 from rmqkit.faults.message import NoRoute as NoRoute
 from rmqkit.faults.message import ProducerFault as ProducerFault
 from rmqkit.faults.message import Rebalance as Rebalance
 from rmqkit.faults.message import Redeliver as Redeliver
+from rmqkit.faults.message import RedeliverStale as RedeliverStale
 from rmqkit.faults.message import RefuseSendBack as RefuseSendBack
 from rmqkit.faults.message import Reorder as Reorder
 from rmqkit.faults.message import ReorderSends as ReorderSends

@@ -292,6 +292,36 @@ class DuplicateSendNewId(DuplicateSend):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RedeliverStale(ConsumerFault):
+    """Deliver a message again after a later one with the same generated id, such as a UUID, has been handled."""
+
+    kind: ClassVar[str] = "redeliver-stale"
+    round: ClassVar[str] = "duplicates"
+    category: ClassVar[Category] = Category.DUPLICATE
+    subject: ClassVar[type[Exchange]] = Pull
+    needs: ClassVar[str] = "a push consumer, and two messages that contain the same generated id, such as a UUID"
+    advice: ClassVar[str] = (
+        "After a rebalance or a failover, an old message can come again when later ones are already handled. Compare "
+        "versions before you overwrite anything, and remember a handled message even after its data is deleted."
+    )
+    stage: ClassVar[Stage] = Stage.STALE_COPY
+    copies_take_s: ClassVar[float] = _ANSWER_S
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.divides_queues else None
+
+    def can_hit(self, pull: Pull, /) -> bool:
+        return pull.group.commits_in_pulls
+
+    def pacing(self) -> Pacing:
+        return EachMessage()
+
+    def hit(self, pull: Pull, /) -> None:
+        pull.deliver_again_after_later_ones()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _HoldsDeliveries(ConsumerFault):
     pause_s: float = 0.32
     """The pause in the traffic that ends the wait. The default ends just after a test that polls has looked."""
@@ -523,6 +553,7 @@ class LostCommit(ProducerFault):
     round: ClassVar[str] = "order"
     category: ClassVar[Category] = Category.COMMIT
     subject: ClassVar[type[Exchange]] = EndTransaction
+    decision: ClassVar[TransactionEnd] = TransactionEnd.COMMIT
     needs: ClassVar[str] = "a committed transaction"
     outlasts_block: ClassVar[bool] = True
     advice: ClassVar[str] = (
@@ -535,13 +566,30 @@ class LostCommit(ProducerFault):
         return cls() if traffic.committed_transactions else None
 
     def can_hit(self, end: EndTransaction, /) -> bool:
-        if end.decision is not TransactionEnd.COMMIT or end.half is None or end.answers_check:
+        if end.decision is not self.decision or end.half is None or end.answers_check:
             return False
         outlasts_tests = (end.half.immunity_s or 0) > 3
         return self.times is not None or not outlasts_tests
 
     def hit(self, end: EndTransaction, /) -> None:
         end.lose()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostRollback(LostCommit):
+    """Drop the rollback of a transaction. A producer of the group gets one check-back at once."""
+
+    kind: ClassVar[str] = "lost-rollback"
+    decision: ClassVar[TransactionEnd] = TransactionEnd.ROLLBACK
+    needs: ClassVar[str] = "a transaction that is rolled back"
+    advice: ClassVar[str] = (
+        "A rollback is never acknowledged, so it can be lost. The broker then asks any producer of the group. Answer "
+        "COMMIT only if your database shows that the transaction succeeded, not merely that it ran."
+    )
+
+    @classmethod
+    def for_traffic(cls, traffic: Traffic) -> Self | None:
+        return cls() if traffic.rolled_back_transactions else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

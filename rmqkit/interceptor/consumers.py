@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -13,7 +14,7 @@ from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Delivery, Record, body_of, identity_of
 from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
-from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Copies, Delivered, Rewind
+from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Copies, Delivered, Rewind, StaleCopy
 from rmqkit.interceptor.holding import HEAD_START_S
 from rmqkit.interceptor.triggers import Stage, count_all
 from rmqkit.protocol.bodies import parse_cached_messages, parse_consumer_ids
@@ -30,6 +31,7 @@ _HELD_S: Final = 1.0
 """A broker that holds a pull for this long seems to have no messages for it."""
 _HAS_COMMIT: Final = 1  # PullSysFlag
 _HAS_SUBSCRIPTION: Final = 4
+_BATCH_SIZE: Final = re.compile(rb'"consumeMessageBatchMaxSize":"(\d{1,9})"')
 _INVENTED_MEMBERS: Final = [f"!rebalance-{number:03}" for number in range(256)]
 """They sort before all real members, and so get all queues."""
 
@@ -164,6 +166,7 @@ class Pull(Delivery, _QueueExchange):
         super().__init__(groups, connection, request)
         self._offset = parse_int(self.ext["queueOffset"])
         self._clock = self.shared.clock
+        self._stale_copies: Sequence[Record] = ()
         # After a rebalance, Java announces its unchanged subscription under a new version. It skips that heartbeat if
         # another is under way (sendHeartbeatToAllBrokerWithLock), and the broker then refuses its pulls for 30 s.
         if self.ext.get("subVersion", "") == self.progress.unknown_version and self.can_shorten:
@@ -255,6 +258,17 @@ class Pull(Delivery, _QueueExchange):
             self.group.note_own_queue(self.connection, self.queue)
         if self.group.is_broadcast and not progress.is_asked:
             self._ask_about_handlers()
+        if self.group.takes_batches is None and self.wants_batch and self.group.is_concurrent:
+            self._ask_about_batches()
+
+    def _ask_about_batches(self) -> None:
+        def on_answer(answer: Frame) -> None:
+            size = _BATCH_SIZE.search(answer.command.body)
+            self.group.takes_batches = size is not None and int(size[1]) > 1
+
+        self.group.takes_batches = False
+        if self.request.language == "JAVA":
+            self._ask_for_running_info(on_answer)
 
     def _ask_about_handlers(self) -> None:
         """Ask a broadcast consumer which messages it still has, as ``mqadmin consumerStatus`` does."""
@@ -271,8 +285,11 @@ class Pull(Delivery, _QueueExchange):
             self.call_later(min(0.02 + self._since_delivery_s / 10, 2.0), self._ask_about_handlers)
 
         if progress.is_asked:
-            ext = {"consumerGroup": self.client_group, "clientId": self.connection.client_id, "jstackEnable": False}
-            self.connection.ask_client(Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext), on_answer)
+            self._ask_for_running_info(on_answer)
+
+    def _ask_for_running_info(self, on_answer: Callable[[Frame], None]) -> None:
+        ext = {"consumerGroup": self.client_group, "clientId": self.connection.client_id, "jstackEnable": False}
+        self.connection.ask_client(Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext), on_answer)
 
     def _must_wait(self, copies: Copies) -> bool:
         shows_end = self.group.is_push and not self.progress.is_unknown
@@ -280,6 +297,9 @@ class Pull(Delivery, _QueueExchange):
         return self.progress.is_handling and self._since_delivery_s < timeout_s
 
     def _deliver_copies(self, copies: Copies) -> None:
+        for stale in copies.stale:
+            self.group.allow_for_copy(self._since_delivery_s)
+            stale.replay(stale.record, self.progress.delivered_at)
         records = []
         for record in copies.records:
             if record.hit is not None and identity_of(record.fields) in self.group.retrying:
@@ -350,6 +370,21 @@ class Pull(Delivery, _QueueExchange):
         self.group.force_rebalance(self.progress, Rewind(hit, self.taken[0].message.queue_offset))
         self.call_when(self.group.has_given_up_queues, self.group.end_rebalance, timeout_s=REBALANCE_S)
 
+    def deliver_again_after_later_ones(self) -> None:
+        """Deliver the messages, and those that were taken again whenever a related one has been handled."""
+        self._stale_copies = self._make_copies()
+        self.deliver()
+
+    def _replay(self, copy: Record, later_delivered_at: float) -> None:
+        progress = self.progress
+        is_last_of_queue = copy.message.queue_offset + 1 == progress.delivered_end
+        if not progress.pulls or not (is_last_of_queue or self.group.is_concurrent):
+            return
+        progress.delivered_at = max(progress.delivered_at, later_delivered_at)
+        progress.copies.append(Copies([copy], max(progress.position, progress.delivered_end), COMMIT_TIMEOUT_S))
+        for pull in progress.pulls.values():
+            pull.end_wait()
+
     def _fetch_later_ones(self, then: Callable[[], None]) -> None:
         def on_answer(answer: Frame) -> None:
             if answer.command.code == ResponseCode.SUCCESS:
@@ -369,7 +404,8 @@ class Pull(Delivery, _QueueExchange):
         self.progress.copies = []
         first = list(self.records)
         overtaken: list[Record] = []
-        if self._hits_if_overtaken and self.group.is_concurrent and len(first) > 1:
+        stay_together = 2 if self._hits_if_batch and self.group.takes_batches else 1
+        if self._hits_if_overtaken and self.group.is_concurrent and len(first) > stay_together:
             count_all(self._hits_if_overtaken)
             overtaken = first[:-1]
             first = first[-1:]
@@ -384,9 +420,7 @@ class Pull(Delivery, _QueueExchange):
             copies = ()
         if self._hits_if_overtaken:  # even without messages, so that other queues learn of the commit at once
             self._keep(_with_copies(overtaken, copies), timeout_s=HEAD_START_S)
-        self._add_owed_copies(self.group.owed_copies)
-        if self._later_copies:
-            self._keep(self._later_copies, timeout_s=COMMIT_TIMEOUT_S)
+        self._keep_later_copies()
 
         first = _with_copies(first, copies)
         self._note_deliveries(first)
@@ -395,9 +429,21 @@ class Pull(Delivery, _QueueExchange):
             for pull in self.progress.pulls.values():
                 pull.end_wait()
 
-    def _keep(self, records: Sequence[Record], *, timeout_s: float) -> None:
+    def _keep_later_copies(self) -> None:
+        stale = [copy for group in self.groups for copy in group.take_stale(self.records)]
+        for record in self._stale_copies:
+            self.group.keep_stale(StaleCopy(record, self._clock.time(), self._replay))
+        if stale and self._concurrent_copies and self.group.is_concurrent:
+            self._later_copies = ()  # one more copy could repair what the stale one has overwritten
+        self._add_owed_copies(self.group.owed_copies)
+        if self._later_copies:
+            self._keep(self._later_copies, timeout_s=COMMIT_TIMEOUT_S)
+        if stale:
+            self._keep((), timeout_s=COMMIT_TIMEOUT_S, stale=stale)
+
+    def _keep(self, records: Sequence[Record], *, timeout_s: float, stale: Sequence[StaleCopy] = ()) -> None:
         next_offset = int(self._answer.command.ext["nextBeginOffset"])
-        self.progress.copies.append(Copies(list(records), next_offset, timeout_s))
+        self.progress.copies.append(Copies(list(records), next_offset, timeout_s, stale))
 
     def _leave_out(self, replaced: Sequence[Record]) -> None:  # noqa: ARG002 - the offset moves past them
         code = ResponseCode.SUCCESS if self.records else ResponseCode.PULL_RETRY_IMMEDIATELY

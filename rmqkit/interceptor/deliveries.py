@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, MutableMapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -21,6 +22,9 @@ _UNWINDING_S: Final = 1.5
 """How long a held delivery waits for its turn, in addition to the pause in the traffic."""
 _HANDLER_S: Final = 0.5
 """A send within this time of a delivery may come from its handler."""
+_WORD: Final = re.compile(rb"[\w-]{8,80}")
+_GENERATED: Final = re.compile(rb"(?!\d{8})[0-9a-fA-F]{8}|[1-9]\d{12}")
+"""Part of a UUID, or a number that is longer than a date or a time in seconds."""
 
 
 def fields_of(message: StoredMessage) -> EventFields:
@@ -45,6 +49,16 @@ class Record:
     @cached_property
     def fields(self) -> EventFields:
         return fields_of(self.message)
+
+    @cached_property
+    def generated_ids(self) -> set[bytes]:
+        """The ids in its keys and body that another test is unlikely to use."""
+        text = self.fields["keys"].encode(errors="replace") + b" " + self.message.stored_body[:2048]
+        return {word for word in _WORD.findall(text) if _GENERATED.search(word)}
+
+    def is_related_to(self, other: Record) -> bool:
+        """Return whether this is a different message about the same thing."""
+        return self.fields["checksum"] != other.fields["checksum"] and bool(self.generated_ids & other.generated_ids)
 
 
 def identity_of(message: EventFields) -> tuple[str, int]:

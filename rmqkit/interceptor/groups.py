@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
@@ -26,6 +26,10 @@ _GIVE_UP_QUEUES_S: Final = 0.2
 """A member has given its queues up this long after it asked for the members."""
 _BACKLOG_S: Final = 0.3
 _REWIND_TIMEOUT_S: Final = 10.0
+_STALE_S: Final = 10.0
+"""For how long a commit can be lost: the client and the broker each store offsets every 5 s."""
+_MAX_STALE_MESSAGES: Final = 4
+_MAX_REPLAYS: Final = 4
 _MAX_GROUPS: Final = 1000
 
 G = TypeVar("G", bound="ConsumerGroup")
@@ -53,6 +57,18 @@ class Copies:
     records: list[Record]
     next_offset: int
     timeout_s: float
+    stale: Sequence[StaleCopy] = ()
+    """Older messages, of any queue or group, that wait for the same commit."""
+
+
+@dataclass
+class StaleCopy:
+    """A message that is to come again after later ones. ``replay`` takes it, and the time of the later delivery."""
+
+    record: Record
+    delivered_at: float
+    replay: Callable[[Record, float], None]
+    replays: int = 0
 
 
 @dataclass
@@ -123,6 +139,8 @@ class ConsumerGroup:
         self.is_push = False
         self.is_broadcast = False
         self.is_orderly = False
+        self.takes_batches: bool | None = None
+        """Whether its listener is known to take several messages at once; None until a member is asked."""
         self.is_rebalancing = False
         self.backlog_ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The end of each queue before the first message that was sent while the group had members."""
@@ -134,6 +152,7 @@ class ConsumerGroup:
         """Until when handlers may be working on copies, whose end no commit shows."""
         self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
         """The ids and checksums of messages that were sent back, and not yet delivered again."""
+        self._stale: list[StaleCopy] = []
         self._left_behind: dict[Queue, Progress] = {}
         """The queues of the members that have left during this test."""
         self._progress: LRUCache[tuple[Queue, str], Progress] = LRUCache(MAX_ENTRIES)
@@ -179,9 +198,25 @@ class ConsumerGroup:
         pulls = [pull for member in self.members for pull in self.progress(queue, member).pulls.values()]
         return self.is_concurrent and len(self.client_ids) == 1 and any(pull.wants_batch for pull in pulls)
 
+    def keep_stale(self, copy: StaleCopy) -> None:
+        self._stale = [*self._stale, copy][-_MAX_STALE_MESSAGES:]
+
+    def take_stale(self, later: Sequence[Record]) -> list[StaleCopy]:
+        """Return the copies that are to follow these messages.
+
+        Unrelated ones may belong to an earlier test, whose data is gone. No handler could recognize those as copies.
+        """
+        oldest = self._shared.clock.time() - _STALE_S
+        self._stale = [copy for copy in self._stale if copy.delivered_at > oldest and copy.replays < _MAX_REPLAYS]
+        related = [copy for copy in self._stale if any(record.is_related_to(copy.record) for record in later)]
+        for copy in related:
+            copy.replays += 1
+        return related
+
     def drop_copies_of(self, message: EventFields) -> None:
         if not message:
             return
+        self._stale = [copy for copy in self._stale if identity_of(copy.record.fields) != identity_of(message)]
         for progress in self._progress.values():
             for copies in progress.copies:
                 copies.records = [
@@ -237,6 +272,7 @@ class ConsumerGroup:
 
     def drop_copies(self, trigger: Trigger | None = None) -> None:
         """Forget what a trigger, or with None any trigger, would still deliver again."""
+        self._stale = [copy for copy in self._stale if not is_hit_of(copy.record.hit, trigger)]
         for progress in self._progress.values():
             if progress.rewind and is_hit_of(progress.rewind.hit, trigger):
                 progress.rewind = None
@@ -250,6 +286,7 @@ class ConsumerGroup:
     def begin_test(self) -> None:
         """Record the members again. Without any, wait for nothing that earlier ones left unfinished."""
         self._left_behind.clear()
+        self._stale.clear()
         for connection in self.members:
             self.record_member(connection)
         if not self.is_connected:

@@ -39,6 +39,8 @@ from rmqkit.protocol.messages import (
 BODY_CHARACTERS: Final = 200
 """How much of a body is recorded."""
 CHECK_BACK_S: Final = 1.0
+_CHECK_ROLLBACK_S: Final = 0.01
+"""No test waits for a message that was rolled back, so its check-back has to come at once."""
 _BROKER_DEFAULTS: Final = {"transactionTimeOut": 6000, "transactionCheckMax": 15, "transactionCheckInterval": 60_000}
 """BrokerConfig of RocketMQ 4. RocketMQ 5 checks every 30 s."""
 _TRANSACTION_FLAGS: Final = 0xC  # MessageSysFlag
@@ -433,6 +435,7 @@ class _Half:
     check_backs: int = 0
     answers: int = 0
     awaited_until: float = 0.0
+    is_rolled_back: bool = False
 
     @property
     def immunity_s(self) -> int | None:
@@ -544,8 +547,13 @@ class EndTransaction(Exchange):
         half = self.half
         if half is None or half.check_backs >= self._transactions.setting("transactionCheckMax"):
             return
+        if half.is_rolled_back:  # a correct service may answer UNKNOWN until the broker gives up
+            half.awaited_until = 0.0
+            return
+        half.is_rolled_back = self.decision is TransactionEnd.ROLLBACK and bool(self.fault)
+        soonest_s = _CHECK_ROLLBACK_S if half.is_rolled_back else CHECK_BACK_S
         now = self.shared.clock.time()
-        delay_s = max(CHECK_BACK_S, half.stored_at + self._immunity_s(half) - now)
+        delay_s = max(soonest_s, half.stored_at + self._immunity_s(half) - now)
         if self.shared.shortcuts:
             self.call_later(delay_s, self._check_back)
         else:

@@ -26,6 +26,7 @@ class Stage(IntEnum):
     BATCH = auto()
     COPY = auto()
     LATER_COPY = auto()
+    STALE_COPY = auto()
     ANSWER = auto()
 
 

@@ -167,6 +167,7 @@ class RunPlan:
         names = [kind.name for kind in parse_workloads(self.workload)]
         traffic = Traffic(connected=True, sends=1, deliveries=int(self.consume), divides_queues=self.consume)
         traffic = replace(traffic, send_backs=names.count("retry"), committed_transactions=names.count("transaction"))
+        traffic = replace(traffic, rolled_back_transactions=traffic.committed_transactions)
         for fault in (fault for fault in faults if isinstance(fault, MessageFault)):
             if fault.topic is not None or fault.client_group is not None:
                 reason = "a run chooses its own topic and groups, so a step cannot name them"

@@ -28,7 +28,7 @@ _SITUATIONS: Final = {
     Category.REFUSAL: "if a send is not confirmed",
     Category.TIMEOUT: "if a send times out",
     Category.DELAY: "if a send is slow",
-    Category.COMMIT: "if a commit is lost",
+    Category.COMMIT: "if a commit or rollback is lost",
     Category.OUTAGE: "during an outage",
 }
 _REPORTED_ADVICE: Final = (

@@ -106,7 +106,7 @@ class Clients:
             return replace(traffic, sends=traffic.sends + self._attempt.test_sends)
         if self.senders:
             return traffic
-        return replace(traffic, sends=0, committed_transactions=0, unconsumed_topics=())
+        return replace(traffic, sends=0, committed_transactions=0, rolled_back_transactions=0, unconsumed_topics=())
 
     def _spares(self, fault: Fault, group: str, topic: str, spared: Sequence[Party]) -> bool:
         if not isinstance(fault, ConsumerFault) and Party.of(Role.SENDER, group, topic) in spared:

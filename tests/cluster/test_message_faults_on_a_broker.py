@@ -137,7 +137,15 @@ def join_after_backlog(shop: Shop) -> list[bytes]:
         return [message.stored_body for message in receive(consumer, b"later")]
 
 
-def checked_back(shop: Shop) -> list[bytes]:
+def receive_two_steps(shop: Shop) -> list[bytes]:
+    with shop.consumer() as consumer:
+        shop.store(b"placed 3fa9c1d2")
+        receive(consumer, b"placed 3fa9c1d2")
+        shop.sandbox.send(shop.topic, b"paid 3fa9c1d2", queue_id=1)
+        return [message.stored_body for message in receive(consumer, b"placed 3fa9c1d2")]
+
+
+def checked_back(shop: Shop, decision: Decision = Decision.COMMIT) -> list[bytes]:
     checked = []
 
     def check(message: StoredMessage) -> Decision:
@@ -146,7 +154,7 @@ def checked_back(shop: Shop) -> list[bytes]:
 
     producer = TransactionProducer(shop.nameservers, producer_group=shop.topic, check=check, topics=[shop.topic])
     with producer, shop.consumer() as consumer:
-        producer.send(OutgoingMessage(shop.topic, b"order"), lambda _message: Decision.COMMIT)
+        producer.send(OutgoingMessage(shop.topic, b"order"), lambda _message: decision)
         receive(consumer, b"order")
     return checked
 
@@ -169,6 +177,8 @@ EFFECTS: dict[str, tuple[Callable[[Shop], object], object]] = {
     "flush-timeout": (send, Sent(ResponseCode.FLUSH_DISK_TIMEOUT, copies=1, ids=1)),
     "replica-timeout": (send, Sent(ResponseCode.FLUSH_SLAVE_TIMEOUT, copies=0, ids=0)),
     "lost-commit": (checked_back, [b"order"]),
+    "lost-rollback": (lambda shop: checked_back(shop, Decision.ROLLBACK), [b"order"]),
+    "redeliver-stale": (receive_two_steps, [b"paid 3fa9c1d2", b"placed 3fa9c1d2"]),
     "no-route": (send, Sent(None, copies=0, ids=0)),
 }
 

@@ -196,7 +196,15 @@ def test_a_failing_handler_is_retried_within_seconds_until_the_dead_letter(shop:
     assert shop.findings() == ["dead-letter"]
     traffic = traffic_of(shop.sandbox.history)
     unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
-    assert unfit == {"rebalance", "no-offset", "refuse-send-back", "lost-commit", "no-route"}
+    assert unfit == {
+        "rebalance",
+        "no-offset",
+        "refuse-send-back",
+        "lost-commit",
+        "lost-rollback",
+        "no-route",
+        "redeliver-stale",
+    }
 
 
 @pytest.mark.long

@@ -257,7 +257,11 @@ def test_only_java_keeps_a_message_whose_send_back_is_refused(service: Service) 
         service.send("fail-1")
         service.assert_handled(*["fail-1"] * (2 if service.language == JAVA else 1))
     assert (fault.hits, service.findings()) == (1, set() if service.language == JAVA else {"lost-after-send-back"})
-    assert set(registered_faults(MessageFault)) - service.chosen_by_all() == {"lost-commit", "no-route"}
+    assert set(registered_faults(MessageFault)) - service.chosen_by_all() == {
+        "lost-commit",
+        "lost-rollback",
+        "no-route",
+    }
 
 
 @with_clients()

@@ -8,7 +8,7 @@ import pytest
 from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 
 from rmqkit.checks import traces
-from rmqkit.faults import DeliverConcurrently, LostCommit
+from rmqkit.faults import DeliverConcurrently, LostCommit, LostRollback
 from rmqkit.history import History
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import join_frame
@@ -199,8 +199,8 @@ def test_a_trace_says_what_the_broker_did_about_a_delay(options, note: str, stor
 # -- Transactions
 
 
-def end(client: Client, decision: int, *, is_answer: bool = False) -> None:
-    half = {"producerGroup": "desk", "msgId": "a", "commitLogOffset": 0, "tranStateTableOffset": 0}
+def end(client: Client, decision: int, *, is_answer: bool = False, message_id: str = "a") -> None:
+    half = {"producerGroup": "desk", "msgId": message_id, "commitLogOffset": 0, "tranStateTableOffset": 0}
     client.ask(
         RequestCode.END_TRANSACTION, **half, commitOrRollback=decision, fromTransactionCheck=json.dumps(is_answer)
     )
@@ -224,6 +224,30 @@ def test_a_check_back_must_not_guess_how_a_transaction_ends(sends: int, answer: 
     end(producer, answer, is_answer=True)
     end(producer, own)
     assert wire.findings() == ({"check-back-guessed": "violation"} if found else {})
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_repeated", "findings"),
+    [
+        (ROLLBACK, False, {}),
+        (UNKNOWN, False, {"transaction-open": "note"}),
+        (COMMIT, False, {"rollback-committed": "violation"}),
+        (COMMIT, True, {"check-back-contradicts": "note"}),
+    ],
+)
+def test_the_answer_after_a_lost_rollback(answer: int, is_repeated: bool, findings: dict[str, str]) -> None:
+    wire = Wire(LostRollback())
+    producer = Client(wire)
+    if is_repeated:
+        producer.send("first", properties="TRAN_MSG\x01true\x02")
+        end(producer, COMMIT, message_id="id-first")
+    send(producer, TRAN_MSG="true")
+    end(producer, ROLLBACK)
+    wire.advance(0.02)
+    assert producer.requests_of(RequestCode.CHECK_TRANSACTION_STATE)
+    end(producer, answer, is_answer=True)
+    assert wire.findings() == findings
+    assert not list(wire.dispatcher.transactions.unfinished())
 
 
 @pytest.mark.parametrize(

@@ -241,7 +241,7 @@ def test_a_saved_history_follows_a_message_from_its_send_to_its_commit(tmp_path:
     assert query(saved, "select count(*) from client_events where kind = 'hit'")[1] == [(2,)]
     traffic = traffic_of(saved)
     unfit = {kind for kind, fault in registered_faults(MessageFault).items() if fault.for_traffic(traffic) is None}
-    assert unfit == {"refuse-send-back", "lost-commit", "no-route"}
+    assert unfit == {"refuse-send-back", "lost-commit", "lost-rollback", "no-route"}
 
 
 def test_a_trace_begins_with_the_send_even_if_the_delivery_overtakes_its_answer() -> None:

@@ -23,13 +23,15 @@ from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import EndTransaction, Send
 from rmqkit.interceptor.retries import SendBack
 from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
+from rmqkit.protocol.frames import Command, encode
 from rmqkit.protocol.messages import decode_messages, encode_record
 
 SUCCESS = ResponseCode.SUCCESS
 UNDECIDED = 0  # MessageSysFlag
 COMMIT = 8
 ROLLBACK = 12
+PLACED = b"placed order-3fa9c1d2"
+PAID = b"paid order-3fa9c1d2"
 
 # -- Scenarios. Each returns what the client and the broker saw.
 
@@ -67,9 +69,12 @@ def receive(wire: Wire) -> Received:
     return Received(before_commit, messages_of(client) - before_commit)
 
 
-def receive_two(wire: Wire) -> list[list[bytes]]:
+def receive_two(wire: Wire, batch_size: int = 1) -> list[list[bytes]]:
     """Return the messages of each answer. The second message is stored just after the broker's first answer."""
     client = consuming(wire)
+    for request in client.requests_of(RequestCode.GET_CONSUMER_RUNNING_INFO):
+        info = b'{"properties":{"consumeMessageBatchMaxSize":"%d"}}' % batch_size
+        wire.dispatcher.from_client(client.connection, encode(Command.answer(request, code=SUCCESS, body=info)))
     place = {"topic": "orders", "queue_id": 0, "physical_offset": 70, "host": bytes(8)}
     records = [encode_record(body, "", **place) for body in (b"order-0", b"order-1")]
     wire.advance(1)
@@ -79,6 +84,20 @@ def receive_two(wire: Wire) -> list[list[bytes]]:
     client.serve(body=b"".join(records), nextBeginOffset=2, maxOffset=2)
     client.pull(2, commit=2)
     return [[message.stored_body for message in decode_messages(answer.body)] for answer in client.got if answer.body]
+
+
+def receive_steps(wire: Wire, steps: tuple[bytes, ...] = (PLACED, PAID), pause_s: float = 1) -> list[bytes]:
+    """Return what a consumer gets if each message is stored after it has handled the previous one."""
+    client = Client(wire).join()
+    client.pull(0)
+    for end, body in enumerate(steps, start=1):
+        place = {"topic": "orders", "queue_id": 0, "queue_offset": end - 1, "physical_offset": end, "host": bytes(8)}
+        client.serve(body=encode_record(body, "", **place), nextBeginOffset=end, maxOffset=end)
+        for _ in range(5):
+            if client.pull(end, commit=end):
+                break
+        wire.advance(pause_s)
+    return [message.stored_body for answer in client.got for message in decode_messages(answer.body)]
 
 
 def send_two_without_waiting(wire: Wire) -> list[bytes]:
@@ -188,6 +207,10 @@ EFFECTS = {
     "flush-timeout": Row(send, Sent(), Sent(answer=ResponseCode.FLUSH_DISK_TIMEOUT)),
     "replica-timeout": Row(send, Sent(), Sent(stored=0, ids=0, answer=ResponseCode.FLUSH_SLAVE_TIMEOUT)),
     "lost-commit": Row(run_transaction, Ended(), Ended(reaches_broker=False, check_backs=1)),
+    "lost-rollback": Row(
+        lambda wire: run_transaction(wire, ROLLBACK), Ended(), Ended(reaches_broker=False, check_backs=1)
+    ),
+    "redeliver-stale": Row(receive_steps, [PLACED, PAID], [PLACED, PAID, PLACED]),
     "no-route": Row(look_up_route, SUCCESS, ResponseCode.TOPIC_NOT_EXIST),
 }
 
@@ -240,6 +263,35 @@ def test_events_keep_their_types_in_a_saved_history(name: str, tmp_path: Path) -
     recorded = repr(list(wire.history.client_events()))
     save_history(wire.history, tmp_path / name)
     assert repr(list(load_history(tmp_path / name).client_events())) == recorded
+
+
+@pytest.mark.parametrize(
+    ("steps", "pause_s"),
+    [
+        ((PLACED, b"paid order-77b0e4aa"), 1),
+        ((b"placed order-001 2026-12-29T12:00:00 1798545600", b"paid order-001 2026-12-29T12:00:00 1798545600"), 1),
+        ((PLACED, PAID), 11),
+    ],
+)
+def test_no_stale_copy_follows_what_may_be_another_test(steps: tuple[bytes, ...], pause_s: float) -> None:
+    assert receive_steps(Wire(create_fault("redeliver-stale")), steps, pause_s) == list(steps)
+
+
+def test_no_stale_copy_breaks_the_order_of_a_queue_that_is_consumed_in_order() -> None:
+    wire = Wire(create_fault("redeliver-stale"))
+    wire.dispatcher.groups.get("billing").is_orderly = True
+    assert receive_steps(wire) == [PLACED, PAID]
+
+
+def test_no_other_copy_repairs_what_a_stale_one_has_overwritten() -> None:
+    wire = Wire(*map(create_fault, ["redeliver", "deliver-concurrently", "redeliver-stale"]))
+    assert receive_steps(wire)[-2:] == [PAID, PLACED]
+
+
+@pytest.mark.parametrize(("size", "answers"), [(1, [[b"order-1"], [b"order-0"]]), (16, [[b"order-0", b"order-1"]])])
+def test_reorder_leaves_a_batch_of_two_to_a_listener_that_takes_batches(size: int, answers: list[list[bytes]]) -> None:
+    wire = Wire(create_fault("batch"), create_fault("reorder"), language="JAVA")
+    assert receive_two(wire, batch_size=size) == answers
 
 
 # -- Hits

@@ -40,7 +40,7 @@ def run(
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="with --faults: show the command's output")] = False,
 ) -> int:
     """Starts a cluster, and passes its address in NAMESRV_ADDR and ROCKETMQ_NAME_SERVER. See docs/run.md.
-    Options can stand in rmqkit.toml. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
+    Reads options from rmqkit.toml. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
     from_file = read_options_file(new_cluster=not sandbox_plan.namespace)
     plan = with_file_options(plan, from_file, context)

@@ -297,8 +297,8 @@ class SandboxPlan(NamespaceFaultOptions):
     mode: Annotated[
         str | None,
         Option(
-            "replication mode: single (default), controller or dledger (defaults of RocketMQ 5 and 4 for a broker "
-            "fault), or master-slave",
+            "replication mode: single (default), controller, dledger or master-slave; broker faults default to "
+            "controller (4.x: dledger)",
             new_cluster=True,
         ),
     ] = None

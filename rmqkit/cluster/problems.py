@@ -287,7 +287,7 @@ def _check_group(pool: Requester, group: GroupStatus, mode: Replication, moved: 
 def _check_heartbeats(group: GroupStatus) -> Findings:
     """Find running brokers that the leading controller considers dead (ReplicasManager.sendHeartbeatToController)."""
     for view in group.peers:
-        if view.is_heard is False and not view.broker_error:
+        if view.is_heard is False and view.config:  # it runs, even if it was too slow to report its metrics
             peer = view.peer.id
             cause = f"{peer} runs, but the leading controller gets no heartbeats from it, so no failover can elect it"
             remedy = (

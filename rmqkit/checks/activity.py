@@ -272,11 +272,12 @@ def _failed_sends(sends: Sequence[ClientEvent], stored: set[_Identity]) -> Itera
     """Yield the last send of each message that never got SEND_OK, and what became of the message."""
     confirmed = {_identity(send) for send in sends if send.code == 0}
     failed = {_identity(send): send for send in sends if _identity(send) not in confirmed}
-    last_versions = {_outline(send): _identity(send) for send in sends}
+    last_versions = {_outline(send): send for send in sends}
     for identity, send in failed.items():
-        was_rebuilt = last_versions[_outline(send)] != identity
+        last = last_versions[_outline(send)]
+        was_rebuilt = _identity(last) != identity
         if identity not in stored:
-            if not was_rebuilt:
+            if not was_rebuilt or last.body == send.body:  # anything may differ after the recorded beginning
                 yield send, Effect.NEVER_STORED
         elif was_rebuilt:
             yield send, Effect.REBUILT

@@ -69,12 +69,13 @@ def run(
             with showing_time_left():
                 runner.run()
         finally:
-            if results.build:  # a cluster has started
-                with signals_deferred():
-                    show_trials(results, as_json=as_json, markdown=markdown, tails=not shows_output)
-                    if report is not None or assess(results).status is not PASSED:
-                        draw_page(save_results(results, files.folder, preferred=report, argv=context.obj))
-    return assess(results).status.exit_code
+            with signals_deferred():
+                assessment = assess(results)
+                if results.build:  # a cluster has started
+                    show_trials(results, assessment, as_json=as_json, markdown=markdown, tails=not shows_output)
+                    if report is not None or assessment.status is not PASSED:
+                        draw_page(save_results(results, assessment, files.folder, preferred=report, argv=context.obj))
+    return assessment.status.exit_code
 
 
 @contextmanager

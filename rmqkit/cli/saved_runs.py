@@ -71,8 +71,9 @@ def check(
         if max_outage is not None:
             raise UsageError("--max-outage does not apply to a result of `rmqkit run`", hint="leave it out")
         results = saved_results(load(path))
-        show_trials(results, as_json=as_json, markdown=markdown, is_saved=True)
-        return assess(results).status.exit_code
+        assessment = assess(results)
+        show_trials(results, assessment, as_json=as_json, markdown=markdown, is_saved=True)
+        return assessment.status.exit_code
     checked = recheck_run(path, max_outage_s=max_outage)
     if as_json:
         show_json(checked.as_dict())
@@ -151,7 +152,7 @@ def report(
     if TRIALS in saved.summary:
         results = saved_results(saved)
         assessment = assess(results)
-        data = result_json(results)
+        data = result_json(results, assessment)
         headline = f"{assessment.status}: {assessment.reason}"
         code = assessment.status.exit_code
     elif saved_report.verdict is not None:

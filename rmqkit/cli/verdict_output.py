@@ -16,7 +16,7 @@ from rmqkit.report import render_report, trials
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
 from rmqkit.runs.options import command_line
-from rmqkit.services.judgement import assess
+from rmqkit.services.assessment import Assessment
 from rmqkit.services.results import TrialResults
 
 logger = logging.getLogger(__name__)
@@ -79,14 +79,19 @@ def _describe_outage(outage: Outage) -> str:
 
 
 def show_trials(
-    results: TrialResults, *, as_json: bool, markdown: Path | None, tails: bool = True, is_saved: bool = False
+    results: TrialResults,
+    assessment: Assessment,
+    *,
+    as_json: bool,
+    markdown: Path | None,
+    tails: bool = True,
+    is_saved: bool = False,
 ) -> None:
     """Print the result of ``rmqkit run``. ``tails`` adds the end of the command's output to unexplained failures."""
-    assessment = assess(results)
     if markdown is not None:
         append_markdown(markdown, render_markdown(assessment))
     if as_json:
-        show_json(trials.result_json(results))
+        show_json(trials.result_json(results, assessment))
         return
     lines = terminal_lines(assessment, width=terminal_width(), tails=tails)
     if is_saved:  # a command of several lines can be copied as it is, but a saved one could fake a line of the result

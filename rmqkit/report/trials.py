@@ -12,21 +12,21 @@ from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.history import History
 from rmqkit.report.assessment import render_markdown, untested_reasons
 from rmqkit.report.message_path import path_of
+from rmqkit.services.assessment import Assessment
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import TrialResults
 from rmqkit.services.runner import MAX_TRACES, OUTPUT
 
 
-def result_json(results: TrialResults) -> dict[str, Any]:
+def result_json(results: TrialResults, assessment: Assessment) -> dict[str, Any]:
     """Return the assessment and the trials, as plain values."""
-    return {**assess(results).as_dict(), **results.as_dict(messages=False)}
+    return {**assessment.as_dict(), **results.as_dict(messages=False)}
 
 
 def save_results(
-    results: TrialResults, attempts: Path, *, preferred: Path | None, argv: Sequence[str]
+    results: TrialResults, assessment: Assessment, attempts: Path, *, preferred: Path | None, argv: Sequence[str]
 ) -> RunFolder | None:
     """Save results like any other run, with the folders below ``attempts``."""
-    assessment = assess(results)
     return save_run(
         timestamped_name("run"),
         preferred=preferred,
@@ -34,7 +34,7 @@ def save_results(
         summary={"format": FORMAT, "command": "run", "cluster": {"build": results.build}, TRIALS: results.as_dict()},
         beside=attempts,
         history=History(),
-        rendered=RenderedVerdict(assessment.status, result_json(results), render_markdown(assessment)),
+        rendered=RenderedVerdict(assessment.status, result_json(results, assessment), render_markdown(assessment)),
         title=results.command,
     )
 

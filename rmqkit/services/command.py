@@ -25,6 +25,12 @@ _MAX_TEXT: Final = 300
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 
 
+def is_shell_script(argv: Sequence[str], index: int) -> bool:
+    """Return whether this argument is the script in a command such as ``bash -ec SCRIPT``."""
+    is_shell = any(re.fullmatch(r"(.*/)?(|a|ba|da|fi|k|z)sh", word) for word in argv[:index])
+    return is_shell and re.fullmatch(r"-[a-z]*c[a-z]*", argv[index - 1]) is not None
+
+
 class Command:
     """A running command, whose output goes to the file ``log``. Its process tree ends with the ``with`` block.
 

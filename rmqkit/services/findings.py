@@ -10,12 +10,12 @@ from typing import Final
 from rmqkit.checks import Category, Effect, Role, Trace
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Outcome, ServiceFinding
+from rmqkit.services.evidence.cases import CAUSED_BY
 from rmqkit.services.results import EXIT_CODE, TIME_LIMIT
 from rmqkit.services.symptoms import SEND_ERROR, Symptom
 
 _MAX_TESTS: Final = 5
 _MAX_TEXT: Final = 240
-_CAUSE: Final = "Caused by: "
 _NOISE: Final = re.compile(
     r"[\w.]*Assertion(Failed)?Error: |Assertion condition defined as a Lambda expression in \S+ "
 )
@@ -150,7 +150,7 @@ def _test_lines(group: Sequence[Symptom]) -> list[str]:
     tests = defaultdict(list)
     for name, text in messages.items():
         tests[text].append(name)
-    texts = sorted(tests, key=lambda text: _CAUSE not in text)  # later tests often only repeat that the start failed
+    texts = sorted(tests, key=lambda text: CAUSED_BY not in text)  # later tests often only repeat that the start failed
     lines = [f"{listed(tests[text])}: {text}" for text in texts[:_MAX_TESTS]]
     others = [name for text in texts[_MAX_TESTS:] for name in tests[text]]
     if others:
@@ -160,9 +160,9 @@ def _test_lines(group: Sequence[Symptom]) -> list[str]:
 
 def _shortened(message: str) -> str:
     """Keep the beginning of a message, and of its root cause."""
-    first, *causes = _NOISE.sub("", " ".join(message.split())).split(_CAUSE)
+    first, *causes = _NOISE.sub("", " ".join(message.split())).split(CAUSED_BY)
     parts = [part if len(part) <= _MAX_TEXT else f"{part[:_MAX_TEXT]}… " for part in (first, *causes[-1:])]
-    return _CAUSE.join(parts).strip()
+    return CAUSED_BY.join(parts).strip()
 
 
 def _traffic_lines(group: Sequence[Symptom]) -> list[str]:

@@ -75,6 +75,8 @@ def assess(results: TrialResults) -> Assessment:
     findings.sort(key=lambda finding: finding.outcome.rank)
 
     rows = _rows(results, runs, symptoms)
+    if not findings and not any(row.was_tested for row in rows):
+        tested = set()
     status, reason = _verdict(results, findings, symptoms, tested)
     own_rows = [row for row in rows if not _belongs_to_tests(results, row.party)]
     if tested:
@@ -194,8 +196,9 @@ def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> 
     """Yield a cell for each party that a fault reached. It has survived unless a failed test could hide its mistake."""
     is_incomplete = bool(results.doubts_of(run.trial)) or run.attempt.timed_out
     skipping = {incident.party for incident in run.attempt.activity.having(Effect.SKIPPED)}
-    hidden: set[Party] = set()
-    for name in run.attempt.failures.keys() - results.baseline_of(run.trial).failures.keys():
+    usual_failures = results.baseline_of(run.trial).failures.keys()
+    hidden = _reached_only_during(run.attempt.failed_tests.keys() & usual_failures, fault, run)
+    for name in run.attempt.failures.keys() - usual_failures:
         incidents = [clue.incident for clue in run.clues(name, [fault])]
         hidden.update(incident.party for incident in run.attempt.during(name, incidents))
     for party in {incident.party for incident in run.reached_by(fault)}:
@@ -207,6 +210,17 @@ def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> 
             yield party, Cell(Outcome.NOT_TESTED, "it skipped its backlog, which no test checks")
         else:
             yield party, Cell(Outcome.SURVIVED)
+
+
+def _reached_only_during(tests: set[str], fault: TriedFault, run: Examination) -> set[Party]:
+    """Return the parties that a fault is known to have reached during these tests, and during no other."""
+    incidents = set(run.reached_by(fault))
+    parties = {incident.party for incident in incidents}
+    if tests and len(tests) == run.attempt.tests_run:
+        return parties
+    for name in tests & run.attempt.test_times.keys():
+        incidents.difference_update(run.attempt.during(name, list(incidents)))
+    return parties - {incident.party for incident in incidents}
 
 
 def _why_untested(results: TrialResults, party: Party, category: Category | None, *, has_messages: bool) -> str:
@@ -297,7 +311,7 @@ def _always_fails_alike(results: TrialResults) -> bool:
 def _stale_lines(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
     """Yield the accepted failures that did not happen, although their fault was tried to the end."""
     for fault, names in results.accepted.items():
-        trials = [trial for trial in results.trials if fault in trial.name.split(",")]
+        trials = [trial for trial in results.trials if fault in trial.fault_names]
         seen = {name for trial in trials for name in trial.failures}
         seen |= {symptom.name for symptom in symptoms if fault in symptom.fault_names}
         has_hit = fault == NO_FAULT or any(each.hits.get(fault) for trial in trials for each in trial.attempts)

@@ -97,7 +97,7 @@ class Clients:
     def _has_name_of_tests(self, group: str) -> bool:
         name = stable_name(group)
         if self._patterns:
-            return any(fnmatchcase(name, stable_name(pattern)) for pattern in self._patterns)
+            return any(fnmatchcase(name, _stable_pattern(pattern)) for pattern in self._patterns)
         return _count_test_words(name) > self._usual_test_words
 
     def _traffic_for(self, kind: type[Fault]) -> Traffic:
@@ -116,6 +116,11 @@ class Clients:
         if isinstance(fault, DuplicateSend):
             return stable_name(topic) in self._read_only_by_tests
         return group in self.test_groups or self._has_name_of_tests(group)
+
+
+def _stable_pattern(pattern: str) -> str:
+    """The star that replaces a random part must not become a wildcard."""
+    return "*".join(stable_name(part).replace("*", "[*]") for part in pattern.split("*"))
 
 
 def _count_test_words(name: str) -> int:

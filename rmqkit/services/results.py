@@ -175,6 +175,8 @@ class Attempt:
     def named_by(self, failure: str, incidents: Sequence[Incident]) -> list[Incident]:
         """Return the incidents whose messages a failure names; all, if it names none."""
         words = set(_IDENTIFIER.findall(self.failures[failure]))
+        if not words:
+            return list(incidents)
         named = [each for each in incidents if words.intersection(_IDENTIFIER.findall(f"{each.keys} {each.body}"))]
         return named or list(incidents)
 
@@ -212,8 +214,12 @@ class Trial:
     error: str = ""
 
     @property
+    def fault_names(self) -> list[str]:
+        return [fault.name for fault in self.faults] or [NO_FAULT]
+
+    @property
     def name(self) -> str:
-        return ",".join(fault.name for fault in self.faults) or NO_FAULT
+        return ",".join(self.fault_names)
 
     @property
     def failures(self) -> dict[str, str]:

@@ -31,6 +31,7 @@ from rmqkit.history import save_history
 from rmqkit.runs.options import Option, check_duration, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
+from rmqkit.services.command import is_shell_script
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
 from rmqkit.services.planning import PlannedFault, rounds_of
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
@@ -93,8 +94,7 @@ def shown_command(argv: Sequence[str]) -> str:
     """Return a command for results, without the values of options and settings whose names suggest a secret."""
     shown = _without_secrets(argv)
     for index in range(2, len(argv)):
-        is_shell = any(re.fullmatch(r"(.*/)?(|a|ba|da|k|z)sh", word) for word in argv[:index])
-        if is_shell and re.fullmatch(r"-[a-z]*c", argv[index - 1]):
+        if is_shell_script(argv, index):
             shown[index] = _script_without_secrets(argv[index])
     return shlex.join(shown)
 

@@ -24,7 +24,9 @@ _SEND_ERRORS: Final = (
     # rmqkit's own producer
     r"\b(Refused|Unknown)(\(|: )",
     # A service that answers its caller over HTTP
-    r"(?i:(expected|want)\W{1,4}20[0-4]\b\D{1,30}50[0234]\b)|\b50[0234] == 20[0-4]\b|HttpServerErrorException",
+    r"(?i:(expected|want)( status)?( code)?\W{1,4}20[0-4]\b\D{1,30}50[0234]\b)",
+    r"\b50[0234]( [=!]=|[,;]? want:?) 20[0-4]\b",
+    r"HttpServerErrorException|\b50[0234] Server Error|HTTP Error 50[0234]\b",
 )
 _SEND_ERROR: Final = re.compile("|".join(_SEND_ERRORS))
 _IN_OWN_WORDS: Final = re.compile(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Final
 
 from rmqkit.checks import Activity, Category, Effect, Incident, Party, Role
@@ -56,11 +57,11 @@ class Symptom:
     def fault_names(self) -> list[str]:
         return [fault.name for fault in self.faults] or [NO_FAULT]
 
-    @property
+    @cached_property
     def causes(self) -> set[tuple[Party, Category]]:
         return {clue.cause for clue in self.clues}
 
-    @property
+    @cached_property
     def parties(self) -> set[Party]:
         return {clue.incident.party for clue in self.clues}
 
@@ -83,7 +84,8 @@ class Examination:
         if fault not in self.faults:
             return []
         own = [each for each in self.incidents if each.fault == fault.kind and each.effect in (Effect.HIT, Effect.COPY)]
-        return [incident for incident in own if fault.category.tests(incident.party.role)]
+        roles = [role for role in Role if fault.category.tests(role)]
+        return [incident for incident in own if incident.party.role in roles]
 
     def clues(self, failure: str, faults: Sequence[TriedFault]) -> list[Clue]:
         """Return the best evidence of where these faults caused a failure."""
@@ -185,17 +187,19 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
     categories = {fault.category for fault in run.faults}
     repetitions = [other for other in others if name in other.attempt.wrong_results]
     came_again = any(fault.category in categories for other in repetitions for fault in other.faults)
+    needs_no_fault = bool(trial.faults) and name in results.baseline_of(trial).failures
     faults = uncleared or run.faults or trial.faults
     accepted_under = [fault for fault in trial.faults if name in results.accepted.get(fault.name, ())]
 
     outcome = Outcome.FAILED
     if name in trial.accepted or accepted_under:
         outcome = Outcome.ACCEPTED
-        faults = accepted_under
+        if accepted_under or needs_no_fault:
+            faults = accepted_under
     elif name not in run.attempt.violations:
         if trial.has_other_cause:
             outcome = Outcome.INCONCLUSIVE
-        elif is_refuted and not came_again:
+        elif needs_no_fault or (is_refuted and not came_again):
             outcome = Outcome.FLAKY
     text = run.attempt.failures[name]
     clues = run.clues(name, faults)
@@ -240,6 +244,9 @@ def _with_common_causes(symptoms: Sequence[Symptom]) -> list[Symptom]:
         causes = symptom.causes
         for other in symptoms:
             if other.name == symptom.name and other.trial.scope == symptom.trial.scope and causes & other.causes:
-                causes &= other.causes
-        narrowed.append(replace(symptom, clues=[clue for clue in symptom.clues if clue.cause in causes]))
+                causes = causes & other.causes
+        if causes == symptom.causes:
+            narrowed.append(symptom)
+        else:
+            narrowed.append(replace(symptom, clues=[clue for clue in symptom.clues if clue.cause in causes]))
     return narrowed

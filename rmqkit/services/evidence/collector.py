@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.errors import UsageError, plural
-from rmqkit.services.command import Command
+from rmqkit.services.command import Command, is_shell_script
 from rmqkit.services.evidence.cases import MARGIN_S, Case, Result, by_name
 from rmqkit.services.evidence.go_output import GoOutput
 from rmqkit.services.evidence.junit import READ_ERRORS, find_reports, read_report
@@ -179,7 +179,8 @@ class Evidence:
 
 def _project_folder(argv: Sequence[str]) -> Path:
     options = _FOLDER_OPTIONS.get(Path(argv[0]).name, ())
-    for option, value in pairwise(argv):
+    words = [part for word in argv for part in word.split("=", 1)]
+    for option, value in pairwise(words):
         if option in options:
             path = Path(value)
             return path if path.is_dir() else path.parent
@@ -189,5 +190,5 @@ def _project_folder(argv: Sequence[str]) -> Path:
 def _is_script(argv: Sequence[str]) -> bool:
     """Return whether the command may have other steps than one test runner."""
     line = " ".join(argv)
-    has_steps = "-c" in argv and re.search(r"[;&|\n]", line) is not None
+    has_steps = any(is_shell_script(argv, index) and re.search(r"[;&|\n]", word) for index, word in enumerate(argv))
     return has_steps or not _RUNNER.search(line)

@@ -11,6 +11,7 @@ import pytest
 from rmqkit.checks import Category, Verdict, VerdictStatus
 from rmqkit.history import History, save_history
 from rmqkit.report.trials import save_results
+from rmqkit.services.judgement import assess
 from rmqkit.services.results import Attempt, Trial, TrialResults, TriedFault
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
@@ -26,7 +27,8 @@ def saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     failed = Attempt(clients=clean, hits={"busy": 1}, failed_tests={HOSTILE: ""}, tail=[HOSTILE])
     busy = TriedFault("busy", "busy", Category.REFUSAL, HOSTILE, HOSTILE, is_optional=True)
     trials = [Trial((), [Attempt(clients=clean)]), Trial((busy,), [failed], repeat=HOSTILE)]
-    save_results(TrialResults(trials=trials, build=HOSTILE), Path("attempts"), preferred=Path("out"), argv=["rmqkit"])
+    results = TrialResults(trials=trials, build=HOSTILE)
+    save_results(results, assess(results), Path("attempts"), preferred=Path("out"), argv=["rmqkit"])
 
 
 @pytest.mark.parametrize("command", ["check", "report"])

@@ -108,6 +108,10 @@ def test_an_accepted_test_does_not_hide_a_later_step(step: str, status: str) -> 
     assert judge(run(f"OLD=1 {UNITTEST}; {step}")).status == status
 
 
+def test_a_shell_with_more_options_also_runs_a_script() -> None:
+    assert judge(run(["sh", "-uc", f"OLD=1 {UNITTEST} -v; false"])).status == "INCONCLUSIVE"
+
+
 @pytest.mark.parametrize("runner", [f"{PYTEST} --continue-on-collection-errors", UNITTEST], ids=["pytest", "unittest"])
 def test_a_file_that_cannot_be_loaded_is_never_accepted(runner: str) -> None:
     Path("test_broken.py").write_text("import no_such_module")
@@ -177,6 +181,13 @@ def test_a_second_run_in_the_same_project_is_refused(other: str) -> None:
 
 
 # ---- Maven and Gradle
+
+
+def test_the_project_may_follow_an_equals_sign() -> None:
+    Path("shop").mkdir()
+    Path("copy").mkdir()
+    with claim_project(["mvn", "--file=shop/pom.xml"]), claim_project(["gradle", "--project-dir=copy"]):
+        pass
 
 
 @pytest.mark.parametrize(

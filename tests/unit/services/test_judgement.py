@@ -102,6 +102,28 @@ def test_separate_tests_get_one_verdict(first: list[Attempt], second: list[Attem
     assert assess(combine(tests)).status == status
 
 
+def test_no_fault_is_blamed_for_a_test_that_also_failed_without_one() -> None:
+    baseline = Trial((), [attempt(USUAL, failed=TWICE), MISSED])
+    results = TrialResults(trials=[baseline, trial("redeliver", BAD, BAD)])
+    assert (assess(results).status, column(results, "duplicate")) == ("INCONCLUSIVE", {"billing": "FLAKY"})
+
+
+@pytest.mark.parametrize(
+    ("fields", "status", "cell"),
+    [
+        ({"tests_run": 1}, "INCONCLUSIVE", "not tested"),
+        ({"tests_run": 2}, "PASSED", "survived"),
+        ({"tests_run": 2, "test_times": {"T.a": (0, 9)}}, "PASSED", "not tested"),
+    ],
+)
+def test_a_test_that_always_fails_proves_nothing(fields: dict[str, Any], status: str, cell: str) -> None:
+    events = COPIED + USUAL * 5 + deliver("mailer", fault="redeliver")
+    baseline = Trial((), [attempt(USUAL, failed=TWICE, **fields)], accepted={"T.a"})
+    copied = trial("redeliver", attempt(events, failed=TWICE, **fields), accepted={"T.a"})
+    results = TrialResults(trials=[baseline, copied])
+    assert (assess(results).status, column(results, "duplicate")["billing"]) == (status, cell)
+
+
 # ---- losses
 
 
@@ -130,6 +152,7 @@ def test_a_loss_that_no_test_noticed_is_named_and_can_be_accepted(tmp_path: Path
         (refuse(keys="a") + send(keys="b"), ["LOST"]),
         (refuse("desk", "orders", "created", keys="k") + send(body="paid", keys="k"), ["LOST"]),
         (refuse(is_oneway=True), ["LOST"]),
+        (refuse(keys="k", checksum=1) + send(keys="k", checksum=2), ["LOST"]),  # long bodies with the same beginning
     ],
 )
 def test_a_retry_is_told_from_the_next_message(events: Events, expected: list[str]) -> None:
@@ -193,6 +216,7 @@ def test_no_offset_needs_a_backlog() -> None:
     assert assess(results_of(trial("no-offset", attempt(send() + hit + deliver())))).status == "PASSED"
     skipped = attempt([*send(), *hit, event(EventKind.START, "billing", queue=0, offset=1)])
     assert column(results_of(trial("no-offset", skipped)), "backlog") == {"billing": "not tested"}
+    assert assess(results_of(trial("no-offset", skipped))).status == "INCONCLUSIVE"
 
 
 def test_the_notes_of_a_fault_that_passes_are_shown() -> None:
@@ -237,6 +261,11 @@ def test_a_service_that_does_not_start_gets_its_cause_and_no_advice_for_other_to
         "Received unexpected error: send order-1: status 2",
         "shop.BusinessException: 系统繁忙",
         "Status expected:<200> but was:<500>",
+        "Expected status code <201> but was <503>.",
+        "shop_test.go:9: status = 503, want 200",
+        "AssertionError: 503 != 200",
+        "requests.exceptions.HTTPError: 503 Server Error: Service Unavailable for url",
+        "urllib.error.HTTPError: HTTP Error 500: Internal Server Error",
     ],
 )
 def test_the_injected_error_is_neither_a_failure_nor_a_pass(message: str) -> None:
@@ -288,7 +317,7 @@ def test_each_mistake_is_one_finding() -> None:
         trial("busy", attempt(REFUSED, failed={"T.a": "missing"})),
         trial("replica-timeout", attempt(refuse(fault="replica-timeout"))),
     )
-    handler, sender = json.loads(json.dumps(result_json(results)))["findings"]
+    handler, sender = json.loads(json.dumps(result_json(results, assess(results))))["findings"]
     assert handler["title"] == "billing ← orders fails if a message comes twice"
     assert handler["faults"] == ["redeliver", "duplicate-send", "flush-timeout"]
     assert handler["trace"]["body"] == "order-1"

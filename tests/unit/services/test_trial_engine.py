@@ -136,6 +136,7 @@ def test_one_more_run_reaches_the_senders_behind_one_that_reports_the_error() ->
         ("billing-test test-producer", (), "test-producer"),
         ("test-desk upstream-1 feed-3fa9c1d2", ("upstream-?", "feed-*"), "upstream-1 feed-*"),
         ("desk test-desk", ("none",), ""),
+        ("shop-desk shop-10001", ("shop-10001",), "shop-*"),
     ],
 )
 def test_the_groups_of_the_tests_are_known_by_name(groups: str, patterns: tuple[str, ...], of_tests: str) -> None:

@@ -47,7 +47,9 @@ def test_results_survive_json() -> None:
     failed = attempt(REFUSED, failed={"T.a": "lost"}, tail=["end"], traces=[trace], known_bugs=bugs)
     results = results_of(trial("busy", failed), left_out={"kill": "why"}, accepted={"busy": {"T.b"}})
     assert TrialResults.from_dict(json.loads(json.dumps(results.as_dict()))) == results
-    assert assess(TrialResults.from_dict({**result_json(results), "status": "PASSED"})).status == "FAILED"
+    assert (
+        assess(TrialResults.from_dict({**result_json(results, assess(results)), "status": "PASSED"})).status == "FAILED"
+    )
     with pytest.raises(UsageError, match=r"trials\.0\.attempts"):
         TrialResults.from_dict({"trials": [{"attempts": [{}]}]})
 

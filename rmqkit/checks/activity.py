@@ -24,7 +24,7 @@ _SUBSCRIBED_TOPIC: Final = re.compile(r"(?:^|\), )([\w%|-]+) \(")
 _AT_ONCE_NS: Final = 200_000_000
 _RETRY_PREFIX: Final = "%RETRY%"
 _DEAD_LETTER_PREFIX: Final = "%DLQ%"
-_Identity = tuple[str, str, int]
+_Identity = tuple[str, str, str, int]
 
 
 def stable_name(name: str) -> str:
@@ -183,7 +183,7 @@ def _identity(event: ClientEvent) -> _Identity:
     """A message that is sent again may have a new id. rmqkit's own producer adds the id to the keys."""
     start_of_id = event.message_id[:16]  # a copy from duplicate-send-new-id has another end
     keys = [key for key in event.keys.split() if key[:16] != start_of_id]
-    return event.topic, " ".join(keys), event.checksum
+    return event.topic, event.tags, " ".join(keys), event.checksum
 
 
 def _incident(role: Role, effect: Effect, event: ClientEvent) -> Incident:
@@ -287,10 +287,10 @@ def _failed_sends(sends: Sequence[ClientEvent], stored: set[_Identity]) -> Itera
 
 def _outline(send: ClientEvent) -> Hashable:
     """With the same keys, a body that differs only in times and ids was built again for a retry."""
-    topic, keys, _ = _identity(send)
+    topic, tags, keys, _ = _identity(send)
     if not keys:
         return _identity(send)
-    return topic, keys, stable_name(_TIME.sub("", send.body))
+    return topic, tags, keys, stable_name(_TIME.sub("", send.body))
 
 
 def _dead_letters(events: Sequence[ClientEvent]) -> Iterator[Incident]:

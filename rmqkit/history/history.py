@@ -275,6 +275,7 @@ class ClientEvent:
     reached: int = -1
     sharding_key: str = ""
     """Go's sharding key, or the message group of a gRPC client. The argument of a Java selector is never sent."""
+    tags: str = ""
     # Of a send:
     is_half: bool = False
     is_oneway: bool = False

@@ -87,6 +87,7 @@ def message_fields(body: bytes, properties: Mapping[str, str], sys_flag: int) ->
     return {
         "message_id": properties.get(UNIQUE_KEY, "")[:BODY_CHARACTERS],
         "keys": properties.get(KEYS, "").strip()[:BODY_CHARACTERS],
+        "tags": properties.get("TAGS", "")[:BODY_CHARACTERS],
         "body": body[: 4 * BODY_CHARACTERS].decode(errors="replace")[:BODY_CHARACTERS],
         "checksum": zlib.crc32(body),
         "sharding_key": sharding_key[:BODY_CHARACTERS],

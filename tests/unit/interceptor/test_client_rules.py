@@ -7,7 +7,7 @@ import json
 import pytest
 from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 
-from rmqkit.checks import traces
+from rmqkit.checks import activity_of, traces
 from rmqkit.faults import DeliverConcurrently, LostCommit, LostRollback
 from rmqkit.history import History
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -59,6 +59,13 @@ def record(body: str, properties: str = "", *, retries: int = 0) -> bytes:
 
 def steps(wire: Wire) -> list[str]:
     return [event["text"] for event in traces(wire.history)[0].as_dict()["events"]]
+
+
+def test_messages_that_differ_only_in_their_tag_are_no_retries_of_each_other() -> None:
+    wire = Wire()
+    for tag in ("created", "paid", "paid"):
+        send(Client(wire), "order-1", TAGS=tag)
+    assert [count for _, count in activity_of(wire.history).messages] == [2]
 
 
 # -- Subscriptions and commits

@@ -152,6 +152,7 @@ def test_a_loss_that_no_test_noticed_is_named_and_can_be_accepted(tmp_path: Path
         (refuse(keys="a") + send(keys="b"), ["LOST"]),
         (refuse("desk", "orders", "created", keys="k") + send(body="paid", keys="k"), ["LOST"]),
         (refuse(is_oneway=True), ["LOST"]),
+        (refuse(tags="created") + send(tags="paid"), ["LOST"]),
         (refuse(keys="k", checksum=1) + send(keys="k", checksum=2), ["LOST"]),  # long bodies with the same beginning
     ],
 )

@@ -133,7 +133,7 @@ def test_a_trial_hits_test_messages_only_to_reach_a_consumer(
     assert call(api, "POST /topics", name="api_trial:NORMAL")["name"] == "api_trial"
     with under_faults(rmq_sandbox, [PlannedFault(fault)]) as observation:
         call(api, "POST /messages", topic="api_trial", body="x")
-    assert observation.hits == hits
+    assert list(observation.hits.values()) == [hits]
 
 
 def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:

@@ -24,6 +24,8 @@ REBALANCE_S: Final = 2.0
 """How long a forced rebalance waits for the members. Java clients of 5.x rebalance at most once per second."""
 _GIVE_UP_QUEUES_S: Final = 0.2
 """A member has given its queues up this long after it asked for the members."""
+_START_S: Final = 2.0
+"""A new member begins to pull within this time."""
 _BACKLOG_S: Final = 0.3
 _REWIND_TIMEOUT_S: Final = 10.0
 _STALE_S: Final = 10.0
@@ -141,6 +143,8 @@ class ConsumerGroup:
         self.is_orderly = False
         self.takes_batches: bool | None = None
         """Whether its listener is known to take several messages at once; None until a member is asked."""
+        self.joined_at = 0.0
+        """When the newest member joined."""
         self.is_rebalancing = False
         self.backlog_ends: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         """The end of each queue before the first message that was sent while the group had members."""
@@ -193,6 +197,12 @@ class ConsumerGroup:
                 return True
         return self.busy_until > self._shared.clock.time()
 
+    def is_starting_on(self, queue: Queue) -> bool:
+        """Return whether a push consumer has just joined, and has not yet pulled from a queue."""
+        if not self.is_concurrent or self._shared.clock.time() > self.joined_at + _START_S:
+            return False
+        return not any(self.progress(queue, member).pulls for member in self.members)
+
     def wants_batch(self, queue: Queue) -> bool:
         """Return whether a fault wants a batch, and it makes no difference to the group which queue a message is in."""
         pulls = [pull for member in self.members for pull in self.progress(queue, member).pulls.values()]
@@ -237,6 +247,8 @@ class ConsumerGroup:
         if self.members and connection.client_id not in self.client_ids:
             # Members discard the answers for queues that they gave up, which would be recorded as deliveries.
             self._shared.clock.call_later(0.5, self._end_waits_after_change)
+        if before is None:
+            self.joined_at = self._shared.clock.time()
         self.members[connection] = data
         self.is_push = data.is_push
         self.is_broadcast = data.is_broadcast
@@ -481,6 +493,10 @@ class ConsumerGroups:
         """Note that a message is about to be stored. It is no backlog for the groups that have started."""
         for group in self.readers_of(queue.topic):
             group.backlog_ends.setdefault(queue, self.shared.ends.get(queue, 0))
+
+    def are_starting_on(self, queue: Queue) -> bool:
+        """Return whether any group is about to read a queue. Until it does, it may still turn out to be orderly."""
+        return any(group.is_starting_on(queue) for group in self.readers_of(queue.topic))
 
     def backlog_for(self, chosen: Queue) -> Queue:
         """Return the queue for a new message: that of the one just before it if all readers want a batch."""

@@ -54,6 +54,8 @@ _OWN_RETRY_S: Final = (0.25, 0.045)
 _RETRIES_WHEN_BUSY: Final = 472
 """MQVersion of 5.3.0, the first Java client that has SYSTEM_BUSY in its retryResponseCodes."""
 _UNORDERED_HOLD_S: Final = 0.1
+_READERS_START_S: Final = 1.2
+"""How long a send waits for consumers that are starting, so that it can join a batch."""
 _NEXT_SEND_S: Final = 0.25
 """How long a send that was overtaken waits for yet another one."""
 _REPEAT_S: Final = 2.7
@@ -148,6 +150,8 @@ class Readers(Protocol):
     def keep_order_of(self, topic: str) -> bool: ...
 
     def are_busy_with(self, queue: Queue) -> bool: ...
+
+    def are_starting_on(self, queue: Queue) -> bool: ...
 
     def backlog_for(self, chosen: Queue) -> Queue: ...
 
@@ -289,21 +293,30 @@ class Send(Exchange):
     # -- The way to the broker and back
 
     def proceed(self) -> None:
-        self._join_backlog()
+        if not self._may_join_backlog():
+            self._go_to_broker()
+            return
+        # A one-way producer may exit at once, so its message must not wait.
+        timeout_s = 0 if self.is_oneway else _READERS_START_S
+        self.call_when(lambda: not self._readers.are_starting_on(self.queue), self._join_backlog, timeout_s=timeout_s)
+
+    def _go_to_broker(self) -> None:
         if self.shared.triggers:
             self._readers.note_send(self.queue)
         self._forwarded_at = self.shared.clock.time()
         self.forward(partial(self._on_answer, self.overtakes()))
 
+    def _may_join_backlog(self) -> bool:
+        if not any(trigger.stage is Stage.BATCH for trigger in self.shared.triggers):
+            return False
+        has_sharding_key = any(message["sharding_key"] for message in self.fields.messages)
+        return self.is_delivered_at_once and not self.is_signed and not has_sharding_key
+
     def _join_backlog(self) -> None:
         """Use the queue of the previous message, if a fault wants a batch. A small test has one message in each."""
-        if not any(trigger.stage is Stage.BATCH for trigger in self.shared.triggers):
-            return
-        has_sharding_key = any(message["sharding_key"] for message in self.fields.messages)
-        if self.is_signed or has_sharding_key or not self.is_delivered_at_once:
-            return
         self.request = self.fields.with_queue(self._readers.backlog_for(self.queue).queue)
         self.fields = SendFields(self.request)
+        self._go_to_broker()
 
     def _on_answer(self, overtaken: list[HeldSend], answer: Frame) -> None:
         self._receipt = answer.command.ext

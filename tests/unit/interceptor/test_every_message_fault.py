@@ -13,7 +13,7 @@ from wire import LANGUAGES, NAMESERVER, QUEUE, Client, Wire, consuming
 
 from rmqkit.bugs.matching import Circumstances, match_bugs
 from rmqkit.checks import judge_clients, traces, traffic_of
-from rmqkit.faults import ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
+from rmqkit.faults import Batch, ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import EventKind, History, load_history, save_history
 from rmqkit.interceptor.addresses import RouteQuery
@@ -392,3 +392,14 @@ def test_an_undecided_transaction_is_checked_back_as_often_as_a_broker_does() ->
         wire.advance(6)
     assert len(check_backs(client)) == 15
     assert [event.kind for event in wire.history.client_events()].count(EventKind.CHECK_BACK) == 15
+
+
+def test_under_batch_a_send_waits_for_a_consumer_that_is_starting() -> None:
+    wire = Wire(Batch())
+    consumer = Client(wire).join()
+    producer = Client(wire)
+    producer.send()
+    assert not producer.forwarded
+    consumer.pull(0)
+    wire.advance(0.1)
+    assert len(producer.forwarded) == 1

@@ -27,6 +27,8 @@ from rmqkit.spec.versions import release
 
 OPTIONS_FILE: Final = "rmqkit.toml"
 _USE_OPTION: Final = "give it on the command line instead"
+_ADDRESS_VARIABLE: Final = re.compile(r"NAME[_.-]?SE?RV|MQ.*(ADDR|SERVER|HOST|URL|ENDPOINT)", re.IGNORECASE)
+"""In another variable, such as PATH or LD_PRELOAD, an address could name a file of the project."""
 
 Plan = TypeVar("Plan", TrialPlan, SandboxPlan)
 
@@ -108,3 +110,8 @@ def _refuse_code(fields: Mapping[str, Any]) -> None:
     for key, value in broker_keys(fields.get("config")).items():
         if not is_harmless_key(key, value):
             raise UsageError(f"a file can set only known numbers and flags, not this value of {key}", hint=_USE_OPTION)
+    for name in fields.get("namesrv_env", ()):
+        if not _ADDRESS_VARIABLE.search(name):
+            raise UsageError(
+                f"a file can name only variables like MQ_ADDRESS or APP_NAMESRV, not {name}", hint=_USE_OPTION
+            )

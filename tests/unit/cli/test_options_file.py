@@ -93,6 +93,8 @@ def test_the_command_to_repeat_has_what_differs_from_the_file(options: str, faul
         ("allow-faults = true", "a file cannot set"),
         ("namespace = 'production'", "a file cannot set"),
         ("advertise = '10.0.0.1'", "a file cannot set"),
+        ("namesrv-env = ['MQ_ADDRESS', 'LD_PRELOAD']", "not LD_PRELOAD"),
+        ("namesrv-env = 'ROCKETMQ_HOME'", "not ROCKETMQ_HOME"),
         ("accept = true", "a file cannot set"),
         ("accepted = '../.bashrc'", "a file cannot set"),
         ("version = 'image:evil'", "only a release"),

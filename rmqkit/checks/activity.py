@@ -20,7 +20,6 @@ _RANDOM: Final = re.compile(
     re.IGNORECASE,
 )
 _TIME: Final = re.compile(r"\d\d:\d\d:[\d.]+")
-_SUBSCRIBED_TOPIC: Final = re.compile(r"(?:^|\), )([\w%|-]+) \(")
 _AT_ONCE_NS: Final = 200_000_000
 _RETRY_PREFIX: Final = "%RETRY%"
 _DEAD_LETTER_PREFIX: Final = "%DLQ%"
@@ -146,7 +145,7 @@ def activity_of(history: History, *, aliases: Mapping[str, str] | None = None) -
     outage_hits = list(_outage_hits(history, events))
     messages: dict[Party, int] = {}
     for event in _of_kind(events, EventKind.SUBSCRIBE):
-        for topic in _SUBSCRIBED_TOPIC.findall(event.subscription):
+        for topic in event.topics.split():
             messages[Party.of(Role.HANDLER, event.client_group, (aliases or {}).get(topic, topic))] = 0
 
     incidents = [*_hits(events), *outage_hits, *_copies(events), *_dead_letters(events), *_own_check_backs(events)]

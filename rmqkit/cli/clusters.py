@@ -194,7 +194,7 @@ def up(
 
 def create_topic(
     topic: Annotated[
-        str, typer.Argument(metavar="NAME[:TYPE]", help="TYPE is DELAY, FIFO or TRANSACTION (RocketMQ 5)")
+        str, typer.Argument(metavar="NAME[:TYPE]", help="TYPE is NORMAL, DELAY, FIFO or TRANSACTION (RocketMQ 5)")
     ],
     *,
     cluster: ClusterOptions,

@@ -404,7 +404,7 @@ class LostAck(ProducerFault):
     """Store a message, and drop the answer."""
 
     kind: ClassVar[str] = "lost-ack"
-    round: ClassVar[str] = "unknown"
+    round: ClassVar[str] = "timeout"
     covered_by: ClassVar[str] = "error-after-store"
     category: ClassVar[Category] = Category.TIMEOUT
     advice: ClassVar[str] = (
@@ -453,7 +453,7 @@ class ErrorAfterStore(ProducerFault):
     """Store a message, but answer with SYSTEM_BUSY. The send fails as with ``lost-ack``, without the wait."""
 
     kind: ClassVar[str] = "error-after-store"
-    round: ClassVar[str] = "unknown"
+    round: ClassVar[str] = "timeout"
     category: ClassVar[Category] = Category.TIMEOUT
     advice: ClassVar[str] = (
         "A send can fail or time out although the message is stored. Send it again with the same business key, and "
@@ -480,7 +480,7 @@ class FlushTimeout(ProducerFault):
     """Answer a send with the status FLUSH_DISK_TIMEOUT. With ``lost``, the message is gone, as after a crash."""
 
     kind: ClassVar[str] = "flush-timeout"
-    round: ClassVar[str] = "unknown"
+    round: ClassVar[str] = "timeout"
     covered_by: ClassVar[str] = "error-after-store"
     category: ClassVar[Category] = Category.TIMEOUT
     code: ClassVar[int] = ResponseCode.FLUSH_DISK_TIMEOUT

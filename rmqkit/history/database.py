@@ -74,7 +74,7 @@ CREATE TABLE client_events (
   seq BIGINT, at_ns BIGINT, kind VARCHAR, connection BIGINT, address VARCHAR, client VARCHAR, client_group VARCHAR,
   broker_group VARCHAR, topic VARCHAR, queue BIGINT, queue_offset BIGINT, reached BIGINT, message_id VARCHAR,
   keys VARCHAR, body VARCHAR, checksum BIGINT, attempt BIGINT, code BIGINT, fault VARCHAR, detail VARCHAR,
-  is_half BOOLEAN, is_oneway BOOLEAN, decision VARCHAR, subscription VARCHAR, is_broadcast BOOLEAN,
+  is_half BOOLEAN, is_oneway BOOLEAN, decision VARCHAR, subscription VARCHAR, topics VARCHAR, is_broadcast BOOLEAN,
   is_copy BOOLEAN, is_pop BOOLEAN, as_new_message BOOLEAN, language VARCHAR,
   sharding_key VARCHAR, queue_count BIGINT, delay VARCHAR, delay_level BIGINT, timer_ms BIGINT, answers_check BOOLEAN,
   is_orderly BOOLEAN, is_concurrent BOOLEAN, invisible_ms BIGINT, is_outdated BOOLEAN, tags VARCHAR,

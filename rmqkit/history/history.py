@@ -291,6 +291,8 @@ class ClientEvent:
     # Of a member that subscribes:
     subscription: str = ""
     """The topics and their filters in a canonical form, which is the same for equal subscriptions."""
+    topics: str = ""
+    """The subscribed topics, separated by spaces."""
     is_broadcast: bool = False
     # Of a delivery or a send-back:
     is_copy: bool = False

@@ -442,9 +442,10 @@ class ConsumerGroup:
 
 def _subscription_of(data: ConsumerData) -> EventFields:
     """Return the same fields for all equal subscriptions. Their form is ``orders (new || paid), refunds (*)``."""
-    own = (item for item in data.subscriptions if not item.topic.startswith(RETRY_PREFIX))
+    own = [item for item in data.subscriptions if not item.topic.startswith(RETRY_PREFIX)]
     text = ", ".join(sorted(f"{item.topic} ({item.meaning})" for item in own))
-    return {"subscription": text, "is_broadcast": data.is_broadcast}
+    topics = " ".join(sorted(item.topic for item in own))
+    return {"subscription": text, "topics": topics, "is_broadcast": data.is_broadcast}
 
 
 class ConsumerGroups:

@@ -51,12 +51,12 @@ def add_accepted(lines: Sequence[tuple[str, str]], path: Path) -> None:
 
 
 def accept_findings(results: TrialResults, path: Path) -> None:
-    """Accept what is new in the results and add it to the file, unless its evidence is incomplete."""
+    """Accept what is new in the results and add it to the file, unless it is flaky or lacks evidence."""
     lines = []
     refused = set()
     for symptom in symptoms_of(results):
         is_complete = not (symptom.trial.has_other_cause or symptom.attempt.doubts)
-        if symptom.outcome is Outcome.ACCEPTED or not is_complete:
+        if symptom.outcome in (Outcome.ACCEPTED, Outcome.FLAKY, Outcome.INCONCLUSIVE) or not is_complete:
             continue
         if symptom.name in _UNNAMED:
             refused.add(symptom.name)

@@ -53,13 +53,27 @@ def listed(names: Iterable[object], limit: int = 3) -> str:
 def findings_of(symptoms: Sequence[Symptom]) -> list[ServiceFinding]:
     """Return a finding for each cause of the symptoms that are not accepted."""
     new = [symptom for symptom in symptoms if symptom.outcome is not Outcome.ACCEPTED]
+    in_control = [symptom for symptom in new if symptom.failed_in_control]
+    new = [symptom for symptom in new if not symptom.failed_in_control]
     new.sort(key=_clearest_first)
     groups: dict[Hashable, list[Symptom]] = defaultdict(list)
     for symptom in new:
         explaining = [key for key, group in groups.items() if _explains(group, symptom)]
         key = explaining[0] if explaining else _key_of(symptom)
         groups[key].append(symptom)
-    return [_finding(group) for group in groups.values()]
+    findings = [_finding(group) for group in groups.values()]
+    if in_control:
+        findings.append(_control_finding(in_control))
+    return findings
+
+
+def _control_finding(group: Sequence[Symptom]) -> ServiceFinding:
+    return ServiceFinding(
+        outcome=Outcome.INCONCLUSIVE,
+        title="a test passed at first, but now fails even without a fault",
+        evidence=_test_lines(group),
+        advice="Your tests probably leave data behind, such as in a database. Reset it for each run, or use new ids.",
+    )
 
 
 def _clearest_first(symptom: Symptom) -> tuple[int, int, bool, int]:
@@ -125,6 +139,8 @@ def _title(first: Symptom) -> str:
     categories = {category for _, category in first.causes}
     if len(categories) == 1:
         when = _SITUATIONS.get(categories.pop(), when)
+    if {clue.incident.effect for clue in first.clues} == {Effect.UNCONFIRMED}:
+        when = "if a message is stored although its send failed"
     if party:
         return f"{party} fails {when}"
     what = "your clients break a rule" if _is_violation(first) else "your tests fail"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -68,7 +67,7 @@ def assess(results: TrialResults) -> Assessment:
     findings = [*_doubts(results), *findings_of(symptoms)]
     for fault in untested:
         if not fault.is_optional and any(fault in run.trial.faults for run in runs):
-            title = f"{fault.name} tested nothing: {_need(fault)}"
+            title = f"{fault.name} tested nothing: it needs {fault.needs}"
             findings.append(ServiceFinding(outcome=Outcome.INCONCLUSIVE, title=title))
     if not findings and any(run.attempt.may_hide_a_step for run in runs):
         findings.append(_UNCLEAR_EXIT)
@@ -81,6 +80,8 @@ def assess(results: TrialResults) -> Assessment:
     own_rows = [row for row in rows if not _belongs_to_tests(results, row.party)]
     if tested:
         reason += f"; senders and handlers tested: {sum(row.was_tested for row in own_rows)} of {len(own_rows)}"
+        if results.guessed_groups:
+            reason += f" (guessed to be test clients: {listed(sorted(results.guessed_groups))})"
     notes = [*_traffic_notes(runs, symptoms), *_failure_notes(results, symptoms), *_run_notes(results, untested)]
     return Assessment(status=status, reason=reason, findings=findings, rows=rows, notes=notes)
 
@@ -106,12 +107,12 @@ def _tried_faults(results: TrialResults) -> list[TriedFault]:
     return list(dict.fromkeys(fault for trial in results.trials for fault in trial.faults))
 
 
-def _need(fault: TriedFault) -> str:
-    return f"it needs {fault.needs}"
-
-
 def _belongs_to_tests(results: TrialResults, party: Party) -> bool:
     return party.group in results.test_groups
+
+
+def _group_option(results: TrialResults) -> str:
+    return "--test-group" if results.command else "--rmq-test-group"
 
 
 def _doubts(results: TrialResults) -> Iterator[ServiceFinding]:
@@ -224,6 +225,11 @@ def _reached_only_during(tests: set[str], fault: TriedFault, run: Examination) -
 
 
 def _why_untested(results: TrialResults, party: Party, category: Category | None, *, has_messages: bool) -> str:
+    if party.group in results.guessed_groups:
+        option = _group_option(results)
+        return (
+            f"its name suggests a test client; if it is not, list the tests' groups with {option}, or use {option} none"
+        )
     if _belongs_to_tests(results, party):
         return "this group belongs to the tests"
     if party.role is Role.HANDLER and not has_messages:
@@ -231,7 +237,8 @@ def _why_untested(results: TrialResults, party: Party, category: Category | None
     faults = [fault for fault in _tried_faults(results) if fault.category is category]
     if not faults:
         return f"no fault for {party.role}s was tried" if category is None else "no such fault was tried"
-    return _UNREACHED.get(faults[0].category, f"{faults[0].name} needs {faults[0].needs}")
+    needs = "; ".join(f"{fault.name} needs {fault.needs}" for fault in faults)
+    return _UNREACHED.get(faults[0].category, needs)
 
 
 # ---- notes -----------------------------------------------------------------------------------------------------------
@@ -260,13 +267,10 @@ def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> 
 
 
 def _failure_notes(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
-    if _always_fails_alike(results):
-        yield "a test failed in the same way in every later run; does it leave data behind, such as in a database?"
     blamed = [symptom for symptom in symptoms if symptom.faults and symptom.outcome is not Outcome.ACCEPTED]
     senders = {party.group for symptom in blamed for party in symptom.parties if party.role is Role.SENDER}
     if senders and not results.test_groups:
-        option = "--test-group" if results.command else "--rmq-test-group"
-        yield f"if a sender belongs to your tests and not to your service, name its group with {option}"
+        yield f"if a sender belongs to your tests and not to your service, name its group with {_group_option(results)}"
     for line in _stale_lines(results, symptoms):
         yield f"accepted, but did not fail; remove the line if it is fixed: {line}"
 
@@ -277,16 +281,17 @@ def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterato
         for attempt in trial.attempts:
             for name, count in attempt.hits.items():
                 hits[name].setdefault(trial.scope, count)
-    if hits:
-        yield "hits: " + ", ".join(f"{fault} {sum(counts.values())}" for fault, counts in hits.items())
-    for fault in untested:
-        if fault.is_optional and fault.name in hits:
-            yield f"tested nothing: {fault.name} ({_need(fault)})"
+    idle = [fault.name for fault in untested if fault.is_optional and fault.name in hits]
+    totals = [f"{name} {sum(counts.values())}" for name, counts in hits.items() if name not in idle]
+    if totals:
+        yield f"hits: {', '.join(totals)}"
+    if idle:
+        yield f"tested nothing: {', '.join(idle)}"
     left_out = defaultdict(list)
     for name, reason in results.left_out.items():
         left_out[reason].append(name)
-    for reason, names in left_out.items():
-        yield f"left out: {', '.join(names)} ({reason})"
+    if left_out:
+        yield "left out: " + "; ".join(f"{', '.join(names)} ({reason})" for reason, names in left_out.items())
     yield from _outage_note(_tried_faults(results))
     if results.build:
         yield f"build: {results.build}"
@@ -296,16 +301,6 @@ def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterato
 def _outage_note(tried: Sequence[TriedFault]) -> Iterator[str]:
     if any(fault.is_optional for fault in tried) and not any(fault.category is Category.OUTAGE for fault in tried):
         yield "not tried: a broker that dies; to try it, choose the faults all,kill"
-
-
-def _always_fails_alike(results: TrialResults) -> bool:
-    """Faults of several categories would hardly cause the same failure."""
-    later = [attempt for trial in results.trials if trial.faults for attempt in trial.attempts]
-    alone = {trial.faults[0].category for trial in results.trials if len(trial.faults) == 1}
-    if len(alone) < 3 or not later:
-        return False
-    failures = [{(name, re.sub(r"\d+", "", text)) for name, text in each.failed_tests.items()} for each in later]
-    return any(name not in results.trials[0].failures for name, _ in set.intersection(*failures))
 
 
 def _stale_lines(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:

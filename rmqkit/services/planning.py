@@ -71,6 +71,7 @@ class Clients:
         groups = {party.group for party in parties}
         self._usual_test_words = min(map(_count_test_words, groups), default=0)  # tests may give all groups a prefix
         self.test_groups = set(filter(self._has_name_of_tests, groups))
+        self.guessed_groups = set() if patterns else set(self.test_groups)
         if attempt.test_sends and _OWN_PRODUCER not in groups:
             self.test_groups.add(_OWN_PRODUCER)
         service = {party for party in parties if party.group not in self.test_groups}
@@ -152,5 +153,5 @@ def reasons_to_leave_out(choices: Sequence[FaultChoice], baseline: Trial, patter
         if choice.name not in fitting:
             reasons[choice.name] = f"it needs {choice.kind.needs}"
         elif choice.kind.covered_by in fitting:
-            reasons[choice.name] = f"covered by {choice.kind.covered_by}"
+            reasons[choice.name] = "covered by other faults"
     return reasons

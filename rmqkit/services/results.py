@@ -271,7 +271,11 @@ class TrialResults:
     left_out: dict[str, str] = field(default_factory=dict)
     accepted: dict[str, set[str]] = field(default_factory=dict)
     test_groups: set[str] = field(default_factory=set)
-    """The stable names of the producer groups that belong to the tests."""
+    """The stable names of the producer and consumer groups that belong to the tests."""
+    guessed_groups: set[str] = field(default_factory=set)
+    """The test groups that were chosen only for a word in their names."""
+    control_failures: set[str] = field(default_factory=set)
+    """The failures of several rounds that came again in a last run without a fault."""
     build: str = ""
     addressing: str = ""
 
@@ -337,6 +341,7 @@ def combine(results: Iterable[TrialResults]) -> TrialResults:
         suite.trials += [trial for trial in result.trials if trial not in suite.trials]
         suite.left_out.update(result.left_out)
         suite.test_groups.update(result.test_groups)
+        suite.guessed_groups.update(result.guessed_groups)
     # A test that passed without messages casts no doubt on what the others have shown.
     suite.trials = [trial for trial in suite.trials if not _is_idle(trial)] or suite.trials
     for trial in suite.trials:

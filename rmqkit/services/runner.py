@@ -58,7 +58,10 @@ class TrialPlan:
     ] = None
     test_group: Annotated[
         tuple[str, ...],
-        Option("faults spare this group of the tests; repeatable (default: names with 'test')", metavar="GLOB"),
+        Option(
+            "faults spare this group of the tests; repeatable (default: guessed from words such as test, it, mock)",
+            metavar="GLOB",
+        ),
     ] = ()
     namesrv_env: Annotated[
         tuple[str, ...], Option("also set this variable to the NameServer's address; repeatable", metavar="NAME")
@@ -165,12 +168,13 @@ class CommandRunner:
         rounds = self._later_rounds
         try:
             with claim_project(self.argv), closing(self._clusters):
-                engine.try_without_fault(confirm=bool(rounds))
+                engine.try_without_fault(confirm=bool(rounds) or self.plan.accept)
                 self._accept()
                 for index, each in enumerate(rounds):
                     self._round_name = each.name
                     self._later_rounds = [later for later in rounds[index + 1 :] if engine.would_try(later.choices)]
                     engine.try_round(each.choices)
+                engine.try_control()
             self._accept()
         except BaseException as error:
             self._note_unfinished(unfinished("run", error).splitlines()[0])
@@ -221,10 +225,11 @@ class CommandRunner:
     def _report_progress(self, trial: Trial) -> None:
         """Log the run that begins. The total and the estimate ``left_s`` assume that no further run fails."""
         self._run_starts.append(time.monotonic())
-        again = " again" if trial.attempts or trial.spared else ""
         if not trial.faults:
+            again = " again" if len(self._run_starts) > 1 else ""
             logger.info("running the tests%s without a fault", again)
             return
+        again = " again" if trial.attempts or trial.spared else ""
         number = len(self._run_starts)
         later = len(self._later_rounds)
         left_s = (1 + later) * median(end - start for start, end in pairwise(self._run_starts))
@@ -236,16 +241,16 @@ class CommandRunner:
         addresses = sandbox.environment() | dict.fromkeys(self.plan.namesrv_env, sandbox.namesrv_addr)
         with self.serve(sandbox) as api, under_faults(sandbox, faults) as observation:
             env = {**self._environment, **addresses, **api}
-            command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s(faults))
+            command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s())
         attempt = evidence.add_to(observation.attempt(), command)
         return replace(attempt, folder=folder.name, traces=traces(observation.history, limit=MAX_TRACES))
 
-    def _limit_s(self, faults: Sequence[PlannedFault]) -> float:
+    def _limit_s(self) -> float:
         if self.plan.time_limit_s is not None:
             return self.plan.time_limit_s
-        if not faults:
+        baseline, *later = self.results.trials
+        if not later:
             return math.inf
-        baseline = self.results.trials[0]
         return 120 + 3 * baseline.attempts[-1].duration_s
 
 

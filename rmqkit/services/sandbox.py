@@ -311,7 +311,10 @@ class SandboxPlan(NamespaceFaultOptions):
     ] = None
     topic: Annotated[
         tuple[str, ...],
-        Option("create this topic beforehand; repeatable. TYPE is DELAY, FIFO or TRANSACTION", metavar="NAME[:TYPE]"),
+        Option(
+            "create this topic beforehand; repeatable. TYPE is NORMAL, DELAY, FIFO or TRANSACTION",
+            metavar="NAME[:TYPE]",
+        ),
     ] = ()
     consumer_group: Annotated[
         tuple[str, ...],

@@ -6,11 +6,15 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from rmqkit.checks.traffic import without_traced_answers
+
 _SEND_ERRORS: Final = (
     # The broker's remarks, which most clients repeat
     r"broker busy|service not available now|No topic route info",
     # A status other than SEND_OK
-    r"(?i:SEND_?OK|FLUSH_?(DISK|SLAVE)_?TIMEOUT|SLAVE_?NOT_?AVAILABLE|SYSTEM_BUSY)|SendStatus",
+    r"(?i:FLUSH_?(DISK|SLAVE)_?TIMEOUT|SLAVE_?NOT_?AVAILABLE|SYSTEM_BUSY)",
+    r"(?i:\b(expected|want)\W{1,4}(\w+\.)?SEND_?OK\W{1,4}(but|got|actual)\b|\bwant:? (\w+\.)?SEND_?OK$)",
+    r"(?i:SendStatus\W{1,3}[1-4]\b|\b[1-4] [=!]= <?SendStatus\.)",
     # Java, and Spring's wrappers
     r"MQ(Client|Broker)Exception|Remoting\w*Exception|ONSClientException|messaging\.Messag\w+Exception",
     r"Send \[\d+\] times, still failed|send\w+Impl call timeout|wait response on the channel",
@@ -32,7 +36,7 @@ _SEND_ERROR: Final = re.compile("|".join(_SEND_ERRORS))
 _IN_OWN_WORDS: Final = re.compile(
     r"(failed to|could not|cannot|unable to) (send|publish)|(send|publish)(ing)? (message )?failed|send status"
     r"|\b(send|publish|broker)\b.{0,60}(status\W{1,2}[1-4]\b|context deadline exceeded)"
-    r"|发送\w{0,4}(失败|异常)|系统繁忙",
+    r"|发送\w{0,4}(失败|异常)|系统繁忙|(not|!=) SEND_?OK",
     re.IGNORECASE,
 )
 """A service that passes the error on without its cause."""
@@ -40,8 +44,6 @@ _CLAIM: Final = re.compile(r"\b(must|should|if|when|although|though|yet|but(?! w
 """An assertion about a failed send, such as "no order may exist if the send failed"."""
 _WAITED: Final = re.compile(r"ConditionTimeoutException|Condition never satisfied|WaitTimeoutError")
 """Awaitility, testify and rmqkit: the test went on after the send, and its result did not come."""
-_TRACED_ANSWER: Final = re.compile(r", answer \d+ [A-Z_]+")
-"""In the trace of a message, which a test may add to any failure."""
 _STACK_LINE: Final = re.compile(r"\s|$|goroutine \d|exit status \d|\S+\(.*\)$")
 
 
@@ -49,7 +51,7 @@ def is_send_error(message: str) -> bool:
     """Return whether a test's failure, with its causes, is the error or the status of a send."""
     if _WAITED.search(message):
         return False
-    if _SEND_ERROR.search(_TRACED_ANSWER.sub("", message)):
+    if _SEND_ERROR.search(without_traced_answers(message)):
         return True
     return bool(_IN_OWN_WORDS.search(message)) and not _CLAIM.search(message)
 

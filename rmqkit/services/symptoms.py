@@ -52,6 +52,7 @@ class Symptom:
     attempt: Attempt
     faults: Sequence[TriedFault]
     clues: Sequence[Clue]
+    failed_in_control: bool = False
 
     @property
     def fault_names(self) -> list[str]:
@@ -203,7 +204,10 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
             outcome = Outcome.FLAKY
     text = run.attempt.failures[name]
     clues = run.clues(name, faults)
-    return Symptom(name=name, text=text, outcome=outcome, trial=trial, attempt=run.attempt, faults=faults, clues=clues)
+    found = Symptom(name=name, text=text, outcome=outcome, trial=trial, attempt=run.attempt, faults=faults, clues=clues)
+    if name in results.control_failures and outcome is not Outcome.ACCEPTED:
+        return replace(found, outcome=Outcome.INCONCLUSIVE, failed_in_control=True)
+    return found
 
 
 def _refutes(other: Examination, name: str, run: Examination) -> bool:

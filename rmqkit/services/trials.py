@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Set
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -52,6 +53,8 @@ class Engine:
     results: TrialResults
     make_attempt: MakeAttempt
     test_groups: Sequence[str] = ()
+    _failed_rounds: Counter[str] = field(default_factory=Counter, init=False)
+    """For each failure, the number of rounds in which every run had it."""
 
     def try_without_fault(self, *, confirm: bool = True) -> None:
         """Add the baseline. With ``confirm``, a failure is tried again. Raises the errors of an attempt."""
@@ -71,6 +74,8 @@ class Engine:
         tried = [choice for choice in choices if choice.name not in left_out]
         if tried:
             self.results.test_groups |= self._clients.test_groups
+            self.results.guessed_groups |= self._clients.guessed_groups
+            first = len(self.results.trials)
             try:
                 trial = self._try(tried)
             except LeftOutError as error:
@@ -79,7 +84,21 @@ class Engine:
                 self.try_round([choice for choice in choices if choice.name != error.fault])
                 return
             self._follow_up(trial, tried)
+            self._failed_rounds.update(_constant_failures(self.results.trials[first:]))
         self.results.left_out.update(left_out)
+
+    def try_control(self) -> None:
+        """Run without a fault again if a test failed throughout two rounds, as one does that leaves data behind."""
+        suspects = {name for name, rounds in self._failed_rounds.items() if rounds >= 2}
+        if not suspects:
+            return
+        control = Trial()
+        try:
+            self.make_attempt(control, ())
+        except RmqkitError as error:
+            logger.warning("the control run without a fault did not finish: %s", error)
+            return
+        self.results.control_failures = suspects & control.failures.keys()
 
     @property
     def _baseline(self) -> Trial:
@@ -142,6 +161,15 @@ class Engine:
         for send in attempt.activity.having(Effect.NEVER_STORED, Effect.UNCONFIRMED):
             if attempt.failures and send.party.group in self.results.test_groups:
                 raise FaultError(f"the tests' own producer {send.party.group} gave up during the outage; let it retry")
+
+
+def _constant_failures(trials: Sequence[Trial]) -> set[str]:
+    """Return the new failures that every attempt had, except those that the history proves."""
+    names = set(trials[0].new_failures)
+    for trial in trials:
+        for attempt in trial.attempts:
+            names &= attempt.failures.keys() - attempt.violations.keys()
+    return names
 
 
 # ---- one attempt -----------------------------------------------------------------------------------------------------

@@ -287,7 +287,7 @@ def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
 
 def test_the_faults_fit_the_traffic_and_the_topic_of_a_test(run: Run) -> None:
     output = run(ATTEMPTS, "-k", "anything and (route or duplicates)", code=0)
-    assert re.search(r"\nhits: slow-ack 1, duplicate-send-new-id 1, no-route [1-9]\n", output)
+    assert re.search(r"\nhits: slow-ack 1, no-route [1-9]\ntested nothing: duplicate-send-new-id\n", output)
     assert "left out: redeliver, deliver-concurrently (it needs a delivery)" in output
 
 

@@ -205,7 +205,7 @@ def test_an_accepted_test_does_not_hide_the_loss_of_another_sender() -> None:
 
 
 def test_a_copy_that_nobody_receives_tests_nothing() -> None:
-    idle = [event(EventKind.SUBSCRIBE, "cancel", subscription="late (a || b), unpaid (*)")]
+    idle = [event(EventKind.SUBSCRIBE, "cancel", topics="late unpaid")]
     results = results_of(trial("duplicate-send", attempt(send(fault="duplicate-send"))), usual=send() + idle)
     assert text_of(results).startswith("INCONCLUSIVE: duplicate-send tested nothing")
     assert all(part in text_of(results) for part in ("cancel ← late", "cancel ← unpaid", "but got no message"))
@@ -261,6 +261,8 @@ def test_a_service_that_does_not_start_gets_its_cause_and_no_advice_for_other_to
         "org.apache.rocketmq.client.java.exception.TooManyRequestsException: [response-code=42900]",
         "Received unexpected error: send order-1: status 2",
         "shop.BusinessException: 系统繁忙",
+        "status = 2, want SendOK",
+        "assert 2 == <SendStatus.OK: 0>",
         "Status expected:<200> but was:<500>",
         "Expected status code <201> but was <503>.",
         "shop_test.go:9: status = 503, want 200",
@@ -282,6 +284,9 @@ def test_the_injected_error_is_neither_a_failure_nor_a_pass(message: str) -> Non
         (REFUSED, "java.util.concurrent.TimeoutException"),
         (REFUSED, "ConditionTimeoutException: expected: <paid> but was: <send failed>"),
         (REFUSED, "no order may exist if the send failed ==> expected: <0> but was: <1>"),
+        (REFUSED, "orders with SEND_OK ==> expected: <5> but was: <4>"),
+        (REFUSED, "charged twice: SendResult [sendStatus=SEND_OK, msgId=7F01]"),
+        (REFUSED, f"no charge: {traces(history_of(REFUSED))[0].lines()}"),
         (REFUSED + USUAL, BUSY),
     ],
 )
@@ -325,7 +330,6 @@ def test_each_mistake_is_one_finding() -> None:
     assert sender["faults"] == ["busy", "replica-timeout"]
     for text in (text_of(results), render_markdown(assess(results))):
         assert (text.count("idempotent"), text.count("rmqkit run --faults")) == (1, 2)
-        assert "leave data behind" not in text
 
 
 @pytest.mark.parametrize(
@@ -355,10 +359,26 @@ def test_later_trials_separate_the_faults_of_one_run(later: list[Trial], outcome
     assert (finding.outcome, finding.faults) == (outcome, faults)
 
 
-def test_the_same_failure_under_unrelated_faults_suggests_leftover_data() -> None:
-    faults = ("busy", "slow-ack", "lost-commit")
-    trials = [trial(fault, attempt(send(fault=fault), failed=TWICE)) for fault in faults]
-    assert "leave data behind" in text_of(results_of(*trials))
+def test_flaky_tests_and_leftover_data_are_not_accepted(tmp_path: Path) -> None:
+    flaky = TrialResults(trials=[Trial((), [attempt(USUAL, failed=TWICE), MISSED])])
+    for results in (flaky, results_of(trial("redeliver", BAD, BAD), control_failures={"T.a"})):
+        accept_findings(results, tmp_path / "accepted")
+        assert not results.accepted
+
+
+def test_a_stored_message_and_a_refused_one_have_different_titles() -> None:
+    stored = trial("error-after-store", attempt(send(fault="error-after-store", code=2), failed=TWICE))
+    assert "fails if a message is stored although its send failed" in text_of(results_of(stored))
+    assert "fails if a send is not confirmed" in text_of(results_of(trial("busy", attempt(REFUSED, failed=TWICE))))
+
+
+def test_faults_that_tested_nothing_share_a_note_and_are_explained_in_the_table() -> None:
+    idle = trial(
+        "lost-commit,lost-rollback", replace(MISSED, hits={"lost-commit": 5, "lost-rollback": 0}), is_optional=True
+    )
+    text = text_of(results_of(RETRIED, idle, left_out={"a": "x", "b": "y", "c": "x"}))
+    assert "hits: busy 1\ntested nothing: lost-commit, lost-rollback\nleft out: a, c (x); b (y)\n" in text
+    assert "; lost-rollback needs " in text
 
 
 def test_an_accepted_failure_is_stale_only_if_its_fault_was_tried_to_the_end() -> None:

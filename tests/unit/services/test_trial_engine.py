@@ -43,6 +43,7 @@ def run(faults: str, *attempts: Attempt | Exception) -> TrialResults:
     engine.try_without_fault()
     for each in rounds_of(parse_faults(faults, UnderTest.SERVICE)):
         engine.try_round(each.choices)
+    engine.try_control()
     assert execute.call_count == len(attempts)
     return engine.results
 
@@ -68,6 +69,23 @@ def test_no_fault_is_tried_without_a_good_baseline(attempts: list[Attempt], stat
     assert (assess(results).status, list(results.left_out)) == (status, ["busy"])
 
 
+@pytest.mark.parametrize(
+    ("control", "status"), [(BAD, "INCONCLUSIVE"), (BASELINE, "FAILED"), (BrokerExitedError("n0 exited"), "FAILED")]
+)
+def test_a_control_run_tells_leftover_data_from_a_mistake(control: Attempt | Exception, status: str) -> None:
+    assessment = assess(run("busy,redeliver", BASELINE, *[BAD] * 4, control))
+    assert assessment.status == status
+    assert ("leave data behind" in assessment.findings[0].advice) is (control is BAD)
+
+
+def test_the_result_names_the_groups_that_were_guessed() -> None:
+    baseline = attempt(USUAL + send("it-helpdesk"))
+    assessment = assess(run("busy", baseline, GOOD))
+    assert "guessed to be test clients: it-helpdesk" in assessment.reason
+    assert any("test-group none" in cell.reason for row in assessment.rows for cell in row.cells.values())
+    assert not Clients(baseline, ["it-*"]).guessed_groups
+
+
 def test_a_rule_that_is_broken_without_a_fault_hides_no_other_mistake() -> None:
     both = replace(BAD, clients=VIOLATION.clients)
     findings = assess(run("busy", replace(BASELINE, clients=VIOLATION.clients), both, both)).findings
@@ -78,7 +96,7 @@ def test_all_takes_six_runs_and_accounts_for_each_fault() -> None:
     results = run("all", BASELINE, GOOD, *OTHER_ROUNDS)
     tried = [fault.name for trial in results.trials for fault in trial.faults]
     assert sorted([*tried, *results.left_out]) == sorted(choice.name for choice in ALL)
-    assert results.left_out["duplicate-send"] == "covered by duplicate-send-new-id"
+    assert results.left_out["duplicate-send"] == "covered by other faults"
     assert results.left_out["lost-commit"] == "it needs a committed transaction"
     assert any("all,kill" in note for note in assess(results).notes)
 

@@ -238,9 +238,11 @@ class Pull(Delivery, _QueueExchange):
 
     def _note_position(self) -> None:
         progress = self.progress
-        if progress.has_no_offset:
-            progress.has_no_offset = False
+        # A member can ask for the offset again while it reads the queue. It has skipped nothing if it then reads on.
+        reads_on = self.connection in progress.pulls and self._offset == progress.delivered_end
+        if progress.has_no_offset and not reads_on:
             self.record(EventKind.START, queue=self.queue.queue, offset=self._offset)
+        progress.has_no_offset = False
         if progress.rewind and progress.rewind.is_known:
             progress.rewind.hit.count()
             progress.rewind = None

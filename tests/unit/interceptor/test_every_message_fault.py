@@ -403,3 +403,12 @@ def test_under_batch_a_send_waits_for_a_consumer_that_is_starting() -> None:
     consumer.pull(0)
     wire.advance(0.1)
     assert len(producer.forwarded) == 1
+
+
+def test_a_member_that_asks_for_its_offset_again_and_reads_on_has_skipped_nothing() -> None:
+    wire = Wire()
+    consumer = consuming(wire)
+    consumer.ask(RequestCode.QUERY_CONSUMER_OFFSET, **QUEUE)
+    consumer.serve(ResponseCode.QUERY_NOT_FOUND)
+    consumer.pull(1, commit=1)
+    assert wire.findings() == {}

@@ -330,7 +330,7 @@ class SandboxPlan(NamespaceFaultOptions):
         int | None, Option("the NameServer's port, such as 9876 (default: a free one)", metavar="PORT")
     ] = None
     grpc_port: Annotated[
-        int | None, Option("the proxy's port, such as 8081; implies --proxy", metavar="PORT", new_cluster=True)
+        int | None, Option("add the proxy on this port, such as 8081", metavar="PORT", new_cluster=True)
     ] = None
     proxy: Annotated[bool | None, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = None
     advertise: Annotated[

@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import interception
+from rmqkit.cluster.backends import features
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
@@ -246,10 +248,17 @@ def test_retries_are_those_of_a_direct_connection_but_sooner(sandbox: Sandbox, t
     with rmqkit.open_sandbox(cluster, grpc=True, shortcuts=False) as plain, open_shop(plain, tmp_path) as shop:
         switched_off_s = seconds_of_retries(shop)
         assert shop.handled() == ["poison"] * 3
-    with (
-        interception._proxy(cluster, cluster.namesrv_addr, "127.0.0.1", None) as endpoint,
-        open_shop(sandbox, tmp_path, direct=endpoint) as shop,
-    ):
+    backend = cluster.require(features.PROXY, to="start a proxy")
+    direct_proxy = interception.run_proxy(
+        backend,
+        partial(backend.start_proxy, cluster.name),
+        spec=cluster.spec,
+        namesrv_addr=cluster.namesrv_addr,
+        host="127.0.0.1",
+        port=None,
+        timeout_s=cluster.timeout_s,
+    )
+    with direct_proxy as endpoint, open_shop(sandbox, tmp_path, direct=endpoint) as shop:
         direct_s = seconds_of_retries(shop)
     print(shortened_s, switched_off_s, direct_s)
     assert shortened_s + 2 < min(switched_off_s, direct_s)

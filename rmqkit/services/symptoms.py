@@ -164,6 +164,7 @@ def symptoms_of(results: TrialResults) -> list[Symptom]:
     for run in runs:
         others = [other for other in runs if other is not run and other.trial.scope == run.trial.scope]
         failures = [_failure(results, name, run, others) for name in run.attempt.wrong_results]
+        failures = [_with_own_losses(failure, failures) for failure in failures]
         symptoms += [failure for failure in failures if not _was_narrowed(failure, run, others)]
 
         errors = []
@@ -208,6 +209,15 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
     if name in results.control_failures and outcome is not Outcome.ACCEPTED:
         return replace(found, outcome=Outcome.INCONCLUSIVE, failed_in_control=True)
     return found
+
+
+def _with_own_losses(failure: Symptom, failures: Sequence[Symptom]) -> Symptom:
+    """If several senders lost messages during a test, prefer those that are not the only suspect of another test."""
+    explained = {party for other in failures if len(other.parties) == 1 for party in other.parties}
+    clues = [clue for clue in failure.clues if clue.incident.party not in explained]
+    if clues and all(clue.incident.effect is Effect.NEVER_STORED for clue in failure.clues):
+        return replace(failure, clues=clues)
+    return failure
 
 
 def _refutes(other: Examination, name: str, run: Examination) -> bool:

@@ -401,3 +401,14 @@ def test_a_large_table_fits_80_columns() -> None:
     heading = next(line for line in lines if line.startswith("Handler"))
     assert max(map(len, lines)) <= 80
     assert [line.index("survived") for line in lines if "survived" in line] == [heading.index("duplicate")] * 25
+
+
+def test_two_losses_and_two_failed_tests_are_two_findings() -> None:
+    events = refuse("desk", "tolls") + refuse("desk", "fares")
+    failed = {"T.toll": "expected 350", "T.fare": "expected 1800"}
+    times = {"T.toll": (0, 3), "T.fare": (2, 3)}
+    findings = assess(results_of(trial("busy", attempt(events, failed=failed, test_times=times)))).findings
+    assert [(finding.parties[0].topic, finding.failures) for finding in findings] == [
+        ("tolls", ["T.toll"]),
+        ("fares", ["T.fare"]),
+    ]

@@ -123,6 +123,8 @@ def test_mistakes_in_members_and_settings_are_named(
     leader = rmq_cluster.broker(rmq_cluster.leader())
     subscriptions = [Subscription(rmq_topic, "a > 1", kind=SQL92), Subscription("ordesr", "paid,sent")]
     with ExitStack() as stack:
+        leader.update_config({"enablePropertyFilter": "false"})  # RocketMQ's default, but not that of test clusters
+        stack.callback(leader.update_config, {"enablePropertyFilter": "true"})
         for _ in range(2):
             heartbeat = heartbeat_command("172.17.0.1@1", consumer_group=shop, subscriptions=subscriptions)
             stack.enter_context(ChannelPool()).request(leader.address, heartbeat, timeout_s=10)

@@ -41,7 +41,8 @@ MakeConsumer = Callable[..., RmqConsumer]
 def rmq_cluster(
     pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
 ) -> Iterator[Cluster]:
-    spec = rmq_spec.replace(config={**rmq_spec.config, "autoCreateSubscriptionGroup": "false"})
+    config = {"autoCreateSubscriptionGroup": "false", "enablePropertyFilter": "false"}
+    spec = rmq_spec.replace(config={**rmq_spec.config, **config})
     with clusters.start(pytestconfig, spec, rmq_backend, rmq_settings, notes=[], fresh=True) as cluster:
         yield cluster
 
@@ -99,7 +100,7 @@ def test_a_healthy_group_shows_members_and_lag_and_then_its_retries_and_dead_let
 
         assert list(problems(wait_until(counted, label="both are counted", timeout_s=60))) == ["dead-letters"]
     remedies = {problem.kind: problem.remedy for problem in rmq_admin.consumer_group(shop).problems}
-    assert "enablePropertyFilter" not in remedies["no-member"]  # test clusters allow SQL92
+    assert "enablePropertyFilter=true" in remedies["no-member"]
 
 
 @pytest.mark.docker
@@ -123,8 +124,6 @@ def test_mistakes_in_members_and_settings_are_named(
     leader = rmq_cluster.broker(rmq_cluster.leader())
     subscriptions = [Subscription(rmq_topic, "a > 1", kind=SQL92), Subscription("ordesr", "paid,sent")]
     with ExitStack() as stack:
-        leader.update_config({"enablePropertyFilter": "false"})  # RocketMQ's default, but not that of test clusters
-        stack.callback(leader.update_config, {"enablePropertyFilter": "true"})
         for _ in range(2):
             heartbeat = heartbeat_command("172.17.0.1@1", consumer_group=shop, subscriptions=subscriptions)
             stack.enter_context(ChannelPool()).request(leader.address, heartbeat, timeout_s=10)

@@ -37,7 +37,7 @@ class Role(StrEnum):
 
 
 class Category(StrEnum):
-    """What a fault does to a service. Each is a column in the table of senders and handlers."""
+    """A group of faults with a similar effect. Each is a column in the table of senders and handlers."""
 
     DUPLICATE = "duplicate"
     ORDER = "order"

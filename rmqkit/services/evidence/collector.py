@@ -66,7 +66,7 @@ def claim_project(argv: Sequence[str]) -> Iterator[None]:
 class Evidence:
     """Collects what one execution of ``argv`` shows about its tests. Create it before the command starts.
 
-    ``junit`` has the patterns of the command's reports. Without any, pytest is told to write one to ``folder``.
+    ``junit`` has the patterns of the command's reports. If it is empty, pytest writes a report to ``folder``.
     """
 
     def __init__(self, argv: Sequence[str], *, junit: Sequence[str], folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Which runs the engine makes, whom their faults spare, and when they begin."""
+"""The trial engine: the choice of runs, spared clients, and the timing of faults."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class GuardedProcess(Closing):
     With ``grace_s``, its process group first gets SIGTERM, and this many seconds to exit. The command ``cleanup`` runs
     last. ``options`` are the streams, ``env`` and ``cwd`` of :class:`subprocess.Popen`. The command has a session of
     its own, so Ctrl-C does not reach it. Raises OSError if it cannot be started. If ``cleanup`` fails, ``close``
-    logs a warning.
+    logs a warning. The file descriptors in ``keep_open`` stay open until the command ends, even if this process dies.
     """
 
     def __init__(
@@ -60,6 +60,7 @@ class GuardedProcess(Closing):
         *,
         grace_s: float = 0.0,
         cleanup: Sequence[str] = (),
+        keep_open: Sequence[int] = (),
         stdin: int = subprocess.DEVNULL,
         **options: Any,
     ) -> None:
@@ -82,7 +83,7 @@ class GuardedProcess(Closing):
                 self._guard: subprocess.Popen[bytes] = subprocess.Popen(
                     [*GUARD, json.dumps(guard_options), *argv],
                     stdin=stdin,
-                    pass_fds=(request_reader, answer_writer),
+                    pass_fds=(request_reader, answer_writer, *keep_open),
                     start_new_session=True,
                     **options,
                 )

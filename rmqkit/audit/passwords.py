@@ -8,12 +8,10 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
 
 from rmqkit.errors import RmqkitError
-from rmqkit.resources import replacing
 from rmqkit.services.assessment import Assessment, ServiceFinding
 from rmqkit.spec.security import HIDDEN
 
@@ -69,14 +67,6 @@ class Passwords:
 
     def hide_in_command(self, argv: Sequence[str]) -> list[str]:
         return self.hide("\0".join(argv)).split("\0")
-
-    def hide_in_file(self, path: Path) -> None:
-        with (
-            replacing(path) as unfinished,
-            path.open(encoding="utf-8", errors="surrogateescape") as source,
-            unfinished.open("w", encoding="utf-8", errors="surrogateescape") as target,
-        ):
-            target.writelines(map(self.hide, source))
 
     def hide_in_assessment(self, assessment: Assessment) -> Assessment:
         """Leaves the commands that repeat a finding as they are: only their words can be changed safely."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import logging
+import os
 import re
 import socket
 import threading
@@ -11,18 +12,19 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
+from rmqkit.audit.passwords import Passwords
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
 from rmqkit.processes import GuardedProcess, shell_command
-from rmqkit.services.command import read_tail, start_logged
+from rmqkit.services.command import read_tail, start_command
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)
@@ -30,6 +32,7 @@ logger = logging.getLogger(__name__)
 _LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|\[::1\]):(\d{2,5})\b")
 _CONTAINERS: Final = re.compile(r"\b(docker|podman|nerdctl)(-compose)?\s")
 _POLL_S: Final = 0.25
+_LAST_LINES_S: Final = 2.0
 _BUSY_SHARE: Final = 0.15
 """A service that uses more of one processor is probably still starting."""
 _GUESS_S: Final = 20.0
@@ -53,6 +56,41 @@ def answers(address: str) -> bool:
     return True
 
 
+class Log:
+    """The output of a program. Passwords are hidden on the way to the file, so not even kill -9 leaves one there."""
+
+    def __init__(self, path: Path, passwords: Passwords) -> None:
+        self.path = path
+        self._passwords = passwords
+        self._copier: threading.Thread | None = None
+
+    def start(self, argv: Sequence[str], env: Mapping[str, str]) -> GuardedProcess:
+        """Start a program that appends to this log. Raises UsageError."""
+        self.path.touch()
+        reader, writer = os.pipe()
+        with os.fdopen(writer, "wb") as output:
+            self._copier = threading.Thread(target=self._copy, args=[reader], name="rmqkit-log", daemon=True)
+            self._copier.start()
+            # After a kill -9 of rmqkit, SIGPIPE would end docker compose before it has stopped its containers.
+            return start_command(argv, env=env, output=output, keep_open=[reader])
+
+    def _copy(self, pipe: int) -> None:
+        with os.fdopen(pipe, encoding="utf-8", errors="surrogateescape") as lines:
+            for line in lines:
+                # The program must go on if the disk is full.
+                with suppress(OSError), self.path.open("a", encoding="utf-8", errors="surrogateescape") as file:
+                    file.write(self._passwords.hide(line))
+
+    def flush(self) -> None:
+        """Wait for the last lines of a program that has ended."""
+        if self._copier:
+            self._copier.join(_LAST_LINES_S)
+
+    def tail(self) -> list[str]:
+        self.flush()
+        return read_tail(self.path) if self._copier else []
+
+
 @dataclass(kw_only=True)
 class Services:
     """The services of a plan, with their logs in ``folder``. They probably listen on the ``expected_ports``."""
@@ -61,17 +99,20 @@ class Services:
     gate: Gate
     env: Mapping[str, str]
     folder: Path
+    passwords: Passwords
     expected_ports: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         self._processes: list[GuardedProcess] = []
+        numbers = range(1, len(self.plan.service) + 1)
+        self._logs = [Log(self.folder / f"service-{number}.log", self.passwords) for number in numbers]
         self._port_count: int | None = None
         """How many ports they had after their first start. The numbers may be random."""
 
     def start(self) -> None:
         """Start the services, and wait until they are ready. Raises UsageError if they exit or take too long."""
-        for index, command in enumerate(self.plan.service):
-            self._processes.append(start_logged(shell_command(command), env=self.env, log=self._log(index)))
+        for command, log in zip(self.plan.service, self._logs, strict=True):
+            self._processes.append(log.start(shell_command(command), self.env))
         try:
             self._wait_ready()
         except ServiceError as error:
@@ -125,7 +166,7 @@ class Services:
                     f"the service was not ready after {now - began:.0f} s; rmqkit waited for {', '.join(missing)}",
                     hint="check that it gets the NameServer's address (--namesrv-port, --namesrv-env); see also "
                     "--ready and --time-limit",
-                    details=[line for index in range(len(self._processes)) for line in read_tail(self._log(index))],
+                    details=[line for log in self._logs for line in log.tail()],
                 )
             report()
 
@@ -170,7 +211,8 @@ class Services:
             if process.has_exited:
                 name = "the service" if len(self._processes) == 1 else f"service {index + 1}"
                 what = f"{name} exited with code {process.wait()}"
-                raise ServiceError(what, hint=f"see {self._log(index).name}", details=read_tail(self._log(index)))
+                log = self._logs[index]
+                raise ServiceError(what, hint=f"see {log.path.name}", details=log.tail())
 
     def pids(self) -> set[int]:
         return {pid for process in self._processes for pid in process.pids()}
@@ -193,12 +235,10 @@ class Services:
     def stop(self) -> None:
         """Ask the services to stop, and kill those that take too long."""
         with ExitStack() as stack:
-            for process in self._processes:
+            for process, log in zip(self._processes, self._logs, strict=False):
+                stack.callback(log.flush)
                 stack.callback(process.close)
             self._processes = []
-
-    def _log(self, index: int) -> Path:
-        return self.folder / f"service-{index + 1}.log"
 
 
 @dataclass(kw_only=True)
@@ -208,7 +248,7 @@ class Traffic:
     argv: Sequence[str]
     function: Callable[[], object] | None = None
     env: Mapping[str, str]
-    log: Path
+    log: Log
 
     def __post_init__(self) -> None:
         self._process: GuardedProcess | None = None
@@ -222,9 +262,8 @@ class Traffic:
     def start(self, variables: Mapping[str, str] | None = None) -> Future[Answer]:
         """Start the command with further environment variables. Its answer is the status 200 or 500."""
         self.stop()
-        self.log.touch()
         if self.function is None:
-            self._process = start_logged(self.argv, env={**self.env, **(variables or {})}, log=self.log)
+            self._process = self.log.start(self.argv, {**self.env, **(variables or {})})
         self._answer = Future()
         threading.Thread(
             target=self._run, args=(self._process, self._answer), name="rmqkit-traffic", daemon=True
@@ -255,7 +294,7 @@ class Traffic:
                 hint = "if --accept is meant for rmqkit, put it before the two dashes"
         else:
             return None
-        return UsageError(what, hint=hint, details=read_tail(self.log))
+        return UsageError(what, hint=hint, details=self.log.tail())
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
@@ -269,3 +308,4 @@ class Traffic:
         if self._process:
             self._process.close()
             self._process = None
+            self.log.flush()

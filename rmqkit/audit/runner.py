@@ -20,8 +20,9 @@ from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, examine_handl
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, examine_sender
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
+from rmqkit.audit.passwords import Passwords
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Services, Traffic, named_ports
+from rmqkit.audit.programs import Log, Services, Traffic, named_ports
 from rmqkit.audit.recording import Recorder
 from rmqkit.audit.results import Examination
 from rmqkit.audit.steps import DeliveryStep, RequestStep, Step, party_of, sender_of
@@ -53,6 +54,7 @@ class Auditor:
     def __post_init__(self) -> None:
         self.results: list[Examination] = []
         self.notes: list[str] = []
+        self.passwords = Passwords(urls=self.plan.db, commands=[*self.plan.service, *self.argv], environ=os.environ)
         self._messages: list[Message] = []
         self._resources = ExitStack()
 
@@ -88,10 +90,17 @@ class Auditor:
         with open_gate(sandbox.interceptor) as gate, ExitStack() as stack:
             stack.callback(lambda: self.notes.extend(self._databases.notes))
             services = Services(
-                plan=plan, gate=gate, env=env, folder=self.folder, expected_ports=named_ports(self.argv)
+                plan=plan,
+                gate=gate,
+                env=env,
+                folder=self.folder,
+                passwords=self.passwords,
+                expected_ports=named_ports(self.argv),
             )
             stack.callback(services.stop)
-            traffic = Traffic(argv=self.argv, function=self.traffic, env=env, log=self.folder / OUTPUT)
+            traffic = Traffic(
+                argv=self.argv, function=self.traffic, env=env, log=Log(self.folder / OUTPUT, self.passwords)
+            )
             stack.callback(traffic.stop)
             lab = Lab(plan=plan, gate=gate, databases=self._databases, services=services, traffic=traffic)
             self._databases.check_untouched()

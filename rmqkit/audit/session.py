@@ -13,7 +13,6 @@ from typing import Final
 
 from rmqkit.artifacts import saving
 from rmqkit.audit.judgement import assess
-from rmqkit.audit.passwords import Passwords
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.summary import AuditSummary
@@ -56,12 +55,12 @@ class AuditSession:
         self._test = test
         self._build = ""
         self._unfinished = ""
-        self._passwords = Passwords(urls=plan.db, commands=[*plan.service, *self._argv], environ=os.environ)
         self._accepted_file = Path(plan.accepted or ACCEPTED_FILE)
         self._accepted = read_accepted(self._accepted_file, missing_ok=plan.accept or not plan.accepted, for_audit=True)
         backup = _BACKUPS.absolute() / saving.timestamped_name(str(os.getpid()))
         function = traffic if callable(traffic) else None
         self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder, backup_folder=backup)
+        self._passwords = self._auditor.passwords
 
     def run(self, opening: AbstractContextManager[Sandbox]) -> None:
         """Check the plan, enter the sandbox, and audit the services. :meth:`summary` also works after an error."""
@@ -84,10 +83,8 @@ class AuditSession:
         return bool(self._auditor.results) or not self._unfinished
 
     def summary(self) -> AuditSummary:
-        """Return the result so far, and remove the passwords from the logs."""
+        """Return the result so far."""
         logs = sorted(self._folder.glob("*.log"))
-        for log in logs:
-            self._passwords.hide_in_file(log)
         return AuditSummary(
             command=" & ".join(map(self._passwords.hide, self._plan.service)),
             build=self._build,

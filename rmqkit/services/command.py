@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Self
+from typing import IO, Final, Self
 
 from rmqkit.errors import UsageError
 from rmqkit.processes import GuardedProcess
@@ -31,16 +31,17 @@ def is_shell_script(argv: Sequence[str], index: int) -> bool:
     return is_shell and re.fullmatch(r"-[a-z]*c[a-z]*", argv[index - 1]) is not None
 
 
-def start_logged(argv: Sequence[str], *, env: Mapping[str, str], log: Path) -> GuardedProcess:
-    """Start a command that appends its output to the file ``log``. Raises UsageError."""
-    with log.open("ab") as output:
-        try:
-            return GuardedProcess(argv, grace_s=GRACE_S, env=env, stdout=output, stderr=output)
-        except OSError as error:
-            raise UsageError(
-                f"{argv[0]} cannot be started: {error.strerror}",
-                hint="check that it is executable, and that the first line of a script names an existing program",
-            ) from error
+def start_command(
+    argv: Sequence[str], *, env: Mapping[str, str], output: IO[bytes], keep_open: Sequence[int] = ()
+) -> GuardedProcess:
+    """Start a command that writes both of its streams to ``output``. Raises UsageError."""
+    try:
+        return GuardedProcess(argv, grace_s=GRACE_S, env=env, stdout=output, stderr=output, keep_open=keep_open)
+    except OSError as error:
+        raise UsageError(
+            f"{argv[0]} cannot be started: {error.strerror}",
+            hint="check that it is executable, and that the first line of a script names an existing program",
+        ) from error
 
 
 def read_tail(log: Path) -> list[str]:
@@ -51,7 +52,6 @@ def read_tail(log: Path) -> list[str]:
 
 
 def _shortened(line: str) -> str:
-    """Cut between words, because a part of a password could no longer be recognized and hidden."""
     if len(line) <= _MAX_TEXT:
         return line
     return line[:_MAX_TEXT].rpartition(" ")[0] + " ..."
@@ -73,7 +73,8 @@ class Command:
         self._on_line = on_line
         self._limit_s = limit_s
         self._started = time.monotonic()
-        self._process = start_logged(argv, env=env, log=log)
+        with log.open("ab") as output:
+            self._process = start_command(argv, env=env, output=output)
         self._log = log.open("rb")
         self._unfinished = b""
 

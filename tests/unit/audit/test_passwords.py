@@ -1,15 +1,21 @@
 """Passwords appear in nothing that an audit prints, raises or saves."""
 
 import logging
+import os
 import shlex
+import subprocess
+import sys
 import traceback
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from rmqkit.audit.passwords import Passwords
+from rmqkit.audit.programs import Log
 from rmqkit.errors import UsageError
 from rmqkit.fixtures.audit import assert_audit_passes
+from rmqkit.waiting import Pending, wait_until
 
 
 def passwords(*urls: str, **environ: str) -> Passwords:
@@ -84,3 +90,25 @@ def test_logs_and_errors_have_no_password(caplog: pytest.LogCaptureFixture) -> N
         fail()
     assert caplog.messages == ["logging in with ***"]
     assert secret not in "".join([repr(raised.value), *traceback.format_exception(raised.value)])
+
+
+def test_the_log_of_a_running_program_has_no_password(tmp_path: Path) -> None:
+    log = Log(tmp_path / "service.log", passwords(MYSQL_PWD="hunter2"))
+    code = "import os, time; os.write(1, b'login with hun'); os.write(2, b'ter2\\nbye hunter2'); time.sleep(60)"
+    with log.start([sys.executable, "-c", code], os.environ):
+        text = wait_until(lambda: log.path.read_text() or Pending("empty"), label="a line", timeout_s=30)
+        assert text == "login with ***\n"
+    assert log.tail() == ["login with ***", "bye ***"]
+
+
+def test_a_program_can_still_print_and_clean_up_after_rmqkit_was_killed(tmp_path: Path) -> None:
+    owner = """
+import os, pathlib, time
+from rmqkit.audit.passwords import Passwords
+from rmqkit.audit.programs import Log
+script = f"trap 'echo stopping; touch stopped' TERM; kill -9 {os.getpid()}; sleep 60 & wait"
+process = Log(pathlib.Path("log"), Passwords(urls=[], commands=[], environ={})).start(["sh", "-c", script], os.environ)
+time.sleep(60)
+"""
+    assert subprocess.run([sys.executable, "-c", owner], cwd=tmp_path, check=False).returncode == -9
+    wait_until(lambda: (tmp_path / "stopped").exists() or Pending("no file"), label="the clean-up", timeout_s=20)

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import shlex
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmqkit.audit.programs import Log
 from rmqkit.audit.results import Examination, Result
 from rmqkit.audit.runner import Auditor
 from rmqkit.checks import Party, Role
@@ -32,7 +34,10 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
     def run(auditor: Auditor, _sandbox: object) -> None:
         script.plans.append(auditor.plan)
         text = f"<script> {SECRET}"
-        (auditor.folder / "service-1.log").write_bytes(b"\xff" + text.encode())
+        log = Log(auditor.folder / "service-1.log", auditor.passwords)
+        with log.start(["printf", rf"\377{text}"], os.environ) as service:
+            service.wait()
+        log.flush()
         logging.getLogger("rmqkit.audit.runner").debug(text)
         auditor.notes.append(text)
         for party, outcome in script.outcomes.items():

@@ -33,6 +33,10 @@ class Route(NamedTuple):
         return cls(message.producer_group, message.topic, without_ids(message.tag), message.is_delayed)
 
 
+def count_routes(messages: Sequence[Message]) -> Counter[Route]:
+    return Counter(map(Route.of, messages))
+
+
 def content_of(message: Message) -> tuple[Route, str, str, str]:
     """Return what a message has in common with a proper resend, which may have a new message id and time."""
     body = message.body.decode("latin-1")
@@ -59,13 +63,17 @@ class Run:
 
 
 class Ending(Enum):
+    """What became of a request."""
+
     COMPLETE = auto()
     UNTOUCHED = auto()
-    """Also after a compensation."""
+    """Nothing was done, or a compensation has undone it."""
     PENDING = auto()
     """The data says that the message is still to be sent."""
     HALF_DONE = auto()
+    """Work stays, but a message is missing."""
     FALSE_SUCCESS = auto()
+    """The caller got a success, but nothing was done."""
     ORPHAN = auto()
     """A message is out, but the sender's own work is not there."""
     DOUBLED = auto()
@@ -86,7 +94,7 @@ class Baseline:
         self.answers = [recorded, *(run.answer for run in runs)]
         self._last_run = runs[-1]
         self.sent = runs[0].sent
-        self.routes = Counter(map(Route.of, self.sent))
+        self.routes = count_routes(self.sent)
         self.own = Usual([run.own for run in runs], scope)
         self.handled = Usual([run.handled for run in runs], scope)
         self.whole = Usual([run.whole for run in runs], scope)
@@ -94,8 +102,8 @@ class Baseline:
         """The routes whose messages have no handler with a visible effect."""
 
     def predict(self, run: Run) -> Run | None:
-        """Add the handlers' usual work to a run, if it leaves them the usual data and messages."""
-        if Counter(map(Route.of, run.sent)) != self.routes or self.own.compare(run.own).differences:
+        """Add the handlers' usual work to a run, if the sender left the usual data and messages. Else None."""
+        if count_routes(run.sent) != self.routes or self.own.compare(run.own).differences:
             return None
         return replace(run, handled=self._last_run.handled, whole=self._last_run.whole)
 
@@ -121,11 +129,11 @@ class Baseline:
         return True
 
     def unsent(self, sent: Sequence[Message]) -> Counter[Route]:
-        return self.routes - Counter(map(Route.of, sent))
+        return self.routes - count_routes(sent)
 
     def surplus(self, sent: Sequence[Message]) -> list[Route]:
         """Return the usual routes that have more messages than usual."""
-        return [route for route in Counter(map(Route.of, sent)) - self.routes if route in self.routes]
+        return [route for route in count_routes(sent) - self.routes if route in self.routes]
 
 
 class Aftermath:
@@ -188,7 +196,7 @@ class Aftermath:
         return not all(map(self._is_incidental, self.undone))
 
     def is_only_message(self) -> bool:
-        """Return whether the sender has stored nothing, and no handler is known to look for its data."""
+        """Return whether the sender has stored nothing, and no handler was seen to check for its data first."""
         is_unread = all(Route.of(message) in self._baseline.unread for message in self._run.sent)
         return not self._kept and (is_unread or bool(self._handlers_work()))
 
@@ -205,7 +213,7 @@ class Aftermath:
         if self._own.of(Kind.DOUBLED):
             return Ruling(Ending.DOUBLED)
         if self._handled.of(Kind.DOUBLED):
-            return Ruling(Ending.DOUBLED, has_new_key or not self._run.handler_doubles)
+            return Ruling(Ending.DOUBLED, is_certain=has_new_key or not self._run.handler_doubles)
         if route in self._baseline.unread and has_new_key:
             return Ruling(Ending.DOUBLED, is_certain=False)
         if self.undone:
@@ -223,7 +231,8 @@ class Aftermath:
         if self._handlers_work():
             if not self.whole.differences:  # the handlers have made up for it
                 return Ruling(Ending.COMPLETE)
-            return Ruling(Ending.ORPHAN, self.lacks_work() and not is_revoked and not self._may_have_skipped())
+            is_certain = self.lacks_work() and not is_revoked and not self._may_have_skipped()
+            return Ruling(Ending.ORPHAN, is_certain)
         is_unread = any(Route.of(message) in self._baseline.unread for message in sent)
         if self._run.handler_fails or (is_unread and not is_revoked):
             return Ruling(Ending.ORPHAN, is_certain=False)
@@ -251,7 +260,8 @@ class Aftermath:
         if may_be_stuck or has_other_way or is_telemetry:
             return Ruling(bad_ending, is_certain=False)
         if not is_reported:  # if the data differs at all, a repair job could find it
-            return Ruling(bad_ending, not any(each.is_new_state or remains for each in self._traces))
+            is_findable = any(each.is_new_state or remains for each in self._traces)
+            return Ruling(bad_ending, is_certain=not is_findable)
         return self._after_reported_failure(remains)
 
     def _after_reported_failure(self, remains: Sequence[Difference]) -> Ruling:
@@ -319,7 +329,7 @@ class Aftermath:
             lines = [f"the caller got the usual answer ({answer})"]
         else:
             lines = [f"the caller got a different answer than usual ({answer})"]
-        stored = Counter(map(Route.of, self._run.sent))
+        stored = count_routes(self._run.sent)
         for route, count in baseline.routes.items():
             name = f"{SENDS}{route.topic} {route.tag}".strip()
             lines.append(f"{name}   usually: {plural(count, 'message')}   now: {stored[route] or 'nothing'}")
@@ -362,7 +372,8 @@ def _is_reminder(difference: Difference) -> bool:
     """Return whether a difference says that a message has not been sent yet."""
     if _is_outbox(difference.edit):
         return difference.is_new_state
-    return _is_about_send(difference) or (bool(difference.column) and difference.usual in vocabulary.SENT_FLAG)
+    is_usually_sent = any(value in vocabulary.SENT_FLAG for value in difference.usual_values)
+    return _is_about_send(difference) or (bool(difference.column) and is_usually_sent)
 
 
 def _is_endless_claim(difference: Difference) -> bool:

@@ -92,13 +92,17 @@ class Edit:
             return dotted(self.table, column)
         return dotted(f"{self.table}[{shortened(self.key)}]", column)
 
+    def values(self, column: str) -> tuple[str, ...]:
+        """Return a column's old value, if it had one, and its new one, both shortened. Empty if it is unchanged."""
+        if column not in self.new:
+            return ()
+        if self.action is Action.INSERT:
+            return (shortened(self.new[column]),)
+        return shortened(self.old[column]), shortened(self.new[column])
+
     def shown(self, column: str) -> str:
         """Return what happened to a column, such as ``100 -> 90``."""
-        if column not in self.new:
-            return "unchanged"
-        if self.action is Action.INSERT:
-            return shortened(self.new[column])
-        return f"{shortened(self.old[column])} -> {shortened(self.new[column])}"
+        return " -> ".join(self.values(column)) if column in self.new else "unchanged"
 
     def content(self) -> str:
         """Return the values of a new or deleted row. Times come last, because the end may be cut off."""
@@ -179,7 +183,7 @@ def edits_of(effect: Effect) -> list[Edit]:
 
 
 def _with_keyless_updates(changes: Sequence[Change]) -> Iterator[Change]:
-    """In a table without a primary key, an update looks like a deleted and a new row."""
+    """Yield the changes. In a table without a primary key, join a deleted and a new row into one update."""
     keyless = defaultdict(list)
     for change in changes:
         row = change.after or change.before or {}

@@ -57,7 +57,7 @@ class Scope:
         return any(map(self.watches, edits_of(Effect([whole], 0, 0))))
 
     def watches_column(self, edit: Edit, column: str) -> bool:
-        """A pattern for the whole table does not count, so that its times and versions stay ignored."""
+        """Return whether a pattern names this column. Watching a whole table leaves its times and versions ignored."""
         patterns = [pattern for pattern in self.watch if not _matches([pattern], _names(edit, ""))]
         return _matches(patterns, _names(edit, column))
 
@@ -107,6 +107,8 @@ class Difference:
     place: str
     usual: str
     seen: str
+    usual_values: tuple[str, ...] = ()
+    """The values of the column in an undisturbed run."""
     excuse: Excuse | None = None
     is_new_state: bool = False
     """Whether the run has stored something that no undisturbed run leaves behind."""
@@ -140,7 +142,7 @@ class Comparison:
         return list(filter(_is_suspect, self.excused))
 
     def with_suspects(self) -> Comparison:
-        """Count the suspects as differences, without the claim that they are work."""
+        """Count the suspects as differences for review, not as doubled or missing work."""
         suspects = [replace(each, kind=Kind.OTHER, excuse=None) for each in self.suspects]
         excused = [each for each in self.excused if not _is_suspect(each)]
         return replace(self, differences=[*self.differences, *suspects], excused=excused)
@@ -286,7 +288,7 @@ class Usual:
         if difference.kind is Kind.DOUBLED:
             is_doubtful |= difference.name in self.doubtful or self._may_be_outbox(edit)
         if difference.kind is Kind.MISSING and has_other_work:
-            is_counter = edit.action is Action.UPDATE and has_amount(edit) and edit.name not in vocabulary.CACHE
+            is_counter = moves_amount(edit) and edit.name not in vocabulary.CACHE
             if edit.lifetime_s is not None and not is_counter:
                 return replace(difference, excuse=Excuse.EXPIRING)
             is_doubtful |= self._may_be_cache(edit) or (edit.local_name in vocabulary.LOG and not edit.is_send)
@@ -373,6 +375,7 @@ class Usual:
             place=edit.place(column),
             usual=usual.shown(column),
             seen=both.shown(column),
+            usual_values=usual.values(column),
             excuse=excuse,
         )
 
@@ -396,6 +399,7 @@ class Usual:
                 place=seen.place(column),
                 usual=usual.shown(column),
                 seen=seen.shown(column),
+                usual_values=usual.values(column),
                 excuse=excuse,
                 is_new_state=kind is Kind.OTHER and not excuse,
             )
@@ -476,7 +480,13 @@ def has_amount(edit: Edit) -> bool:
     return any((column or edit.name) in vocabulary.AMOUNT for column in edit.quantities() if "." not in column)
 
 
+def moves_amount(edit: Edit) -> bool:
+    """Return whether an edit raises or lowers an existing amount."""
+    return edit.action is Action.UPDATE and has_amount(edit)
+
+
 def is_valuable(edit: Edit) -> bool:
+    """Return whether an edit has an amount, or a name that suggests money, goods or a notification."""
     return has_amount(edit) or edit.local_name in vocabulary.VALUABLE
 
 
@@ -489,8 +499,7 @@ def _purpose_of_row(edit: Edit) -> Excuse | None:
 
 
 def _purpose_of_key(edit: Edit) -> Excuse | None:
-    is_stock = edit.action is Action.UPDATE and has_amount(edit)
-    if not is_stock and (edit.name in vocabulary.MARK or MESSAGE_ID in edit.name):
+    if not moves_amount(edit) and (edit.name in vocabulary.MARK or MESSAGE_ID in edit.name):
         return Excuse.MARK
     if edit.name in vocabulary.BOOKKEEPING or (edit.name in vocabulary.LOG and not has_amount(edit)):
         return Excuse.LOG
@@ -515,13 +524,12 @@ def _is_suspect(difference: Difference) -> bool:
 def _counts_deliveries(edit: Edit, column: str) -> bool:
     """Return whether a number in a log or mark may be meant to move with each delivery."""
     if edit.is_redis:  # INCR is also a check for duplicates
-        is_stock = edit.action is Action.UPDATE and has_amount(edit)
-        return not is_stock and edit.name not in vocabulary.MAILBOX
+        return not moves_amount(edit) and edit.name not in vocabulary.MAILBOX
     return not is_valuable(edit) and (column in vocabulary.TALLY or column in vocabulary.ARRIVAL)
 
 
 def _may_be_work(edit: Edit) -> bool:
-    """Return whether a row is neither about one delivery nor clearly technical. A second mark has prevented nothing."""
+    """Return whether a row is neither about one delivery nor clearly technical."""
     if edit.lifetime_s is not None or any(MESSAGE_ID in value for value in (edit.key, *edit.new.values())):
         return False
     if is_valuable(edit):

@@ -6,7 +6,7 @@ from enum import Enum, auto
 
 from rmqkit.audit import vocabulary
 from rmqkit.audit.edits import Action, Edit, dotted
-from rmqkit.audit.effects import Comparison, Difference, Excuse, Kind, Usual, has_amount, is_valuable
+from rmqkit.audit.effects import Comparison, Difference, Excuse, Kind, Usual, has_amount, is_valuable, moves_amount
 
 
 class Ending(Enum):
@@ -67,7 +67,7 @@ def _is_record(trace: Difference) -> bool:
     if can_be_resumed(edit) or any(value in vocabulary.UNSETTLED for value in edit.new.values()):
         return True
     if edit.lifetime_s is not None:
-        return edit.name in vocabulary.STATUS or (edit.action is Action.UPDATE and has_amount(edit))
+        return edit.name in vocabulary.STATUS or moves_amount(edit)
     return trace.excuse not in (Excuse.MARK, Excuse.LOG)
 
 
@@ -75,12 +75,8 @@ def _is_half_compensated(comparison: Comparison, records: list[Difference]) -> b
     """Return whether the handler gave one amount back for good, and kept another."""
     if any(each.edit.action is Action.INSERT and not each.edit.is_redis for each in records):
         return False
-    gave_back = any(_moves_amount(each) and not each.column for each in records)
-    return gave_back and any(map(_moves_amount, comparison.done))
-
-
-def _moves_amount(difference: Difference) -> bool:
-    return difference.edit.action is Action.UPDATE and has_amount(difference.edit)
+    gave_back = any(moves_amount(each.edit) and not each.column for each in records)
+    return gave_back and any(moves_amount(each.edit) for each in comparison.done)
 
 
 def counted_per_delivery(usual: Usual, copy: Comparison) -> set[str]:

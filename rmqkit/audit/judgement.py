@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Examination, Mistake, Result
 from rmqkit.checks import Party, VerdictStatus
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
@@ -79,7 +79,7 @@ def _count(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> str:
 
 def _findings(party: Party, results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
     """Yield one finding for each mistake. The first of its worst results describes it."""
-    mistakes: dict[str, list[Result]] = defaultdict(list)
+    mistakes: dict[Mistake | str, list[Result]] = defaultdict(list)
     for result in sorted(results, key=lambda each: each.outcome.rank):
         if result.is_finding:
             mistakes[result.mistake or result.experiment].append(result)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from rmqkit.audit.callers import Callers
-from rmqkit.audit.databases import Databases
+from rmqkit.audit.databases import Block, Databases
 from rmqkit.audit.edits import SENDS, Effect
 from rmqkit.audit.effects import Kind, Scope, Usual
 from rmqkit.audit.plan import AuditPlan
@@ -32,15 +32,23 @@ PATIENCE_S: Final = 1.5
 """The least time that missing work gets to appear."""
 JOB_S: Final = 11.0
 """How long a background job, such as the relay of an outbox, gets to do its work."""
-RETRY_DELAYS_S: Final = (0.0, 0.2, 1.0)
+QUIET_MARGIN: Final = 1.5
+"""If work goes on after a commit or an answer, a run ends after a silence of this multiple of that delay."""
+_RETRY_DELAYS_S: Final = (0.0, 0.2, 1.0)
+"""The pause before each retry of a failed delivery."""
+_STARTED_S: Final = 0.3
+"""The silence that ends the work of a restart."""
 _CHECK_BACK_S: Final = 0.5
+"""The interval between check-backs during a wait for quiet."""
 _RESTLESS_S: Final = 10.0
+"""The extra time after which a wait for quiet gives up on data that keeps changing."""
+_MAX_SNAPSHOT_INTERVAL_S: Final = 0.3
 _POLL_S: Final = 0.01
 _GENERATED: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
 
 
 def place_of(change: Change) -> str:
-    """Return a name that a scheduler's repeated changes share: of a row, a kind of Redis key, or a growing table."""
+    """Return a name that stays the same in each run of a scheduler: a row, a pattern of Redis keys, or a table."""
     row = change.after or change.before
     if isinstance(row, RedisRow):
         return f"{change.table}[{_GENERATED.sub('*', row['key'])}]"
@@ -55,7 +63,10 @@ def _sends(state: State) -> dict[str, dict[Key, Row]]:
 
 @dataclass(kw_only=True)
 class Lab:
-    """Each wait raises ServiceError if a service has exited. ``restore`` starts it again."""
+    """The actions and waits that the recording and the experiments are made of.
+
+    Each wait raises ServiceError if a service has exited. ``restore`` starts it again.
+    """
 
     plan: AuditPlan
     gate: Gate
@@ -83,7 +94,7 @@ class Lab:
         self._answers: list[Future[Answer]] = []
         self._checkpoint = State()
         self._restored = self._checkpoint
-        """What became of the checkpoint: deadlines in Redis move, and the rows of schedulers stay."""
+        """The data after the checkpoint was put back. Deadlines in Redis move, and the rows of schedulers stay."""
         self._first_message = 0
         self._began_at = time.time()
 
@@ -113,6 +124,10 @@ class Lab:
         """Return the messages that were stored since the last ``restore``."""
         return self.gate.messages()[self._first_message :]
 
+    def is_caused(self, message: Message) -> bool:
+        """Return whether the traffic caused a message, as opposed to a job that also sends without traffic."""
+        return SENDS + message.topic not in self.background
+
     def effect(self, before: State, after: State | None = None) -> Effect:
         """Return the changes from ``before`` to ``after``, or until now."""
         if after is None:
@@ -120,11 +135,7 @@ class Lab:
         if before is self._checkpoint:
             before = self._restored
         changes = [change for change in diff(before, after) if place_of(change) not in self.background]
-        return Effect(changes, self._began_at, time.time(), self.message_ids)
-
-    @property
-    def message_ids(self) -> frozenset[str]:
-        return frozenset(self.gate.ids())
+        return Effect(changes, self._began_at, time.time(), self.gate.ids())
 
     def restore(self, checkpoint: State) -> State:
         """Put the rows back, forget later sends, and return the state. No handler or request runs meanwhile."""
@@ -153,7 +164,7 @@ class Lab:
         latest = list(copies)
         for copy in latest:
             self.wait_for_end(copy)
-        for delay_s in RETRY_DELAYS_S:
+        for delay_s in _RETRY_DELAYS_S:
             for index, copy in enumerate(latest):
                 if copy.state is CopyState.RETRY:
                     time.sleep(delay_s)
@@ -189,6 +200,12 @@ class Lab:
             raise ServiceError(f"the request got no answer within {self.limit_s:.0f} s")
         return future.result()
 
+    def fail_writes(self, block: Block, *, until: Callable[[], bool], timeout_s: float) -> None:
+        """Fail each write that reaches a block, until the condition is true or the time is over."""
+        deadline = Deadline.after(timeout_s)
+        while not deadline.passed and not until():
+            self.until(lambda: until() or block.fail(), deadline.left_s)
+
     def kill(self) -> None:
         """End the services without a warning."""
         with signals_deferred():
@@ -205,7 +222,7 @@ class Lab:
             self._put_back(checkpoint)
         self.services.start()
         self.callers.excuse()
-        self.wait_quiet(3 * QUIET_S)
+        self.wait_quiet(_STARTED_S)
 
     def resume_from(self, crashed: State, *, with_restart: bool) -> None:
         """Go on from half-done data, as another instance would, or with a start that may repair it."""
@@ -244,7 +261,7 @@ class Lab:
 
     def settle(self, step: Step, expect: Callable[[State], bool] | None = None) -> State:
         """Wait until the work of a step has ended, and return the state. Wait longer while ``expect`` is false."""
-        quiet_s = QUIET_S + 1.5 * step.late_s
+        quiet_s = QUIET_S + QUIET_MARGIN * step.late_s
         patience_s = PATIENCE_S + min(step.took_s, PATIENCE_S) + 3 * step.late_s
         return self.wait_quiet(quiet_s, expect=expect, patience_s=patience_s)
 
@@ -299,7 +316,7 @@ class Lab:
         deadline = Deadline.after(_RESTLESS_S + max(2 * quiet_s, patience_s))
         check_back = throttled(self._check_back, interval_s=_CHECK_BACK_S)
         while not deadline.passed:
-            time.sleep(min(QUIET_S + (time.monotonic() - since) / 10, 3 * QUIET_S))
+            time.sleep(min(QUIET_S + (time.monotonic() - since) / 10, _MAX_SNAPSHOT_INTERVAL_S))
             self.services.check()
             check_back()
             silent_s = time.monotonic() - since

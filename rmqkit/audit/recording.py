@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from rmqkit.audit.edits import SENDS
-from rmqkit.audit.lab import JOB_S, QUIET_S, Lab, place_of
+from rmqkit.audit.lab import JOB_S, QUIET_MARGIN, QUIET_S, Lab, place_of
 from rmqkit.audit.programs import named_ports
 from rmqkit.audit.requests import Answer, Call, Relay, open_relay
 from rmqkit.audit.state import Change, Key, State, diff
@@ -25,20 +25,28 @@ from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
-FIRST_QUIET_S: Final = 1.1
+_FIRST_QUIET_S: Final = 1.1
 """The silence that ends a new kind of step. Many background jobs run once a second."""
 IDLE_S: Final = JOB_S
-"""How long the idle service is watched. A scheduler that this misses is too slow to write in each wait for a job."""
+"""How long the idle service is watched. A slower scheduler cannot write during every wait for a job."""
 _IDLE_ROUND_S: Final = 2.2
 _STALLED_S: Final = 5.0
-"""A request or command that still runs this long after its last change may be waiting for a handler."""
-_MAX_ROUNDS: Final = 3
+"""A request or command that still runs this long after its last send may be waiting for a handler."""
+_MAX_STALLED_WAITS: Final = 5
+_READ_ANSWER_S: Final = 0.3
+"""The time that the command gets to read an answer before it is suspended."""
+_MEASURED_STEPS: Final = 2
+"""The first steps of each kind get a long wait, which shows how long the later ones need."""
+_MAX_LATE_SENDS: Final = 3
+_MAX_CYCLES: Final = 3
+"""How often one kind of delivery may occur in a chain of handlers."""
 _MAX_CHAIN: Final = 30
 _MAX_DELIVERIES: Final = 100
+"""The most deliveries of one kind."""
 
 
 def _after_job(state: State, job: Sequence[Change]) -> State:
-    """Return a checkpoint in which a job has done the rows that were waiting for it."""
+    """Return a checkpoint in which a job has processed the rows that were waiting for it."""
     for change in job:
         rows = dict(state.tables.get(change.table, {}))
         if change.before is not None and rows.get(change.key) == change.before:
@@ -84,8 +92,12 @@ class Recorder:
         self._held: deque[_Held] = deque()
         self._delayed: deque[_Held] = deque()
         self._collected = 0
+        """How many of the gate's messages have been queued or skipped."""
         self._has_remote_request = False
         self._counts: Counter[Hashable] = Counter()
+        """The number of steps of each kind."""
+        self._periodic: set[tuple[str, str]] = set()
+        """The topics and tags that are sent without traffic. Only the first message of each is delivered."""
         self._late_s: dict[Hashable, float] = {}
         self._plain_tables: set[str] = set()
         """Tables that look like queues, but that no job has worked on."""
@@ -114,7 +126,8 @@ class Recorder:
                     inserted.add((change.table, change.key))
                 elif (change.table, change.key) in inserted:  # an upsert, whose first run made the row
                     changed[place_of(change)] += 1
-            if first_watch.passed and 1 not in changed.values():
+            awaits_repetition = 1 in changed.values()
+            if first_watch.passed and not awaits_repetition:
                 break
         places = {place for place, count in changed.items() if count > 1}
         watched = {place_of(change) for change in self.idle_changes if lab.scope.watches_row(change)}
@@ -122,7 +135,7 @@ class Recorder:
         return places - watched
 
     def record(self, messages: Sequence[Message]) -> None:
-        """Run the command, and then deliver ``messages``, and at last the delayed messages."""
+        """Run the command, then deliver ``messages``, and finally the delayed messages."""
         lab = self._lab
         self._collect(lab.state())
         self._deliver_held()
@@ -159,7 +172,7 @@ class Recorder:
                 break
             left_s -= time.monotonic() - round_began
             if self._held:
-                lab.until(lambda: ended.done() or not relay.calls.empty(), 0.3)  # it needs time to read its answer
+                lab.until(lambda: ended.done() or not relay.calls.empty(), _READ_ANSWER_S)
                 with lab.traffic.suspended():
                     self._deliver_held()
         self.failure = lab.traffic.failure()
@@ -207,7 +220,7 @@ class Recorder:
         lab = self._lab
         if not lab.until(lambda: answer.done() or self._has_new_sends(), lab.limit_s):
             raise ServiceError(f"a request got no answer within {lab.limit_s:.0f} s", hint="see --time-limit")
-        for _ in range(5):
+        for _ in range(_MAX_STALLED_WAITS):
             count = len(lab.gate.messages())
             if lab.until(answer.done, _STALLED_S) or count == len(lab.gate.messages()):
                 break
@@ -220,7 +233,7 @@ class Recorder:
     # ---- deliveries --------------------------------------------------------------------------------------------------
 
     def _deliver_held(self) -> None:
-        """A handler may fail because it needs the work of another, so it gets a second chance after all others."""
+        """Deliver the queued messages. A handler that fails may need another's work, so it is retried at the end."""
         failed: deque[tuple[DeliveryStep, _Held]] = deque()
         while self._held or failed:
             if not self._held:
@@ -267,7 +280,10 @@ class Recorder:
         return self.steps[first:]
 
     def record_early_timeouts(self) -> None:
-        """A timeout does nothing to an order that was paid. Put the rows back, and deliver it right after its send."""
+        """Deliver each delayed message that had no effect again, with the data as it was right after its send.
+
+        For example, "cancel after 30 minutes" does nothing once the traffic has paid the order.
+        """
         for handler, held in self._without_effect.values():
             self._lab.restore(held.sent_in)
             self._record_delivery(handler, held)
@@ -278,7 +294,7 @@ class Recorder:
         kind = (handler, held.message.tag)
         if handler in self._stuck:
             return None
-        is_endless = held.chain.count(kind) >= _MAX_ROUNDS or len(held.chain) >= _MAX_CHAIN
+        is_endless = held.chain.count(kind) >= _MAX_CYCLES or len(held.chain) >= _MAX_CHAIN
         if is_endless or self._counts[kind] >= _MAX_DELIVERIES:
             self.cut_short.add(party_of(handler))
             return None
@@ -297,23 +313,23 @@ class Recorder:
             return None
         self._wait_for_work(step, began, kind=kind)
         if not step.effect.changes and self._counts[kind] == 1:
-            self._wait_for_change(step, 2 * FIRST_QUIET_S)
+            self._wait_for_change(step, 2 * _FIRST_QUIET_S)
         self._add(step, (*held.chain, kind))
         return step
 
     # ---- the end of a step -------------------------------------------------------------------------------------------
 
     def _wait_for_work(self, step: Step, began: float, *, kind: Hashable) -> None:
-        """Wait for what follows the answer or the commit. Later steps of a kind wait only as long as the first need."""
+        """Wait for the work that follows the answer or the commit."""
         self._ended_at[step] = time.monotonic()
         step.took_s = self._ended_at[step] - began
         self._counts[kind] += 1
-        quiet_s = FIRST_QUIET_S if self._counts[kind] <= 2 else QUIET_S
-        self._extend(step, quiet_s=max(quiet_s, 1.5 * self._late_s.get(kind, 0.0)))
-        if self._counts[kind] <= 2:
+        quiet_s = _FIRST_QUIET_S if self._counts[kind] <= _MEASURED_STEPS else QUIET_S
+        self._extend(step, quiet_s=max(quiet_s, QUIET_MARGIN * self._late_s.get(kind, 0.0)))
+        if self._counts[kind] <= _MEASURED_STEPS:
             self._late_s[kind] = max(step.late_s, self._late_s.get(kind, 0.0))
 
-    def _extend(self, step: Step, *, quiet_s: float = FIRST_QUIET_S, last_seen: State | None = None) -> None:
+    def _extend(self, step: Step, *, quiet_s: float = _FIRST_QUIET_S, last_seen: State | None = None) -> None:
         self._lab.wait_quiet(quiet_s, last_seen=last_seen)
         step.after = self._lab.state(thorough=True)
         self._lab.databases.expect(step.before, step.after)
@@ -348,9 +364,9 @@ class Recorder:
         return True
 
     def _wait_for_stragglers(self) -> None:
-        """While a handler has got nothing, a slow job may still send its message."""
+        """If a handler has received nothing yet, wait for a slow job that may still send to it."""
         gate = self._lab.gate
-        for _ in range(_MAX_ROUNDS):
+        for _ in range(_MAX_LATE_SENDS):
             reached = {step.handler for step in self.steps if isinstance(step, DeliveryStep)}
             reached.update(handler for message in gate.messages() for handler in gate.handlers_of(message))
             timeout_s = 0.0
@@ -364,7 +380,7 @@ class Recorder:
             self._deliver_held()
 
     def _add_late_work(self) -> None:
-        """A send between two steps belongs to the last one, if the command's requests can be seen."""
+        """Add the sends between two steps to the earlier step. If no request was recorded, only queue them."""
         lab = self._lab
         with lab.traffic.suspended():
             if any(isinstance(step, RequestStep) for step in self.steps):
@@ -372,7 +388,7 @@ class Recorder:
                 self._extend(step, last_seen=step.after)
                 step.sent = (*step.sent, *self._collect(step.after))
             else:
-                self._collect(lab.wait_quiet(FIRST_QUIET_S))
+                self._collect(lab.wait_quiet(_FIRST_QUIET_S))
 
     def reassign_late_sends(self) -> None:
         """Find the sends that a job made during one step for the row of an earlier one, by putting that row back."""
@@ -391,7 +407,7 @@ class Recorder:
                     self._plain_tables.add(change.table)
                     continue
                 self._extend(origin, last_seen=start)
-                origin.sent = list(filter(self._is_caused, lab.sent()))
+                origin.sent = list(filter(lab.is_caused, lab.sent()))
                 job = lab.effect(start, origin.after).changes
                 for later in self.steps[first + 1 : index + 1]:
                     later.before = _after_job(later.before, job)
@@ -403,20 +419,17 @@ class Recorder:
         return any((each.table, each.key) == (row.table, row.key) for each in self._lab.effect(since).changes)
 
     def _has_new_sends(self) -> bool:
-        return any(map(self._is_caused, self._lab.gate.messages()[self._collected :]))
-
-    def _is_caused(self, message: Message) -> bool:
-        return SENDS + message.topic not in self._lab.background
+        return any(map(self._lab.is_caused, self._lab.gate.messages()[self._collected :]))
 
     def _collect(self, state: State, chain: tuple[Hashable, ...] = ()) -> list[Message]:
         """Queue the new messages for delivery, and return them, except those of a periodic sender."""
         messages = self._lab.gate.messages()[self._collected :]
         self._collected += len(messages)
         for message in messages:
-            if not self._is_caused(message):
-                self._counts[message.topic, message.tag] += 1
-                if self._counts[message.topic, message.tag] > 1:
+            if not self._lab.is_caused(message):
+                if (message.topic, message.tag) in self._periodic:
                     continue
+                self._periodic.add((message.topic, message.tag))
             queue = self._delayed if message.is_delayed else self._held
             queue.append(_Held(message, state, chain))
-        return list(filter(self._is_caused, messages))
+        return list(filter(self._lab.is_caused, messages))

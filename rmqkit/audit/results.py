@@ -4,21 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from rmqkit.checks import Party
 from rmqkit.services.assessment import Outcome
 
 
+class Mistake(Enum):
+    """What a service does wrong. Several experiments can show the same mistake."""
+
+    DOUBLED = auto()
+    LOST = auto()
+    DIFFERENT = auto()
+    UNSENT = auto()
+    ORPHAN = auto()
+    """A message goes out without its data."""
+    CHECK_BACK = auto()
+    """A check-back gets a wrong answer or none."""
+    OPEN_TRANSACTION = auto()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """The judgement of one experiment: FAILED, REVIEW, SURVIVED or NOT_TESTED."""
+    """The judgement of one experiment: FAILED, REVIEW, SURVIVED or NOT_TESTED. ``assess`` may make it ACCEPTED."""
 
     experiment: str
     column: str
     outcome: Outcome
     text: str = ""
     """The title of a finding without the group, as in "does its work twice if …", or why nothing was tested."""
-    mistake: str = ""
+    mistake: Mistake | None = None
     """The results of one party with the same mistake become one finding."""
     evidence: Sequence[str] = ()
     advice: str = ""

@@ -35,6 +35,9 @@ logger = logging.getLogger(__name__)
 
 _MAX_KINDS: Final = 12
 """The most steps to examine for one party. A tag that holds an id would make each step a new kind."""
+_LEAST_LIMIT_S: Final = 30
+_SLOWDOWN: Final = 5
+"""In experiments, a handler or request gets ``_LEAST_LIMIT_S`` plus this multiple of the slowest recorded step."""
 
 
 @dataclass(kw_only=True)
@@ -108,7 +111,7 @@ class Auditor:
             services.start()
             recorder = self._record(lab)
             if lab.may_write and recorder.steps:
-                if len(plan.service) > 1 or lab.callers.have_come():  # calls from elsewhere are then usual
+                if len(plan.service) > 1 or lab.callers.have_come():  # then other callers are no warning sign
                     lab.callers.is_enabled = False
                 writing = self._databases.writing(
                     steps=[(step.before, step.after) for step in recorder.steps],
@@ -154,7 +157,7 @@ class Auditor:
             if isinstance(step, DeliveryStep):
                 lab.slowest_deliveries[step.handler] = step
         slowest_s = max((step.took_s for step in recorder.steps), default=0.0)
-        lab.limit_s = min(lab.limit_s, 30 + 5 * slowest_s)
+        lab.limit_s = min(lab.limit_s, _LEAST_LIMIT_S + _SLOWDOWN * slowest_s)
         if lab.may_write:
             obstacle = self._databases.obstacle([change for step in recorder.steps for change in step.effect.changes])
             if obstacle:
@@ -163,7 +166,7 @@ class Auditor:
         return recorder
 
     def _check_changes(self, recorder: Recorder) -> None:
-        """With a wrong database or old data, only messages are compared, so a faulty service would pass."""
+        """Check that the traffic changed data. With a wrong database or old data, a faulty service would pass."""
         if not self.plan.db or not recorder.steps:
             return
         writing = [step for step in recorder.steps if _changes_data(step)]

@@ -29,7 +29,7 @@ class RedisRow(dict[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """All tables by name. States share the tables that did not change; to read a large one is slow, so use ``diff``."""
+    """All tables by name. States share the tables that did not change; reading a large one is slow, so use ``diff``."""
 
     tables: Mapping[str, Table] = field(default_factory=dict)
     taken_at: float = 0.0

@@ -48,7 +48,7 @@ class Step:
     took_s: float = 0.0
     """The time until the answer or the commit."""
     delays_s: dict[str, float] = field(default_factory=dict)
-    """For each table that every undisturbed run has changed, the longest time from then until its last change."""
+    """For each table that all undisturbed runs change, the longest time from the answer or commit to a change."""
 
     @property
     def late_s(self) -> float:

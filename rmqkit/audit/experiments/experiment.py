@@ -5,12 +5,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, Self, TypeVar
 
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import Usual
 from rmqkit.audit.lab import Lab, place_of
-from rmqkit.audit.results import Result
+from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.steps import Step
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
@@ -23,6 +23,8 @@ SEND_HOLD_S: Final = 1.5
 """How long a send may be held. Clients give up after 3 s."""
 SQLITE_BUSY_S: Final = 6.0
 """How long SQLite stays locked to fail a write. Most drivers wait for 5 s."""
+MARGIN: Final = 2
+"""A wait allows for this multiple of the time that an undisturbed run needed."""
 _MAX_RUNS: Final = 3
 
 T = TypeVar("T")
@@ -62,18 +64,35 @@ class Experiment(ABC):
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
 
+    def fits(self) -> bool:
+        """Return whether this experiment applies to the step."""
+        return True
+
+    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
+        """Return the experiments to conduct: none, this one, or one for each write that it can disturb."""
+        return [self] if self.fits() else []
+
+    def needs_restart(self) -> bool:
+        """Return whether the services must be killed and started again before the next run."""
+        return False
+
+    @abstractmethod
+    def reset(self, lab: Lab) -> None:
+        """Put the data back to where each run begins."""
+
     @abstractmethod
     def run(self, lab: Lab) -> Observation:
-        """Disturb the step, and wait until the service is quiet. ``prepare`` has put the data back."""
+        """Disturb the step, and wait until the service is quiet."""
 
     @abstractmethod
     def judge(self, observations: Sequence[Observation]) -> Result:
-        """Judge one run or two, without I/O. Only what all of them show counts. None of them has missed."""
+        """Judge one or two runs whose disturbance reached the service. Only what all of them show counts. No I/O."""
 
     def prepare(self, lab: Lab) -> Restarting[None]:
-        """Bring the service and its data to where each run begins."""
-        yield from ()
-        lab.restore(self.step.before)
+        """Get the services and their data ready for the next run."""
+        if self.needs_restart():
+            yield
+        self.reset(lab)
 
     def conduct(self, lab: Lab) -> Restarting[Result]:
         """Run and judge the experiment. A failure needs a second run that shows the same."""
@@ -107,7 +126,7 @@ class Experiment(ABC):
         return self._give_up(RUNS_DISAGREE, observations)
 
     def _allow_for_jobs(self, lab: Lab, finding: Result, observation: Observation) -> Result:
-        """A finding is not certain if a job may have written some of its rows."""
+        """Downgrade a finding to a review if a job may have written some of its rows."""
         changes = [*self.step.effect.changes, *observation.effect.changes]
         places = sorted({place for place in map(place_of, changes) if place in lab.watched_background})
         if not places:
@@ -116,10 +135,13 @@ class Experiment(ABC):
         return replace(finding, outcome=Outcome.REVIEW, evidence=[*finding.evidence, remark])
 
     def _give_up(self, reason: str, unconfirmed: Sequence[Observation]) -> Result:
-        """Doubled or missing work may be a rare race. Any other single difference is probably a scheduler's."""
+        """Return the result of an experiment that could not be completed or confirmed.
+
+        Work that was doubled or missing in one run may be a rare race. Other differences probably come from a job.
+        """
         for observation in unconfirmed:
             result = self.judge([observation])
-            if result.outcome is Outcome.FAILED or result.mistake == "doubled":
+            if result.outcome is Outcome.FAILED or result.mistake is Mistake.DOUBLED:
                 text = f"{result.text} (seen in only one run)"
                 evidence = [*result.evidence, f"no second run confirmed this: {reason}"]
                 return replace(result, outcome=Outcome.REVIEW, text=text, evidence=evidence)

@@ -18,6 +18,7 @@ from rmqkit.audit.exactly_once import Ending, can_be_resumed, counted_per_delive
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
+    MARGIN,
     NO_SEND,
     RUNS_DISAGREE,
     SEND_HOLD_S,
@@ -27,28 +28,33 @@ from rmqkit.audit.experiments.experiment import (
     Restarting,
 )
 from rmqkit.audit.lab import JOB_S, QUIET_S, Lab
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Examination, Mistake, Result
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
-from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
 _MAX_WRITES: Final = 4
 """How many writes to one table are disturbed."""
+_MAX_LINES: Final = 3
 _SHORT_MARK_S: Final = 3500
 """A duplicate mark that expires sooner may be gone when a copy comes. One that is set for an hour passes."""
 _REACTION_S: Final = 0.25
 """The time that a client gets to act on an answer."""
 _ARRIVAL_S: Final = 3.0
 """The least time that a handler gets to reach a write or a send."""
+_SECOND_COPY_S: Final = 1.5
+"""The longest wait for a client to fetch a copy while a table is blocked, and again for that copy's checks."""
+_REDIS_OUTAGE_S: Final = 1.5
+"""How long a Redis command fails if its client keeps repeating it."""
+_REFUSAL_S: Final = 3.0
+"""How long sends are refused if the handler keeps trying."""
 _CONFIRMING_S: Final = 4.0
 """The extra time that missing work gets in the run that confirms a finding."""
 
-_OPEN_TRANSACTION: Final = "open-transaction"
 _ATOMIC: Final = "Check for a duplicate and do the work in one atomic step."
 _ONE_TRANSACTION: Final = "Store the work and its duplicate mark in one transaction, or make each write idempotent."
 _FINISH: Final = "Make all writes in one transaction, or let the next delivery finish what the first one began."
@@ -88,11 +94,9 @@ class HandlerExperiment(Experiment):
 
     step: DeliveryStep
     write: Write = Write("")
-
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:  # noqa: ARG003
-        """Return the experiments of this class that fit a step."""
-        return [cls(step, usual)]
+    """The write that is disturbed, if any."""
+    writes: Sequence[Write] = ()
+    """All writes of the handler that can be disturbed."""
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         return self.usual.compare(*effects)
@@ -119,7 +123,7 @@ class HandlerExperiment(Experiment):
         return self.result(
             Outcome.REVIEW,
             f"leaves a transaction open if {self.condition.format(write=self.write)}",
-            mistake=_OPEN_TRANSACTION,
+            mistake=Mistake.OPEN_TRANSACTION,
             evidence=[f"{observations[0].locked_table} was still locked {LOCK_TIMEOUT_S} s after the handler returned"],
             advice="Roll back on every path that does not commit. Until then, other messages wait for the locked rows.",
         )
@@ -152,42 +156,46 @@ class HandlerExperiment(Experiment):
         evidence = comparison.lines(self.label)
         if comparison.of(Kind.MISSING):
             left = [*comparison.marks, *(each for each in traces_in(comparison) if each.excuse)]
-            evidence += [f"done: {each.place}   {each.seen}" for each in comparison.done[:3]]
-            evidence += [f"left behind: {each.place}   {each.seen}" for each in left[:3]]
+            evidence += [f"done: {each.place}   {each.seen}" for each in comparison.done[:_MAX_LINES]]
+            evidence += [f"left behind: {each.place}   {each.seen}" for each in left[:_MAX_LINES]]
         text = f"{text} if {condition}"
         return replace(result, outcome=outcome, mistake=mistake, text=text, evidence=evidence, advice=advice)
 
-    def _describe(self, ending: Ending, comparison: Comparison) -> tuple[str, str, str]:
+    def _describe(self, ending: Ending, comparison: Comparison) -> tuple[Mistake, str, str]:
         """Return the mistake, the start of the title, and the advice."""
         if ending is Ending.DOUBLED:
             first = comparison.of(Kind.DOUBLED)[0]
             if first.edit.is_send:
-                return "doubled", "sends a second message with a new id", "Derive the id from the incoming message."
+                return (
+                    Mistake.DOUBLED,
+                    "sends a second message with a new id",
+                    "Derive the id from the incoming message.",
+                )
             if first.edit.action is Action.INSERT and not first.column:
-                return "doubled", f"adds to {first.name} twice", self.if_doubled
-            return "doubled", f"changes {first.name} twice", self.if_doubled
+                return Mistake.DOUBLED, f"adds to {first.name} twice", self.if_doubled
+            return Mistake.DOUBLED, f"changes {first.name} twice", self.if_doubled
         if ending is not Ending.DIFFERENT:
             return self._describe_missing(ending, comparison)
         name = comparison.differences[0].name
         advice = f"If this is intended, accept this finding, or add --ignore '{name}'. Otherwise: {self.if_different}"
-        return "different", f"leaves a different result in {name}", advice
+        return Mistake.DIFFERENT, f"leaves a different result in {name}", advice
 
-    def _describe_missing(self, ending: Ending, comparison: Comparison) -> tuple[str, str, str]:
+    def _describe_missing(self, ending: Ending, comparison: Comparison) -> tuple[Mistake, str, str]:
         lacks_only_sends = all(each.edit.is_send for each in comparison.of(Kind.MISSING))
         if ending is Ending.LOST and lacks_only_sends:
-            return "unsent", "never sends its message", RefusedSend.if_lost
+            return Mistake.UNSENT, "never sends its message", RefusedSend.if_lost
         if ending is Ending.RECORDED and lacks_only_sends:
             advice = f"If a job sends it later, accept this finding. Otherwise: {RefusedSend.if_lost}"
-            return "unsent", "does not send its message", advice
+            return Mistake.UNSENT, "does not send its message", advice
         if ending is Ending.LOST:
             text = "loses part of its work" if comparison.done else "loses its work"
             advice = _TWO_STORES if _is_done_only_in_sql(comparison) else self.if_lost
-            return "lost", text, f"{advice} {IF_REPAIRED}"
+            return Mistake.LOST, text, f"{advice} {IF_REPAIRED}"
         if ending is Ending.STUCK:
             advice = "Check that a later retry can finish the work; otherwise the message becomes a dead letter."
-            return "lost", "fails on each retry", advice
+            return Mistake.LOST, "fails on each retry", advice
         advice = "If this is a compensation, or a job finishes the work later, accept this finding."
-        return "lost", "stores something else instead of its work", advice
+        return Mistake.LOST, "stores something else instead of its work", advice
 
 
 def _is_done_only_in_sql(comparison: Comparison) -> bool:
@@ -212,8 +220,7 @@ class SameId(HandlerExperiment):
     condition = "a message is delivered again"
     keeps_id: ClassVar[bool] = True
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        yield from ()
+    def reset(self, lab: Lab) -> None:
         if lab.may_write:
             lab.restore(self.checkpoint())
         else:
@@ -232,6 +239,7 @@ class SameId(HandlerExperiment):
         return Observation(effect=_effect(lab, start, lab.settle(self.step)), is_unfinished=not is_acked)
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
+        """Compare the copies, and note for later experiments what the handler counts for each delivery."""
         self.usual.doubtful |= counted_per_delivery(self.usual, self.usual.compare_copy(*effects))
         return self.usual.compare_copy(*effects)
 
@@ -266,9 +274,8 @@ class LateCopy(SameId):
     needs_writes = True
     condition = "a copy arrives after its duplicate mark has expired"
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:  # noqa: ARG003
-        return [cls(step, usual)] if _short_marks(step.effect) else []
+    def fits(self) -> bool:
+        return bool(_short_marks(self.step.effect))
 
     def checkpoint(self) -> State:
         return _without(self.step.after, _short_marks(self.step.effect))
@@ -287,12 +294,12 @@ class AfterRestart(SameId):
     condition = "a message is delivered again after a restart"
     if_doubled = "Remember handled messages in the database, not in memory."
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        yield
-        yield from super().prepare(lab)
+    def needs_restart(self) -> bool:
+        return True
 
 
 def _short_marks(effect: Effect) -> list[Change]:
+    """Return the new Redis keys that expire in less than an hour."""
     later = effect.began_at + _SHORT_MARK_S
     return [change for change in effect.changes if change.before is None and has_expired(change.after, later)]
 
@@ -317,10 +324,11 @@ class Disturbance(HandlerExperiment):
 
     start: State = field(default_factory=State)
     has_missed_work: bool = False
+    """Whether work was missing in an earlier run."""
     has_ended_lease: bool = False
+    """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        yield from ()
+    def reset(self, lab: Lab) -> None:
         self.start = lab.restore(self.step.before)
 
     def observe(self, lab: Lab, *copies: Copy, missed: str = "") -> Observation:
@@ -337,22 +345,25 @@ class Disturbance(HandlerExperiment):
 
         effect = _effect(lab, self.start, lab.settle(self.step, is_complete))
         comparison = self.usual.compare(effect)
-        if is_acked and not missed and comparison.of(Kind.MISSING):
-            has_backlog = any(can_be_resumed(trace.edit) for trace in traces_in(comparison))
-            if has_backlog or self.has_missed_work:
-                lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=JOB_S if has_backlog else _CONFIRMING_S)
-                effect = _effect(lab, self.start, lab.state(thorough=True))
-            if self.suspicion and lab.plan.repair_time_s:
-                end = lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=lab.plan.repair_time_s)
-                if is_complete(end):
-                    return Observation(effect=_effect(lab, self.start, end), had_last_chance=True)
-            if self.has_missed_work and not self._still_works(lab, copies[0].id):
-                missed = _NOT_REPEATABLE
-            self.has_missed_work = True
-        return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
+        if not is_acked or missed or not comparison.of(Kind.MISSING):
+            return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
+
+        # The message is acknowledged, but work is missing. A thread or a job may still do it.
+        has_backlog = any(can_be_resumed(trace.edit) for trace in traces_in(comparison))
+        if has_backlog or self.has_missed_work:
+            lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=JOB_S if has_backlog else _CONFIRMING_S)
+            effect = _effect(lab, self.start, lab.state(thorough=True))
+        if self.suspicion and lab.plan.repair_time_s:
+            end = lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=lab.plan.repair_time_s)
+            if is_complete(end):
+                return Observation(effect=_effect(lab, self.start, end), had_last_chance=True)
+        if self.has_missed_work and not self._still_works(lab, copies[0].id):
+            return Observation(effect=effect, missed=_NOT_REPEATABLE)
+        self.has_missed_work = True
+        return Observation(effect=effect)
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
-        """While the work is not done yet, a job of the sender may send the message again."""
+        """Ignore resends of the incoming message, which a job of the sender may make until the work is done."""
         comparison = super().compare(effects)
         incoming = SENDS + self.step.message.topic
         if incoming in self.usual.tables or comparison.of(Kind.MISSING):
@@ -360,7 +371,7 @@ class Disturbance(HandlerExperiment):
         return replace(comparison, differences=[each for each in comparison.differences if each.table != incoming])
 
     def _retry_without_lease(self, lab: Lab, message_id: str) -> bool:
-        """A broker retries for hours, so an abandoned lease in Redis would expire. Return whether that helps."""
+        """Return whether a retry succeeds once abandoned Redis leases are gone. A broker retries for hours."""
         state = lab.settle(self.step)
         effect = _effect(lab, self.start, state)
         leases = _short_marks(effect)
@@ -377,12 +388,24 @@ class Disturbance(HandlerExperiment):
         return result
 
     def _still_works(self, lab: Lab, message_id: str) -> bool:
-        """The handler may skip the work for another reason: it remembers the message, or finds it too old by now."""
+        """Return whether an undisturbed delivery still does the work. The message may be known or too old by now."""
         effect = _undisturbed(lab, self.step, message_id)
         return not self.usual.compare(effect).of(Kind.MISSING)
 
+    def is_own(self, send: Send) -> bool:
+        """Return whether a send goes to one of the handler's usual topics. A scheduler may send at any time."""
+        return SENDS + send.message.topic in self.usual.tables
+
+
+class WriteDisturbance(Disturbance):
+    """A disturbance that holds the handler at one of its writes."""
+
+    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
+        candidates = [replace(self, write=write) for write in self.writes]
+        return [each for each in candidates if each.fits()]
+
     def reach_write(self, lab: Lab, block: Block, copy: Copy) -> bool:
-        """Return whether the handler has come to wait at ``self.write``."""
+        """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
             return lab.until(lambda: copy.was_fetched, _arrival_s(self.step)) and self.let_run(lab, copy)
         for _ in range(self.write.number):
@@ -396,35 +419,31 @@ class Disturbance(HandlerExperiment):
 
         It need not reach the block, because it may wait for a lock that rmqkit cannot see.
         """
-        if not lab.until(lambda: copy.was_fetched, SEND_HOLD_S):
+        if not lab.until(lambda: copy.was_fetched, _SECOND_COPY_S):
             return False
-        time_s = min(_REACTION_S + 2 * self.step.took_s, SEND_HOLD_S)
+        time_s = min(_REACTION_S + MARGIN * self.step.took_s, _SECOND_COPY_S)
         lab.until(lambda: copy.has_ended or (block is not None and block.waiters() > 1), time_s)
         return True
 
-    def is_own(self, send: Send) -> bool:
-        """Return whether a send goes to one of the handler's usual topics. A scheduler may send at any time."""
-        return SENDS + send.message.topic in self.usual.tables
-
 
 def _arrival_s(step: DeliveryStep) -> float:
-    return _ARRIVAL_S + 2 * (step.took_s + step.late_s)
+    """Return how long the handler gets to reach a write or a send."""
+    return _ARRIVAL_S + MARGIN * (step.took_s + step.late_s)
 
 
-def _sends(usual: Usual) -> bool:
+def _has_sends(usual: Usual) -> bool:
     return any(edit.is_send for edit in usual.edits)
 
 
-class Race(Disturbance):
+class Race(WriteDisturbance):
     """Hold one copy at a write until a second copy has made the same checks."""
 
     name = "race"
     column = "race"
     condition = "two copies of a message arrive at the same time"
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:
-        return [cls(step, usual, write) for write in writes if write.number == 0 and step.handler.can_race]
+    def fits(self) -> bool:
+        return self.write.number == 0 and self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -438,16 +457,15 @@ class Race(Disturbance):
         return self.observe(lab, first, second, missed=missed)
 
 
-class Batch(Disturbance):
+class Batch(WriteDisturbance):
     """Deliver two copies in one pull. A handler with one thread may still check all its messages before it works."""
 
     name = "batch"
     column = "race"
     condition = "two copies of a message arrive in one batch"
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:
-        return [cls(step, usual, write) for write in writes[:1] if not step.handler.can_race]
+    def fits(self) -> bool:
+        return self.write == self.writes[0] and not self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
@@ -464,9 +482,8 @@ class Overtake(Disturbance):
     column = "race"
     condition = "a copy arrives while the first delivery waits for its send"
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:  # noqa: ARG003
-        return [cls(step, usual)] if _sends(usual) and step.handler.can_race else []
+    def fits(self) -> bool:
+        return _has_sends(self.usual) and self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
         fates = iter([Fate.HOLD])
@@ -479,7 +496,7 @@ class Overtake(Disturbance):
         return self.observe(lab, first, second, missed=missed if is_held else NO_SEND)
 
 
-class FailedWrite(Disturbance):
+class FailedWrite(WriteDisturbance):
     """Fail one write, and deliver the message again if the handler asks for that."""
 
     name = "failed-write"
@@ -490,10 +507,6 @@ class FailedWrite(Disturbance):
     if_doubled = _ONE_TRANSACTION
     if_lost = f"Return the error to the client, so that the message comes again. {_ONE_TRANSACTION}"
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:
-        return [cls(step, usual, write) for write in writes]
-
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
@@ -503,19 +516,17 @@ class FailedWrite(Disturbance):
                 missed = "" if copy.has_ended else "SQLite cannot fail a write that keeps waiting for its lock"
             elif self.reach_write(lab, block, copy) and block.fail():
                 missed = ""
-                self._fail_resends(lab, block, copy)
+                self._let_fail(lab, block, copy)
             else:
                 missed = _NO_WRITE
         return self.observe(lab, copy, missed=missed)
 
-    def _fail_resends(self, lab: Lab, block: Block, copy: Copy) -> None:
-        """Redis clients repeat a command by themselves, so the handler would not see the first error."""
-        if not any(edit.is_redis and edit.table == self.write.table for edit in self.usual.edits):
+    def _let_fail(self, lab: Lab, block: Block, copy: Copy) -> None:
+        """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
+        if any(edit.is_redis and edit.table == self.write.table for edit in self.usual.edits):
+            lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=_REDIS_OUTAGE_S)
+        else:
             lab.until(lambda: not block.waiters(), _REACTION_S)
-            return
-        deadline = Deadline.after(SEND_HOLD_S)
-        while not deadline.passed and not copy.has_ended:
-            lab.until(lambda: copy.has_ended or block.fail(), deadline.left_s)
 
 
 class RefusedSend(Disturbance):
@@ -529,21 +540,20 @@ class RefusedSend(Disturbance):
     if_doubled = _ONE_TRANSACTION
     if_lost = "Store the message in an outbox with the work. Or return the error, and send again on a duplicate."
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:  # noqa: ARG003
-        return [cls(step, usual)] if _sends(usual) else []
+    def fits(self) -> bool:
+        return _has_sends(self.usual)
 
     def run(self, lab: Lab) -> Observation:
         with lab.gate.deciding(lambda _: Fate.REFUSE) as sends:
             copy = lab.deliver(self.step)
             is_refused = lab.until(lambda: any(map(self.is_own, sends)), _arrival_s(self.step))
-            lab.until(lambda: copy.has_ended, _ARRIVAL_S)
+            lab.until(lambda: copy.has_ended, _REFUSAL_S)
             if copy.is_acked:
                 time.sleep(_REACTION_S)  # the client may still repeat an asynchronous send
         return self.observe(lab, copy, missed="" if is_refused else NO_SEND)
 
 
-class Crash(Disturbance):
+class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
     This finds a commit before the work, a duplicate mark before the work, and a copy that is dropped for a held lock.
@@ -561,14 +571,8 @@ class Crash(Disturbance):
         "and ask for a retry (RECONSUME_LATER) if a lock is taken."
     )
 
-    @classmethod
-    def variants(cls, step: DeliveryStep, usual: Usual, writes: Sequence[Write]) -> list[Self]:
-        return [cls(step, usual, write) for write in writes]
-
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        if self.suspicion is Outcome.FAILED:
-            yield  # the shared restart shows whether a start resets the data
-        yield from super().prepare(lab)
+    def needs_restart(self) -> bool:
+        return self.suspicion is Outcome.FAILED  # the shared restart shows whether a start resets the data
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -585,7 +589,7 @@ class Crash(Disturbance):
         if observation.missed or observation.locked_table or not (was_acked or stored.changes):
             return observation
 
-        with_restart = self.suspicion is Outcome.FAILED
+        with_restart = self.needs_restart()
         lab.resume_from(crashed, with_restart=with_restart)
         if was_acked:
             observation = replace(self.observe(lab, copy), stored_at_ack=stored)
@@ -630,15 +634,15 @@ def examine_handler(lab: Lab, step: DeliveryStep) -> Restarting[list[Examination
     if lab.may_write:
         usual, obstacle = _repeated(lab, step, usual)
     tables = [table for table in usual.tables if not table.startswith(SENDS)]
-    writes = list(map(Write, tables)) if obstacle else _writes_of(lab, step, usual, tables)
+    writes = [Write(table) for table in tables] if obstacle else _writes_of(lab, step, usual, tables)
 
     results: list[Result] = []
     for kind in HANDLER_EXPERIMENTS:
         is_chosen = lab.plan.includes(kind.name)
-        if not is_chosen and kind is not SameId:  # it shows what the handler counts for each delivery
+        if not is_chosen and kind is not SameId:  # the others need to know what a plain copy repeats
             continue
         reason = _why_skipped(kind, results, obstacle)
-        for experiment in kind.variants(step, usual, writes):
+        for experiment in kind(step, usual, writes=writes).variants(lab):
             if reason:
                 results.append(experiment.result(Outcome.NOT_TESTED, reason))
                 break
@@ -666,7 +670,7 @@ def _problem_with_copy(results: Sequence[Result]) -> str:
     for result in results:
         if result.experiment == SameId.name and result.outcome is Outcome.FAILED:
             return "a plain copy already doubles its work"
-        if result.experiment == SameId.name and result.mistake == _OPEN_TRANSACTION:
+        if result.experiment == SameId.name and result.mistake is Mistake.OPEN_TRANSACTION:
             return "a plain copy already leaves a transaction open"
     return ""
 
@@ -685,7 +689,7 @@ def _why_untested(step: DeliveryStep, usual: Usual) -> str:
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
-    """Repeat a delivery from its checkpoint, and update the step's times: the first one met a cold service."""
+    """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
     start = lab.restore(step.before)
     began = time.monotonic()
     lab.finish(lab.deliver(step, message_id))
@@ -694,10 +698,10 @@ def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) ->
 
 
 def _repeated(lab: Lab, step: DeliveryStep, recorded: Usual) -> tuple[Usual, str]:
-    """Return the usual effect of two runs. If they disagree, return the recorded one, and that as an obstacle."""
+    """Return the usual effect of two runs. If they disagree, return the recorded one and a reason to skip tests."""
     second = _undisturbed(lab, step)
     if step.late_s and not recorded.compare(second).of(Kind.MISSING):
-        second = _undisturbed(lab, step)  # a slow scheduler may have met that wait, but not two in a row
+        second = _undisturbed(lab, step)  # a slow scheduler may have written during one wait, but not during two
     usual = Usual([step.effect, second], lab.scope)
     if usual.is_repeatable:
         return usual, ""
@@ -719,13 +723,14 @@ def _writes_of(lab: Lab, step: DeliveryStep, usual: Usual, tables: Sequence[str]
 
 
 def _count_writes(lab: Lab, step: DeliveryStep, usual: Usual, table: str) -> int:
-    """Let the writes to a table through one by one, until the handler returns."""
+    """Count the handler's writes to a table by letting them through one by one."""
     start = lab.restore(step.before)
     count = 0
     with suppress(LockBusyError), lab.databases.block(table) as block:
         copy = lab.deliver(step)
         while count < _MAX_WRITES:
-            if not lab.until(lambda: copy.has_ended or block.waiters(), _arrival_s(step)) or copy.has_ended:
+            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), _arrival_s(step))
+            if not has_stopped or copy.has_ended:
                 break
             count += 1
             block.advance()

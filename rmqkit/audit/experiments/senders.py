@@ -10,12 +10,13 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, NamedTuple, Self, cast
 
-from rmqkit.audit.atomicity import Aftermath, Baseline, Ending, Route, Ruling, Run, content_of
+from rmqkit.audit.atomicity import Aftermath, Baseline, Ending, Route, Ruling, Run, content_of, count_routes
 from rmqkit.audit.edits import SENDS, Effect
 from rmqkit.audit.effects import Usual
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
+    MARGIN,
     NO_SEND,
     RUNS_DISAGREE,
     SEND_HOLD_S,
@@ -26,7 +27,7 @@ from rmqkit.audit.experiments.experiment import (
 )
 from rmqkit.audit.lab import JOB_S, PATIENCE_S, QUIET_S, Lab
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Examination, Mistake, Result
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import RequestStep, sender_of
 from rmqkit.checks import Party
@@ -41,7 +42,16 @@ _OUTAGE_S: Final = 2.5
 """How long sends or writes fail for a service that keeps trying."""
 _ATTEMPTS: Final = 4
 """The most attempts that a client library makes in one call."""
+_MAX_CALLS: Final = 4
+"""How many calls fail for a service that keeps trying."""
 _REACTION_S: Final = 0.4
+"""The time that a service gets to act on an answer in the background."""
+_SETTLED_S: Final = 0.2
+"""The silence that ends a disturbed request or its repair."""
+_RECONNECT_S: Final = 2.5
+"""How long a check-back waits for a producer to connect."""
+_CHECK_ANSWER_S: Final = 5.0
+"""How long a producer gets to answer a check-back."""
 _ASYNC_TIMEOUT_S: Final = 4.5
 """Java looks for overdue answers once a second (NettyRemotingAbstract.scanResponseTable)."""
 _LAST_CHANCE_S: Final = 30.0
@@ -49,8 +59,11 @@ _LAST_CHANCE_S: Final = 30.0
 _CHECK_BACKS: Final = 15
 """After these, a broker drops the message (transactionCheckMax)."""
 _MAX_CHAIN: Final = 5
+"""How many handlers in a row are followed, if each sends to the next."""
+_MAX_BASELINE_RUNS: Final = 3
+_MAX_LINES: Final = 4
 
-_NOT_REPEATABLE: Final = "its request does not do the same again when the data is put back"
+_NOT_REPEATABLE: Final = "its request has a different effect when the data is put back"
 _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use a transactional message."
 _CHECKER: Final = (
     "Answer a check-back from the database: commit if the local transaction's data is there, else roll back."
@@ -76,7 +89,7 @@ class Repetition:
 
     def sent(self) -> list[Message]:
         """Return the stored messages without proper resends, because a copy is the handler's problem."""
-        caused = [message for message in self._lab.sent() if SENDS + message.topic not in self._lab.background]
+        caused = [message for message in self._lab.sent() if self._lab.is_caused(message)]
         return list({content_of(message): message for message in (*self.sent_before_crash, *caused)}.values())
 
     def before_handlers(self, answer: Answer, state: State) -> Run:
@@ -101,7 +114,7 @@ class Repetition:
         return self.after_handlers(run, state, self._lab.state())
 
     def handle(self, messages: Sequence[Message]) -> bool:
-        """Deliver the messages that are due to one handler after the other. Return whether all were acknowledged."""
+        """Deliver messages, except delayed ones, to one handler at a time. Return whether all were acknowledged."""
         lab = self._lab
         are_acked = True
         for message in messages:
@@ -114,8 +127,10 @@ class Repetition:
     def wait_for(self, handler: Handler) -> None:
         """Wait for the work that a handler does after its commit."""
         step = self._lab.slowest_deliveries.get(handler)
-        if step is None or step.late_s or step.sent:
-            self._lab.wait_quiet(_REACTION_S + 2 * (step.late_s if step else 0))
+        if step is None:
+            self._lab.wait_quiet(_REACTION_S)
+        elif step.late_s or step.sent:
+            self._lab.wait_quiet(_REACTION_S + MARGIN * step.late_s)
 
     def _effect(self, before: State, after: State) -> Effect:
         effect = _without_sends(self._lab.effect(before, after))
@@ -129,6 +144,7 @@ def _without_sends(effect: Effect) -> Effect:
 
 
 def _readers(lab: Lab, message: Message) -> list[Handler]:
+    """Return the handlers that get a message during an experiment."""
     if message.is_delayed:
         return []
     return [handler for handler in lab.gate.handlers_of(message) if not handler.obstacle]
@@ -139,15 +155,15 @@ def _check_back(lab: Lab, transaction: Transaction) -> None:
 
     def ask() -> bool:
         count = len(transaction.answers)
-        is_asked = lab.until(lambda: lab.gate.check_back(transaction), _OUTAGE_S)
-        return is_asked and lab.until(lambda: len(transaction.answers) > count, 2 * _OUTAGE_S)
+        is_asked = lab.until(lambda: lab.gate.check_back(transaction), _RECONNECT_S)
+        return is_asked and lab.until(lambda: len(transaction.answers) > count, _CHECK_ANSWER_S)
 
     while transaction.is_open and len(transaction.answers) < _CHECK_BACKS and ask():
         time.sleep(QUIET_S)
 
 
 def _why_unasked(transaction: Transaction) -> str:
-    """Return why a gRPC producer is not to blame for its silence (ClientActivity.registerProducer)."""
+    """Return why check-backs may not have reached a gRPC producer, else "" (ClientActivity.registerProducer)."""
     message = transaction.message
     if message.is_from_grpc and transaction.is_open and not transaction.answers:
         return f"no check-back got through RocketMQ's proxy, which needs --topic {message.topic}:TRANSACTION"
@@ -177,12 +193,17 @@ class Target:
     has_no_repair: bool = False
     """Whether a wait for a background job was in vain. First runs then wait only briefly."""
     outcomes: set[Outcome] = field(default_factory=set)
-    """The findings of a missing message so far. Only the first of each rank is worth the whole --repair-time."""
+    """The outcomes of earlier findings that this message is missing. Only a worse one waits for --repair-time again."""
+
+    def shares_route(self, message: Message) -> bool:
+        return Route.of(message) == Route.of(self.message)
 
     def is_hit(self, send: Send, seen: list[Hashable]) -> bool:
         """Return whether a send has this message, or a later one of its route. Adds its messages to ``seen``."""
-        contents = [content_of(each) for each in send.messages if Route.of(each) == Route.of(self.message)]
-        seen.extend(content for content in contents if content not in seen)
+        contents = [content_of(each) for each in send.messages if self.shares_route(each)]
+        for content in contents:
+            if content not in seen:
+                seen.append(content)
         return any(seen.index(content) >= self.number for content in contents)
 
 
@@ -203,14 +224,9 @@ class SenderExperiment(Experiment):
     unrepaired_tables: set[str] | None = field(init=False, default=None)
     """If an earlier run stayed half done, the tables that it or the usual runs have changed."""
 
-    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
-        """Return the experiments of this class that fit the send: none, this one, or one for each table."""
-        return [self]
-
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        yield from ()
+    def reset(self, lab: Lab) -> None:
         self.repetition = Repetition(lab, self.step)
-        if self.suspicion:  # a long wait meets slow schedulers, whose rows would pass for a compensation
+        if self.suspicion:  # slow schedulers write during a long wait, and their rows would look like a compensation
             self.repetition.tables = self.unrepaired_tables
 
     def wait_for(self, lab: Lab, condition: Callable[[], object], answer: Future[Answer]) -> bool:
@@ -235,7 +251,7 @@ class SenderExperiment(Experiment):
         def has_ended(state: State) -> bool:
             return Aftermath(self.baseline, [repetition.before_handlers(answer, state)]).is_final()
 
-        lab.wait_quiet(_REACTION_S, expect=has_ended, patience_s=PATIENCE_S + 2 * self.step.late_s)
+        lab.wait_quiet(_REACTION_S, expect=has_ended, patience_s=PATIENCE_S + MARGIN * self.step.late_s)
         return cut
 
     def is_final(self, run: Run) -> bool:
@@ -251,12 +267,13 @@ class SenderExperiment(Experiment):
         is_last_chance = False
         if not is_final(state):
             patience_s = PATIENCE_S if is_brief or self.target.has_no_repair else JOB_S
-            if self.suspicion and not is_brief and self.target.outcomes.isdisjoint({self.suspicion, Outcome.FAILED}):
+            is_new_finding = self.target.outcomes.isdisjoint({self.suspicion, Outcome.FAILED})
+            if self.suspicion and is_new_finding and not is_brief:
                 is_last_chance = True
                 repair_s = lab.plan.repair_time_s or _LAST_CHANCE_S
                 logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", repair_s)
                 patience_s = repair_s + PATIENCE_S
-            state = lab.wait_quiet(2 * QUIET_S, expect=is_final, patience_s=patience_s + 2 * self.step.late_s)
+            state = lab.wait_quiet(_SETTLED_S, expect=is_final, patience_s=patience_s + MARGIN * self.step.late_s)
         if not is_brief and not is_final(state):
             self.target.has_no_repair = True
             changed = {change.table for change in self.repetition.before_handlers(answer, state).own.changes}
@@ -266,7 +283,7 @@ class SenderExperiment(Experiment):
     def observe(self, lab: Lab, future: Future[Answer], *, missed: str = "") -> RequestObservation:
         """Wait for the answer, for check-backs and for repairs. Then let the handlers work."""
         answer = lab.answer(future)
-        lab.wait_quiet(2 * QUIET_S, patience_s=_REACTION_S + 2 * self.step.late_s)
+        lab.wait_quiet(_SETTLED_S, patience_s=_REACTION_S + MARGIN * self.step.late_s)
         for transaction in lab.gate.transactions():
             _check_back(lab, transaction)
             missed = missed or _why_unasked(transaction)
@@ -290,17 +307,17 @@ class SenderExperiment(Experiment):
         if ending is Ending.PENDING:
             text = f"leaves its message pending if {self.condition.format(table=self.table)}"
             advice = f"Check that a job sends pending messages; rmqkit saw none do so. {IF_REPAIRED}"
-            return self.finding(aftermath, text, mistake="unsent", advice=advice, is_certain=False)
+            return self.finding(aftermath, text, mistake=Mistake.UNSENT, advice=advice, is_certain=False)
         if ending not in _TITLES:
             return self.survived(aftermath)
 
-        mistake = "unsent"
+        mistake = Mistake.UNSENT
         advice = f"{self.if_unsent} {IF_REPAIRED}"
         if ending is Ending.DOUBLED:
-            mistake = "doubled"
+            mistake = Mistake.DOUBLED
             advice = "A failed send may have been stored. Create the business id once, and repeat only the send."
         elif ending is Ending.ORPHAN:
-            mistake = "orphan"
+            mistake = Mistake.ORPHAN
             advice = self.if_orphan
             if self.target.message.is_transactional:
                 advice = f"Commit the message only if the local transaction has committed. {_CHECKER}"
@@ -314,7 +331,7 @@ class SenderExperiment(Experiment):
     def survived(self, aftermath: Aftermath) -> Result:
         return self.result(Outcome.SURVIVED, ignored=self.usual.ignored | aftermath.whole.ignored)
 
-    def finding(self, aftermath: Aftermath, text: str, *, mistake: str, advice: str, is_certain: bool) -> Result:
+    def finding(self, aftermath: Aftermath, text: str, *, mistake: Mistake, advice: str, is_certain: bool) -> Result:
         subject = f"request: {self.step.request}"
         if self.step.request is None:
             subject = "the whole command was repeated, as it does not use http_proxy; some rows may be its set-up"
@@ -337,7 +354,7 @@ class RefusedSend(SenderExperiment):
     column = "refused"
     condition = "its send is refused"
     fate: ClassVar[Fate] = Fate.REFUSE
-    max_failures: ClassVar[int] = 4 * _ATTEMPTS
+    max_failures: ClassVar[int] = _MAX_CALLS * _ATTEMPTS
 
     def run(self, lab: Lab) -> RequestObservation:
         seen: list[Hashable] = []
@@ -394,9 +411,9 @@ class EarlyDelivery(SenderExperiment):
     name = "early-delivery"
     column = "commit"
 
-    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
+    def fits(self) -> bool:
         message = self.target.message
-        return [self] if self.usual.work and not message.is_transactional and not message.is_delayed else []
+        return bool(self.usual.work) and not message.is_transactional and not message.is_delayed
 
     def run(self, lab: Lab) -> Observation:
         seen: list[Hashable] = []
@@ -438,14 +455,15 @@ class EarlyDelivery(SenderExperiment):
         at_send = Aftermath(self.baseline, runs)
         text = "sends before its data is committed"
         is_certain = at_send.is_only_message()
-        evidence = [f"{each.place}   at the send: {each.seen}   later: {each.usual}" for each in at_send.undone[:4]]
+        undone = at_send.undone[:_MAX_LINES]
+        evidence = [f"{each.place}   at the send: {each.seen}   later: {each.usual}" for each in undone]
         if end.has_missed_handlers() and not any(each.run.handler_fails for each in seen):
             text += ", and a fast handler misses its work"
             is_certain = True
             evidence += end.whole.lines("delivered at once", usual_label="usually")
         else:
             evidence.append("if the commit fails, or the service crashes before it, the message is already out")
-        result = self.finding(end, text, mistake="orphan", advice=_OUTBOX, is_certain=is_certain)
+        result = self.finding(end, text, mistake=Mistake.ORPHAN, advice=_OUTBOX, is_certain=is_certain)
         return replace(result, evidence=[result.evidence[0], *evidence])
 
 
@@ -457,33 +475,37 @@ class FailedWrite(SenderExperiment):
     condition = "its write to {table} fails"
     if_unsent = "Make all writes in one transaction, including that to an outbox, and tell the caller if it fails."
 
-    def variants(self, lab: Lab) -> list[Self]:
+    def fits(self) -> bool:
+        """The writes are the same for all sends of a sender, so only its first send gets this experiment."""
         own = [message for message in self.baseline.sent if sender_of(message) == sender_of(self.target.message)]
-        if self.target.message is not own[0]:
+        return self.target.message is own[0]
+
+    def variants(self, lab: Lab) -> list[Self]:
+        if not self.fits():
             return []
         tables = [table for table in self.usual.tables if lab.databases.can_fail(table)]
-        if tables and not self.target.message.is_transactional:
+        if self.target.message.is_transactional:
+            in_sqlite = [table for table in self.usual.tables if table not in tables]
+            tables += in_sqlite[:1]  # it has one lock, and fails a write only after seconds
+        elif tables:
             cut = self.cut_at_send(lab, Repetition(lab, self.step))
             if cut:
                 tables += filter(lab.databases.can_fail, self.baseline.emptied_outboxes(cut.run.own))
-        if self.target.message.is_transactional:  # SQLite has one lock, and fails a write only after seconds
-            tables += [table for table in self.usual.tables if table not in tables][:1]
-        return [type(self)(self.step, self.usual, self.baseline, self.target, table) for table in tables]
+        return [replace(self, table=table) for table in tables]
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.table) as block:
             answer = lab.start(self.step.request)
             if lab.databases.can_fail(self.table):
                 has_failed = self.wait_for(lab, block.waiters, answer) and block.fail() > 0
-                deadline = Deadline.after(_OUTAGE_S)
-                while not deadline.passed and not answer.done():  # that was a scheduler, or the client tries again
-                    lab.until(lambda: answer.done() or block.fail(), deadline.left_s)
+                # The first write may have been a scheduler's, or the client may try again.
+                lab.fail_writes(block, until=answer.done, timeout_s=_OUTAGE_S)
             else:
                 has_failed = lab.until(answer.done, SQLITE_BUSY_S)
         return self.observe(lab, answer, missed="" if has_failed else "no write failed at rmqkit's lock")
 
     def rule(self, aftermath: Aftermath) -> Ruling:
-        """Writes that are not atomic among themselves are a mistake of the sender only if one is to its outbox."""
+        """Half-done work is a certain failure only if the failed write was to an outbox."""
         ruling = aftermath.ruling()
         if ruling.ending is Ending.HALF_DONE:
             is_emptied_outbox = self.table not in self.usual.tables
@@ -504,24 +526,31 @@ class Crash(SenderExperiment):
     if_unsent = f"{_OUTBOX} Mark a row as sent only after SEND_OK, and let a relay's claim on a row expire."
 
     compensates: bool = False
+    """Whether the sender undoes its work when a send is refused."""
 
-    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
-        return [] if self.target.message.is_transactional else [self]
+    def fits(self) -> bool:
+        return not self.target.message.is_transactional
+
+    def needs_restart(self) -> bool:
+        return self.suspicion is not None  # the shared restart shows whether a start resets the data
 
     def prepare(self, lab: Lab) -> Restarting[None]:
         if self.suspicion:
             refusal = RefusedSend(self.step, self.usual, self.baseline, replace(self.target, has_no_repair=True))
-            yield from refusal.prepare(lab)
-            self.compensates = Aftermath(self.baseline, [refusal.run(lab).run]).ruling().ending is Ending.UNTOUCHED
-            yield  # the shared restart shows whether a start resets the data
+            refusal.reset(lab)
+            aftermath = Aftermath(self.baseline, [refusal.run(lab).run])
+            self.compensates = aftermath.ruling().ending is Ending.UNTOUCHED
         yield from super().prepare(lab)
 
     def run(self, lab: Lab) -> Observation:
         cut = self.cut_at_send(lab, self.repetition)
         if cut is None:
-            return Observation(effect=lab.effect(self.step.before), missed="it did not stand still at a send")
+            return Observation(
+                effect=lab.effect(self.step.before),
+                missed="it sent nothing, or its work went on while the send was held",
+            )
         crashed, run = cut
-        with_restart = self.suspicion is not None
+        with_restart = self.needs_restart()
         lab.resume_from(crashed, with_restart=with_restart)
         self.repetition.sent_before_crash = run.sent
         state, _ = self.wait_for_repair(lab, run.answer)
@@ -551,8 +580,8 @@ class LostRollback(FailedWrite):
     column = "check-back"
     condition = "its write to {table} fails, and the rollback is lost"
 
-    def variants(self, lab: Lab) -> list[Self]:
-        return super().variants(lab) if self.target.message.is_transactional else []
+    def fits(self) -> bool:
+        return self.target.message.is_transactional and super().fits()
 
     def run(self, lab: Lab) -> Observation:
         with lab.gate.losing_decisions():
@@ -584,12 +613,12 @@ class LostCommit(SenderExperiment):
     column = "check-back"
     condition = "its commit is lost"
 
-    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
-        return [self] if self.target.message.is_transactional else []
+    def fits(self) -> bool:
+        return self.target.message.is_transactional
 
     def run(self, lab: Lab) -> Observation:
         def halves() -> list[Transaction]:
-            return [each for each in lab.gate.transactions() if Route.of(each.message) == Route.of(self.target.message)]
+            return [each for each in lab.gate.transactions() if self.target.shares_route(each.message)]
 
         def is_stored() -> bool:
             return self.usual.is_complete(_without_sends(lab.effect(self.step.before)))
@@ -620,9 +649,9 @@ class LostCommit(SenderExperiment):
             reply = "it did not answer a check-back"
             outcome = Outcome.REVIEW
         kept = self.usual.compare(_without_sends(observations[-1].effect)).done
-        evidence = [reply, *(f"{each.place}   stays: {each.seen}" for each in kept[:4])]
+        evidence = [reply, *(f"{each.place}   stays: {each.seen}" for each in kept[:_MAX_LINES])]
         text = f"drops the message of a committed transaction if {self.condition}"
-        return self.result(outcome, text, mistake="check-back", evidence=evidence, advice=_CHECKER)
+        return self.result(outcome, text, mistake=Mistake.CHECK_BACK, evidence=evidence, advice=_CHECKER)
 
 
 class CheckAfterRestart(LostCommit):
@@ -632,12 +661,11 @@ class CheckAfterRestart(LostCommit):
     column = "restart"
     condition = "the check-back comes after a restart"
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        yield
-        yield from super().prepare(lab)
+    def needs_restart(self) -> bool:
+        return True
 
     def run(self, lab: Lab) -> Observation:
-        recorded = [message for message in self.step.sent if Route.of(message) == Route.of(self.target.message)]
+        recorded = [message for message in self.step.sent if self.target.shares_route(message)]
         transaction = Transaction(recorded[self.target.number])
         self._connect(lab)
         lab.restore(self.step.after)
@@ -646,7 +674,7 @@ class CheckAfterRestart(LostCommit):
         return CheckObservation(effect=self.step.effect, answers=transaction.answers, missed=missed)
 
     def _connect(self, lab: Lab) -> None:
-        """A producer may connect only with its first send. A refused one starts no transaction to remember."""
+        """Make the producer connect by letting it send. The send is refused, so that no new transaction begins."""
         with lab.gate.deciding(lambda send: Fate.REFUSE if send.message.is_transactional else Fate.STORE) as sends:
             answer = lab.start(self.step.request)
             self.wait_for(lab, lambda: sends, answer)
@@ -664,7 +692,7 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
     LostCommit,
     CheckAfterRestart,
 )
-"""The first that shows a mistake describes it."""
+"""The order matters: a finding gets its title from the first experiment that shows the mistake."""
 
 
 # ---- all experiments on one step -------------------------------------------------------------------------------------
@@ -688,7 +716,7 @@ def examine_sender(lab: Lab, step: RequestStep) -> Restarting[list[Examination]]
                     result = experiment.result(Outcome.NOT_TESTED, FAILS_WITHOUT_CRASH)
                 else:
                     result = yield from experiment.conduct(lab)
-                if result.mistake == "unsent":
+                if result.mistake is Mistake.UNSENT:
                     target.outcomes.add(result.outcome)
                 logger.debug("%s: %s %s: %s %s", party, kind.name, experiment.table, result.outcome, result.text)
                 results[party].append(result)
@@ -716,12 +744,12 @@ def _targets(baseline: Baseline) -> list[Target]:
 
 def _baseline_of(lab: Lab, step: RequestStep) -> Baseline | None:
     """Repeat the request until two runs in a row agree with each other and with the recording."""
-    routes = Counter(content[0] for content in set(map(content_of, step.sent)))
+    routes = Counter(route for route, *_ in set(map(content_of, step.sent)))
     unread = {Route.of(message) for message in step.sent if not _readers(lab, message)}
     runs: list[Run] = []
-    for _ in range(3):
+    for _ in range(_MAX_BASELINE_RUNS):
         run = _undisturbed(lab, step)
-        if Counter(map(Route.of, run.sent)) == routes and run.answer.status == step.answer.status:
+        if count_routes(run.sent) == routes and run.answer.status == step.answer.status:
             runs.append(run)
         if len(runs) > 1:
             baseline = Baseline(runs[-2:], lab.scope, recorded=step.answer, unread=unread)
@@ -731,7 +759,7 @@ def _baseline_of(lab: Lab, step: RequestStep) -> Baseline | None:
 
 
 def _undisturbed(lab: Lab, step: RequestStep) -> Run:
-    """Repeat a request, and update the step's times: the recorded one met a cold service."""
+    """Repeat a request, and update the step's times: the service was cold at first."""
     repetition = Repetition(lab, step)
     began = time.monotonic()
     answer = lab.answer(lab.start(step.request))

@@ -30,7 +30,7 @@ _TRACE_GROUP: Final = "_INNER_TRACE_PRODUCER"
 
 
 def _is_gated(topic: str) -> bool:
-    """Retries come in the queue of their first attempt, so the empty retry topics are left to the broker."""
+    """Return whether the gate serves a topic. It puts retries in the original queue, so retry topics stay empty."""
     return not is_internal(topic) and not topic.startswith(RETRY_PREFIX)
 
 
@@ -110,7 +110,7 @@ class StandInBroker:
         for reader in self.readers():
             if reader.group.name == group:
                 reader.forget_requests()  # the other members are about to give queues up
-        # If two heartbeats meet, Java puts its first rebalance off for 20 s (DefaultMQPushConsumerImpl.start).
+        # If two heartbeats overlap, Java puts its first rebalance off for 20 s (DefaultMQPushConsumerImpl.start).
         if heartbeat.request.language == "JAVA":
             request = Command.request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext={"consumerGroup": group})
             for delay_s in _REMINDERS_S:

@@ -1,4 +1,4 @@
-"""What the gate tells its user. Only the interceptor's thread changes these objects; any thread may read them."""
+"""The data types of the gate. Only the interceptor's thread changes these objects; any thread may read them."""
 
 from __future__ import annotations
 

@@ -26,13 +26,21 @@ from rmqkit.protocol.frames import Command
 
 _MAY_WAIT: Final = 2  # PullSysFlag
 _IDLE_HOLD_S: Final = 8.0
+"""How long a pull is held while nothing happens."""
 _SHORT_HOLD_S: Final = 0.5
+"""How long a request is held if its client may have to turn to another queue."""
+_MIN_HOLD_S: Final = 0.01
+_MIN_ASKING_HOLD_S: Final = 0.05
+"""The shortest hold if the client has to be asked for its commit after each pull."""
+_MAX_BUSY_HOLD_S: Final = 0.2
+_BUSY_HOLD_SHARE: Final = 0.05
+"""While a handler runs, the hold grows by this share of its running time."""
 _NEXT_REQUEST_S: Final = 2.0
 """A client that still has a queue asks again within this time of an answer."""
 _REBALANCE_S: Final = 10.0
 """How long members get to divide the queues. With different subscriptions, they never read all of them."""
 _BROADCAST_S: Final = 5.0
-"""When a broadcast counts as handled at the latest. Go keeps a failed one forever."""
+"""After this time, a broadcast counts as handled. Go keeps a failed one forever."""
 
 
 def queue_of(exchange: Exchange) -> Queue:
@@ -59,6 +67,7 @@ class Loan:
     outcome: CopyState = CopyState.ACKED
     """What its commit will mean."""
     extensions: int = 0
+    """How often its invisible time was set. Only the latest one can expire."""
 
 
 class Reader(ABC):
@@ -71,6 +80,7 @@ class Reader(ABC):
         self.answers_requests = False
         self.loans: list[Loan] = []
         self.ends: Counter[Queue] = Counter()
+        """The next offset of each queue."""
         self._waiting: list[_Parcel] = []
         self._shared = shared
         self._records = records
@@ -227,11 +237,11 @@ class PullReader(Reader):
         """Return how long a pull waits. While a handler runs, that is short, because the next one brings the commit."""
         ext = pull.exchange.ext
         if not int(ext["sysFlag"]) & _MAY_WAIT:
-            return 0.01
+            return _MIN_HOLD_S
         running = self._loans_in(pull.queue)
         if running:
-            shortest_s = 0.01 if self.group.commits_in_pulls else 0.05
-            return min(shortest_s + (self._now() - running[-1].since) / 20, 0.2)
+            shortest_s = _MIN_HOLD_S if self.group.commits_in_pulls else _MIN_ASKING_HOLD_S
+            return min(shortest_s + _BUSY_HOLD_SHARE * (self._now() - running[-1].since), _MAX_BUSY_HOLD_S)
         if len(self.group.client_ids) > 1 and self._may_be_rebalancing:
             return _SHORT_HOLD_S
         return min(_IDLE_HOLD_S, int(ext["suspendTimeoutMillis"]) / 1000)

@@ -15,7 +15,7 @@ _FIRST_POSITION: Final = 1 << 40
 
 
 class Records:
-    """Gives each message id a position in an imaginary log. Clients derive the second kind of id from it."""
+    """Gives each message id a position in an imaginary log. Clients derive ``offsetMsgId`` from it."""
 
     def __init__(self, shared: Shared) -> None:
         self.ids: set[str] = set()
@@ -40,7 +40,8 @@ class Records:
     def encode(
         self, message: Message, endpoint: Endpoint, *, position: int, queue: int = 0, offset: int = 0, attempt: int = 0
     ) -> bytes:
-        self.offset_id(endpoint, position)
+        """Return a message as a broker stores it."""
+        self.offset_id(endpoint, position)  # adds the id that the client will derive to ``ids``
         added = {UNIQUE_KEY: message.id, "CLUSTER": self._shared.clusters.get(endpoint.group, "")}
         return encode_record(
             message.body,

@@ -54,7 +54,7 @@ class _Unanswered(NamedTuple):
 
 
 class Sends:
-    """Answers sends in place of the broker. So no broker ever checks a transaction back or ends a delay."""
+    """Answers sends in place of the broker, which therefore makes no check-backs and delivers no delayed messages."""
 
     def __init__(self, shared: Shared, records: Records) -> None:
         self.messages: list[Message] = []
@@ -64,7 +64,7 @@ class Sends:
         self.loses_decisions = False
         self.stored_unanswered: set[tuple[str, str, bytes]] = set()
         self.java_clients: set[Connection] = set()
-        """Their connections to the NameServer."""
+        """The connections of Java clients to the NameServer."""
         self._shared = shared
         self._records = records
         self._unanswered: dict[Send, _Unanswered] = {}
@@ -80,7 +80,7 @@ class Sends:
         self.decide(send, self.rule(send))
 
     def decide(self, send: Send, fate: Fate) -> None:
-        """Carry a fate out, unless the send has had its answer."""
+        """Apply a fate to a send that is new or still held."""
         if send not in self._unanswered or fate is Fate.HOLD:
             return
         exchange, positions = self._unanswered[send]

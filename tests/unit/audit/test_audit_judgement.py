@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rmqkit.audit.judgement import assess
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Examination, Mistake, Result
 from rmqkit.checks import Party, Role, VerdictStatus
 from rmqkit.services.assessment import Cell, Outcome
 
@@ -20,9 +20,9 @@ def billing(experiment: str, outcome: Outcome, **fields: Any) -> Examination:
 
 def test_one_mistake_is_one_finding_with_its_worst_result() -> None:
     examinations = [
-        billing("copy", Outcome.REVIEW, mistake="doubled"),
-        billing("race", Outcome.FAILED, mistake="doubled"),
-        billing("crash", Outcome.FAILED, mistake="lost"),
+        billing("copy", Outcome.REVIEW, mistake=Mistake.DOUBLED),
+        billing("race", Outcome.FAILED, mistake=Mistake.DOUBLED),
+        billing("crash", Outcome.FAILED, mistake=Mistake.LOST),
         MAILER,
     ]
     assessment = assess(examinations, repeat=lambda party, experiment: f"{party.group} {experiment}")

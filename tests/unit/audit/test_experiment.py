@@ -47,6 +47,9 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
         name = "scripted"
         column = "scripted"
 
+        def reset(self, lab: Lab) -> None:
+            pass
+
         def run(self, lab: Lab) -> Observation:
             return remaining.pop(0)
 

@@ -138,7 +138,7 @@ def decompress(body: bytes, sys_flag: int, message_id: str) -> bytes:
     if kind is None:
         raise WireError(f"the body of {message_id} is compressed with an unknown method")
     if kind == "zlib":
-        return _inflate(body, message_id)
+        return inflate(body, message_id)
     import cramjam  # noqa: PLC0415 - few producers change the default, zlib
 
     codec = cramjam.lz4 if kind == "LZ4" else cramjam.zstd
@@ -150,8 +150,9 @@ def decompress(body: bytes, sys_flag: int, message_id: str) -> bytes:
     raise WireError(f"the {kind} body of {message_id} cannot be decompressed, or exceeds {MAX_BODY_BYTES} bytes")
 
 
-def _inflate(data: bytes, broker_message_id: str) -> bytes:
-    decompressor = zlib.decompressobj()
+def inflate(data: bytes, broker_message_id: str, *, is_gzip: bool = False) -> bytes:
+    """Decompress a body in zlib or gzip format. Raises :class:`WireError` if it is damaged or too large."""
+    decompressor = zlib.decompressobj(zlib.MAX_WBITS | 16 if is_gzip else zlib.MAX_WBITS)
     try:
         body = decompressor.decompress(data, MAX_BODY_BYTES)
     except zlib.error as error:

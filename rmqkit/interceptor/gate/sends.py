@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -15,7 +14,7 @@ from rmqkit.interceptor.gate.records import Records
 from rmqkit.interceptor.producers import DECISIONS, SendFields
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import FLAG_COMPRESSED, UNIQUE_KEY, decompress
+from rmqkit.protocol.messages import FLAG_COMPRESSED, UNIQUE_KEY, decompress, inflate
 
 _GZIP: Final = b"\x1f\x8b"
 _BUSY: Final = "[REJECTREQUEST]system busy, start flow control for a while"
@@ -43,9 +42,10 @@ def messages_of(fields: SendFields) -> tuple[Message, ...]:
 def _plain(body: bytes, fields: SendFields) -> bytes:
     if not fields.sys_flag & FLAG_COMPRESSED:
         return body
+    name = f"a message to {fields.topic}"
     if body.startswith(_GZIP):  # from a gRPC client
-        return gzip.decompress(body)
-    return decompress(body, fields.sys_flag, f"a message to {fields.topic}")
+        return inflate(body, name, is_gzip=True)
+    return decompress(body, fields.sys_flag, name)
 
 
 class _Unanswered(NamedTuple):

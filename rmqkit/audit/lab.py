@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -95,6 +96,7 @@ class Lab:
         self._checkpoint = State()
         self._restored = self._checkpoint
         """The data after the checkpoint was put back. Deadlines in Redis move, and the rows of schedulers stay."""
+        self._refusal = ""
         self._first_message = 0
         self._began_at = time.time()
 
@@ -233,12 +235,23 @@ class Lab:
 
     def recover(self) -> None:
         """Wait until no handler or request runs. Restart the services if that takes too long, or if one has exited."""
+        if self._refusal:
+            raise ServiceError(self._refusal)
         try:
             is_idle = self.until(self._is_idle, self.limit_s)
         except ServiceError:
             is_idle = False
         if not is_idle:
             self.restart()
+
+    @contextmanager
+    def refusing(self, reason: str) -> Iterator[None]:
+        """During the block, no run can begin: ``recover`` and ``restore`` raise ServiceError with this reason."""
+        self._refusal = reason
+        try:
+            yield
+        finally:
+            self._refusal = ""
 
     def _is_idle(self) -> bool:
         self._answers = [answer for answer in self._answers if not answer.done()]

@@ -203,7 +203,7 @@ class Auditor:
                     _advance(paused.popleft(), paused)
         finally:
             for task in paused:
-                _refuse_restarts(task, refusal)
+                _cut_short(lab, task, refusal)
             for step in unexamined:
                 parties = filter(self.plan.selects, step.parties)
                 self.results += [Examination(party, untested="the audit ended early") for party in parties]
@@ -253,9 +253,9 @@ def _undoes_work(effect: Effect, steps: Sequence[Step]) -> bool:
     return any((change.table, change.key) in rows for change in effect.changes)
 
 
-def _refuse_restarts(task: Restarting[None], reason: str) -> None:
-    """Let a task end with the results that it has. Only its last experiments need a restart."""
-    with suppress(StopIteration):
+def _cut_short(lab: Lab, task: Restarting[None], reason: str) -> None:
+    """End a task that waits for a restart. It keeps its results, and its remaining experiments are not tested."""
+    with lab.refusing(reason), suppress(StopIteration):
         while True:
             task.throw(ServiceError(reason))
 

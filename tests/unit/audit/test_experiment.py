@@ -11,10 +11,20 @@ import pytest
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import Scope, Usual
 from rmqkit.audit.experiments.experiment import Experiment, Observation
-from rmqkit.audit.experiments.handlers import Crash, Disturbance, Overtake, Race, RefusedSend, examine_handler
+from rmqkit.audit.experiments.handlers import (
+    AfterRestart,
+    Crash,
+    Disturbance,
+    Overtake,
+    Race,
+    RefusedSend,
+    SameId,
+    examine_handler,
+)
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.results import Result
+from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.runner import Auditor
 from rmqkit.audit.state import Change, State
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.interceptor.gate import Copy, CopyState, Handler, Message, Send
@@ -116,3 +126,25 @@ def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> 
     assert tested == {"copy", "new-id", "restart"}
     skipped = {each.experiment for each in examination.results if each.text == "a trigger"}
     assert skipped == {"race", "failed-write", "crash"}
+
+
+def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_restart(monkeypatch, tmp_path) -> None:
+    waiting = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
+    interrupted = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=waiting.message)
+
+    def examine(lab, step):
+        if step is interrupted:
+            raise KeyboardInterrupt
+        first = yield from AfterRestart(step, Mock()).conduct(lab)
+        second = yield from SameId(step, Mock()).conduct(lab)
+        return [Examination(step.party, [first, second])]
+
+    monkeypatch.setattr("rmqkit.audit.runner.examine_handler", examine)
+    plan = AuditPlan(allow_writes=True)
+    databases = Mock()
+    databases.restore.side_effect = AssertionError("rows were put back")
+    lab = Lab(plan=plan, gate=Mock(running=tuple, messages=tuple), databases=databases, services=Mock(), traffic=Mock())
+    auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
+    with pytest.raises(KeyboardInterrupt):
+        auditor._examine_all(lab, [waiting, interrupted])
+    assert [each.outcome for each in auditor.results[0].results] == [Outcome.NOT_TESTED] * 2

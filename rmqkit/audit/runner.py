@@ -28,6 +28,7 @@ from rmqkit.audit.results import Examination
 from rmqkit.audit.steps import DeliveryStep, RequestStep, Step, party_of, sender_of
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
+from rmqkit.services.findings import listed
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
 
@@ -140,7 +141,7 @@ class Auditor:
         logger.info("watching the idle service")
         lab.background = recorder.watch_idle()
         if lab.background:
-            self.notes.append(f"ignored, because they change without traffic: {', '.join(sorted(lab.background)[:20])}")
+            self.notes.append(f"ignored, because they change without traffic: {listed(sorted(lab.background), 20)}")
         recorder.record(self._messages)
         if not recorder.failure:
             self._databases.check_tables()

@@ -110,6 +110,7 @@ class Auditor:
             self._databases.check_untouched()
             logger.info("starting the service")
             services.start()
+            self._databases.excuse_visits(services.pids())
             recorder = self._record(lab)
             if lab.may_write and recorder.steps:
                 if len(plan.service) > 1 or lab.callers.have_come():  # then other callers are no warning sign

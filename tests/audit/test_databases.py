@@ -7,11 +7,13 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 
 import database_servers
+import psutil
 import pytest
 import redis
 import sqlalchemy as sa
@@ -32,6 +34,7 @@ SERIAL = {"mysql": "INT AUTO_INCREMENT", "postgresql": "INT GENERATED ALWAYS AS 
 def short_watches(monkeypatch):
     """These tests connect for each statement, so they always look like visitors."""
     monkeypatch.setattr("rmqkit.audit.databases.restorer._WATCHES_S", [0] * 3)
+    monkeypatch.setattr("rmqkit.audit.databases.restorer._HEALTH_CHECK_S", 0)
 
 
 @pytest.fixture
@@ -247,21 +250,143 @@ for table in databases.snapshot().tables:
 @pytest.mark.parametrize("kind", ["sqlite", "redis_db", *long("mysql", "postgresql")])
 def test_a_rare_writer_into_the_same_table_loses_no_row(kind, db, tmp_path):
     with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
-        for run in (["own"], ["stranger", "own"], ["own", "own"], ["own-parked"], ["own-parked"], ["own", "visitor"]):
+        for run in (["own"], ["stranger", "own"], *[["own", "own"]] * 2, *[["own-too"]] * 2, ["own", "visitor"]):
             databases.restore(before)
             db.run(*(insert(kind, who) for who in run))
-    assert entries(kind, db) == ["own", "stranger", "visitor"]
-    assert "kept 2 changed rows" in databases.notes[0]
+    related = ["own-too"] * (2 if kind in SQL else 1)
+    assert entries(kind, db) == ["own", *related, "stranger", "visitor"]
+    assert f"kept {2 + len(related)} changed rows" in databases.notes[0]
 
 
-@pytest.mark.parametrize("kind", ["mysql"])
-def test_a_single_write_that_looks_like_doubled_work_is_saved_and_pointed_out(kind, db, tmp_path):
-    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+CHARGE = "UPDATE account SET balance = balance - 10"
+ACCOUNT = [
+    "CREATE TABLE account (id INT PRIMARY KEY, balance INT, name TEXT)",
+    "INSERT INTO account VALUES (7, 100, 'a')",
+]
+
+
+@pytest.mark.parametrize("kind", SQL)
+def test_a_surplus_that_does_not_repeat_comes_back_or_is_named(kind, db, tmp_path):
+    db.run(*ACCOUNT)
+    step = [insert(kind, "own"), CHARGE]
+    with recorded(db, tmp_path, *step) as (databases, before):
         databases.restore(before)
-        db.run(insert(kind, "own"), insert(kind, "own"))
-    assert "only in backup-replaced.jsonl.gz" in databases.notes[-1]
-    replaced = gzip.decompress((tmp_path / "backup-replaced.jsonl.gz").read_bytes())
-    assert replaced.count(b'"own"') == 3
+        db.run(*step, *step, "UPDATE account SET name = 'b'")
+        rows = db.run("SELECT * FROM ledger")
+        databases.restore(before)
+        assert diff(before, databases.snapshot()) == []
+        db.run(*step)
+    assert set(db.run("SELECT * FROM ledger")) == {(1, "own"), *rows}
+    assert db.run("SELECT * FROM account") == [(7, 90, "b")]
+    backup = tmp_path / "backup-replaced.jsonl.gz"
+    assert "account[7]" in databases.notes[-1]
+    assert str(backup) in databases.notes[-1]
+    assert b'"balance": 80' in gzip.decompress(backup.read_bytes())
+
+
+@pytest.mark.parametrize("kind", ["sqlite", *long("mysql", "postgresql")])
+def test_handlers_doubled_work_and_random_values_leave_no_row_and_no_note(kind, db, tmp_path):
+    db.run(*ACCOUNT)
+    with recorded(db, tmp_path, insert(kind, "own"), "UPDATE account SET name = 'x'") as (databases, before):
+        sent = databases.snapshot()
+        db.run(CHARGE)
+        databases.expect(sent, databases.snapshot())
+        for token, count in enumerate([1, 1, 0, 1, 0, 2, 2, 1]):
+            databases.restore(before)
+            db.run(f"UPDATE account SET name = '{token}'", *[insert(kind, "own"), CHARGE] * count)
+    assert entries(kind, db) == ["own"]
+    assert databases.notes == []
+
+
+@contextmanager
+def pooled(kind, db, folder):
+    """Record a service that keeps its connection. Yield the databases, the checkpoint, and its work as a function."""
+    db.run(*(ACCOUNT if kind in SQL else ["SET balance 100"]))
+    client = db.connect() if kind in SQL else redis.from_url(db.url)
+    charge = partial(client.exec_driver_sql, CHARGE) if kind in SQL else partial(client.decrby, "balance", 10)
+    with client, Databases([db.url], allow_writes=True, folder=folder) as databases:
+        databases.check_untouched()
+        before = databases.snapshot()
+        charge()
+        with databases.writing(steps=[(before, databases.snapshot())], idle=[], pids=list, suspended=nullcontext):
+            databases.restore(before)
+            charge()
+            yield databases, before, charge
+
+
+def visit(databases, db, statement):
+    """Connect once, and wait until the server has ended that session."""
+    [database] = databases._catalog.visitors
+    count = len(database.sessions())
+    db.run(statement)
+    until(lambda: len(database.sessions()) <= count)
+
+
+def balance(kind, db):
+    return db.run("SELECT balance FROM account")[0][0] if kind in SQL else int(db.run("GET balance"))
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+def test_one_write_of_an_unusual_client_stops_the_audit_and_stays(kind, db, tmp_path):
+    with pooled(kind, db, tmp_path) as (databases, before, _):
+        visit(databases, db, CHARGE if kind in SQL else "DECRBY balance 10")
+        with pytest.raises(UnsafeDatabaseError, match="while an unknown client was connected"):
+            databases.restore(before)
+    assert balance(kind, db) == 80
+
+
+def test_a_visitors_new_lifetime_stays_but_not_that_of_an_experiment(redis_db, tmp_path):
+    redis_db.run("SET other 1 EX 300")
+    with recorded(redis_db, tmp_path, "SET own 1 EX 9000"):
+        redis_db.run("EXPIRE other 9000", "EXPIRE own 300")
+    assert redis_db.run("TTL other") > 8000
+    assert redis_db.run("TTL own") > 8000
+
+
+@pytest.mark.parametrize("client", ["ping", "pool", "health check"])
+@pytest.mark.parametrize("kind", ["redis_db"])
+def test_a_harmless_client_during_doubled_work_does_not_stop_the_audit(kind, client, db, tmp_path, monkeypatch):
+    with pooled(kind, db, tmp_path) as (databases, before, charge), ThreadPoolExecutor() as pool:
+        charge()
+        with databases.block("redis") if client == "pool" else nullcontext():
+            visit(databases, db, "PING" if client == "ping" else "DBSIZE")
+        if client == "health check":
+            monkeypatch.setattr("rmqkit.audit.databases.restorer._HEALTH_CHECK_S", 60)
+        restored = pool.submit(databases.restore, before)
+        while not wait([restored], timeout=1).done:
+            db.run("DBSIZE")
+        restored.result()
+    assert balance(kind, db) == 90
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", *long("mysql", "redis_db")])
+def test_withheld_rows_and_those_of_the_traffic_come_back_after_a_kill(kind, db, tmp_path):
+    code = f"""
+import contextlib, pathlib
+from database_servers import Account
+from rmqkit.audit.databases import Databases, restorer
+restorer._WATCHES_S = [0]
+db = {db!r}
+databases = Databases([db.url], allow_writes=True, folder=pathlib.Path("{tmp_path}"))
+before = databases.snapshot()
+db.run({insert(kind, "own")!r})
+with databases.writing(steps=[(before, databases.snapshot())], idle=[], pids=list, suspended=contextlib.nullcontext):
+    db.run({insert(kind, "own-too")!r})
+    databases.restore(before)
+    input("restored")"""
+    env = {**os.environ, "PYTHONPATH": str(Path(database_servers.__file__).parent)}
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env
+    ) as audit:
+        assert audit.stdout.read(1)
+        assert entries(kind, db) == []
+        [rescuer] = psutil.Process(audit.pid).children()
+        assert db.password not in str(rescuer.cmdline())
+        db.run(insert(kind, "late"))
+        audit.kill()
+    with suppress(psutil.NoSuchProcess):
+        until(lambda: rescuer.status() == psutil.STATUS_ZOMBIE)
+    assert entries(kind, db) == ["late", "own", "own-too"]
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "sqlite"])
@@ -284,7 +409,7 @@ def test_what_a_visitor_inserts_or_deletes_is_never_touched(kind, db, tmp_path):
         else:
             db.run("SET stranger x", "DEL gone")
         databases.restore(before)
-        assert entries(kind, db) == ["old", "stranger"]  # what kill -9 would leave
+        assert entries(kind, db) == ["old", "stranger"]
     assert entries(kind, db) == ["old", "own", "stranger"]
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from rmqkit.audit.databases.database import DISPOSABLE, Database, append_to_backup, pack
 from rmqkit.audit.databases.writers import Visitors
 from rmqkit.audit.state import Change, RedisRow, Row, State
-from rmqkit.errors import LockBusyError, UnsafeDatabaseError
+from rmqkit.errors import DatabaseError, LockBusyError, UnsafeDatabaseError
 
 
 def table_names(changes: Iterable[Change]) -> str:
@@ -61,6 +61,11 @@ class Catalog:
         used = {database for database, _ in self._places.values()}
         return [database for database in self._names if database not in used]
 
+    def expect_connections(self) -> None:
+        """In this run, the services may open and close connections, as a pool does under load."""
+        for visitors in self.visitors.values():
+            visitors.is_disturbed = True
+
     def has(self, table: str) -> bool:
         return table in self._places
 
@@ -104,6 +109,40 @@ class Catalog:
         with database.explained("put rows back in"):
             database.write([replace(change, table=self.locate(change.table)[1]) for change in changes])
 
+    def write_what_fits(self, changes: Sequence[Change]) -> list[Change]:
+        """Return the changes that could be made neither together nor one by one."""
+        failed = []
+        for batch in self.by_database(changes):
+            if not self._try_to_write(batch):
+                failed += batch
+        for _ in range(3):  # a row may have to wait for one that it refers to
+            for change in list(failed):
+                if self._try_to_write([change]):
+                    failed.remove(change)
+        return failed
+
+    def _try_to_write(self, changes: list[Change]) -> bool:
+        try:
+            self.write(changes)
+        except DatabaseError:
+            return False
+        return True
+
+    def give_back(self, changes: Sequence[Change]) -> tuple[list[Change], list[Change]]:
+        """Write withheld rows. Return those that needed a new id, and those that do not fit."""
+        now = self.snapshot()
+        changes = [_rebased(change, now) for change in changes]
+        renumbered = []
+        failed = []
+        for change in self.write_what_fits(changes):  # SQLite uses the ids of deleted rows again
+            row = dict(change.after or {})
+            has_id = change.before is None and row.pop(self.generated_key(change.table), None) is not None
+            if has_id and self._try_to_write([replace(change, after=row)]):
+                renumbered.append(change)
+            else:
+                failed.append(change)
+        return renumbered, failed
+
     @contextmanager
     def between_commits(self) -> Iterator[None]:
         """Keep services from committing to SQLite: one that is suspended in a commit would lock readers out."""
@@ -113,6 +152,16 @@ class Catalog:
                     with suppress(LockBusyError):
                         blocks.enter_context(database.blocked(database.name))
             yield
+
+
+def _rebased(change: Change, now: State) -> Change:
+    """Let an update pass although other columns of its row have changed."""
+    row = now.tables.get(change.table, {}).get(change.key)
+    if not (row and change.before and change.after) or isinstance(row, RedisRow):
+        return change
+    before = {column: change.before.get(column) for column in change.columns}
+    after = {column: change.after[column] for column in change.columns}
+    return replace(change, before={**row, **before}, after={**row, **after})
 
 
 def _saved(row: Row) -> Row:

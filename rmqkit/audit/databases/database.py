@@ -88,6 +88,10 @@ class Database(Closing):
         """Return how many sessions there have been, and how many there are, or None if nobody counts them."""
         return None
 
+    def pings(self) -> int:
+        """Return how many pings the server has answered, if it counts them."""
+        return 0
+
     def obstacle(self, table: str) -> str:  # noqa: ARG002
         """Return why rows of this table cannot be put back safely, or nothing."""
         return ""

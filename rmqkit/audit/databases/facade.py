@@ -5,14 +5,19 @@ from __future__ import annotations
 import pkgutil
 import re
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
+import psutil
+
 from rmqkit.audit.databases.catalog import Catalog, other_writer
 from rmqkit.audit.databases.database import Database
+from rmqkit.audit.databases.rescue import rescuer
 from rmqkit.audit.databases.restorer import Restorer
 from rmqkit.audit.databases.writers import Attribution
 from rmqkit.audit.state import Change, State, diff
@@ -34,6 +39,7 @@ KINDS: Final = {
 _PASSWORD: Final = re.compile(r"(://[^:/]*:)(?!\d+(?:/[^@]*)?\?\w+=)(.*)@")
 """It does not match a port that is followed by options."""
 _RENEWAL_S: Final = 0.5
+_SERVICES_END_S: Final = 11.0
 
 
 def _database_at(url: str) -> Database:
@@ -104,6 +110,7 @@ class Databases(Closing):
     """
 
     def __init__(self, urls: Sequence[str], *, allow_writes: bool, folder: Path) -> None:
+        self._urls = list(urls)
         self._allow_writes = allow_writes
         self._mutex = threading.RLock()
         self._restorer: Restorer | None = None
@@ -129,9 +136,17 @@ class Databases(Closing):
         changes = diff(self._first, self.snapshot(thorough=True))
         if changes:
             raise other_writer(changes, "before any service was started")
+        self.excuse_visits([])
+
+    def excuse_visits(self, pids: Collection[int]) -> None:
+        """Call when the services are ready. Unknown clients are usual if any come between now and ``writing``."""
+        if not self._allow_writes:
+            return
         for database, visitors in self._catalog.visitors.items():
             with self._mutex, database.explained("list the sessions of"):
-                visitors.look([])
+                visitors.look(pids)
+            visitors.are_usual = False
+            visitors.ready_at = time.monotonic()
 
     def check_tables(self) -> None:
         """Call after the traffic, because a service may create its tables. Raises DatabaseError if there are none."""
@@ -173,17 +188,40 @@ class Databases(Closing):
         or None if it cannot tell.
         """
         assert self._allow_writes
-        with self._mutex:
-            attribution = Attribution(steps, idle, self._catalog.generated_key)
-            restorer = Restorer(self._catalog, attribution, pids, suspended, was_called)
-            restorer.begin(is_restless=bool(idle))
-        self._restorer = restorer
-        try:
-            yield
-        finally:
-            self._restorer = None
-            with self._mutex, signals_deferred():
-                restorer.finish()
+        with rescuer() as set_call:
+
+            def if_killed(way_home: list[Change], withheld: list[Change]) -> None:
+                set_call(partial(self._rescue, self._urls, self._catalog.folder, list(pids()), way_home, withheld))
+
+            with self._mutex:
+                attribution = Attribution(steps, idle, self._catalog.generated_key)
+                restorer = Restorer(self._catalog, attribution, pids, suspended, was_called, if_killed=if_killed)
+                restorer.begin(is_restless=bool(idle))
+            self._restorer = restorer
+            try:
+                yield
+            finally:
+                self._restorer = None
+                with self._mutex, signals_deferred():
+                    restorer.finish()
+
+    @classmethod
+    def _rescue(
+        cls, urls: list[str], folder: Path, pids: list[int], way_home: list[Change], withheld: list[Change]
+    ) -> None:
+        """Runs in another process after kill -9. Nobody has reviewed the last run, so its changes stay."""
+        time.sleep(0.5)  # the servers must notice that the audit has ended
+        with cls(urls, allow_writes=True, folder=folder) as databases:
+            services = [process for process in psutil.process_iter() if process.pid in pids]
+            psutil.wait_procs(services, timeout=_SERVICES_END_S)
+            tables = databases.snapshot().tables
+            missing = {}
+            for change in way_home:
+                row = tables.get(change.table, {}).get(change.key)
+                if row != change.after and change.before in (row, None):
+                    missing[change.table, change.key] = change
+            databases._catalog.give_back(list(missing.values()))
+            databases._catalog.give_back(withheld)
 
     def expect(self, before: State, after: State) -> None:
         """Add a step that is recorded during ``writing``. At other times, this does nothing."""
@@ -209,6 +247,7 @@ class Databases(Closing):
         assert self._restorer is not None
         database, name = self._catalog.locate(table)
         block = Block(database, self._mutex, self._catalog.visitors[database].seen)
+        self._catalog.expect_connections()
         ended = threading.Event()
         renewer = threading.Thread(target=block.renew_until, args=[ended], daemon=True)
         with ExitStack() as undo:

@@ -199,6 +199,9 @@ class MySql(SqlDatabase):
             sessions.append(Session(session, int(port) if port.isdigit() else None, idle_s, schema == self.name))
         return sessions
 
+    def pings(self) -> int:
+        return sum(self._status("Com_admin_commands", "Aborted_connects").values())
+
     def connection_counts(self) -> tuple[int, int]:
         status = self._status("Connections", "Threads_connected")
         return status["Connections"], status["Threads_connected"]

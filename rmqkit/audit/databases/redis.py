@@ -208,6 +208,9 @@ class Redis(Database):
             sessions.append(Session(int(client["id"]), port, int(client["idle"]), may_write))
         return sessions
 
+    def pings(self) -> int:
+        return int(self._client.info("commandstats").get("cmdstat_ping", {}).get("calls", 0))
+
     def connection_counts(self) -> tuple[int, int]:
         info = self._client.info()
         return info["total_connections_received"], info["connected_clients"]

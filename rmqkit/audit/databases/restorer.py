@@ -5,20 +5,23 @@ from __future__ import annotations
 import copy
 import time
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Final
 
 from rmqkit.audit.databases.catalog import Catalog, other_writer, table_names
-from rmqkit.audit.databases.writers import Attribution
-from rmqkit.audit.state import Change, RedisRow, State, diff, has_expired
-from rmqkit.errors import DatabaseError, RowChangedError, UnsafeDatabaseError, plural
+from rmqkit.audit.databases.surplus import Surplus
+from rmqkit.audit.databases.writers import Attribution, Visitors
+from rmqkit.audit.state import Change, RedisRow, Row, State, diff, has_expired
+from rmqkit.errors import RowChangedError, UnsafeDatabaseError, plural
 from rmqkit.signals import signals_deferred
 
 _ATTEMPTS: Final = 5
 _WATCHES_S: Final = (1.5, 1.5, 4.0)
 """The watches that the runs of one step can cause. Random values and schedulers would cause any number of them."""
 _LONGEST_WATCH_S: Final = 8.0
+_HEALTH_CHECK_S: Final = 33.0
+"""By default, Docker runs a health check every 30 s."""
 
 
 class Restorer:
@@ -31,7 +34,11 @@ class Restorer:
         pids: Callable[[], Iterable[int]],
         suspended: Callable[[], AbstractContextManager[object]],
         was_called: Callable[[], bool | None],
+        *,
+        if_killed: Callable[[list[Change], list[Change]], None],
     ) -> None:
+        self._if_killed = if_killed
+        self._surplus = Surplus(attribution)
         self._catalog = catalog
         self.attribution = attribution
         self._pids = pids
@@ -43,7 +50,6 @@ class Restorer:
         """The surplus after which a watch has seen no other writer."""
         self._kept: list[Change] = []
         self._had_visitors = False
-        self._may_have_undone_others = False
         self._has_stopped = False
         self._home = catalog.snapshot(thorough=True)
         self._base = self._home
@@ -55,6 +61,10 @@ class Restorer:
         visits = [visitors.were_here for visitors in self._catalog.visitors.values()]
         if True in visits or (is_restless and None in visits):
             self._watch(_WATCHES_S[0])
+        for visitors in self._catalog.visitors.values():
+            if visitors.were_here:
+                visitors.are_usual = True
+                visitors.were_here = False
         self._catalog.save(self._home)
 
     def restore(self, target: State) -> State:
@@ -73,10 +83,16 @@ class Restorer:
     def _attempt(self, target: State) -> State:
         now = self._catalog.snapshot()
         self._review(now)
+        self._checkpoint = 0.0  # no step runs between two attempts
+        withheld = self._withheld(cautious=True)
         for changes in self._catalog.by_database(self._changes(now, target)):
             with signals_deferred():
+                written = _applied(self._base, changes)
+                way_home = self._changes(written, self._home)
+                self._if_killed(self._changes(self._base, self._home) + way_home, withheld)
                 self._catalog.write(changes)
-                self._base = _applied(self._base, changes)
+                self._if_killed(way_home, withheld)
+                self._base = written
         self._checkpoint = target.taken_at
         return self._base
 
@@ -93,28 +109,57 @@ class Restorer:
         """Decide which changes of the last run stay. Raises UnsafeDatabaseError if there is another writer."""
         attribution = self.attribution
         changes = diff(self._base, now)
+        retimed = [each for each in _expiring_keys(self._base, now) if abs(_delay_s(each)) > 1]
         self._base = now
-        unexplained = attribution.observe(changes, self._checkpoint)
+        were_restarted = self._were_restarted()
+        if were_restarted:
+            self._catalog.expect_connections()
         try:
             self._check_sessions()
+            visited = {change.table for change in self._of_visitors(changes)}
+            if were_restarted:  # their start may empty a table
+                visited -= {change.table for change in changes if change.after is None}
+            unexplained = attribution.observe(changes, self._checkpoint, visited)
+            self._keep([change for change in self._of_visitors(retimed) if not attribution.recorded_rows(change)])
+            rows = {(change.table, change.key) for change in unexplained}
+            alike = [each for each in changes if (each.table, each.key) not in rows and not attribution.is_kept(each)]
+            traces = self._surplus.observe(alike, self._checkpoint, visited)
             was_called = self._was_called()
-            if was_called and (unexplained or attribution.surplus(changes)):
+            if was_called and (unexplained or traces):
                 raise other_writer(changes, "while another client called the service")
-            surplus = attribution.surplus(self._of_visitors(changes))
-            has_visitors = any(visitors.were_here for visitors in self._catalog.visitors.values())
-            self._had_visitors |= has_visitors
+            for change in self._surplus.latest():
+                if self._is_stranger(self._visitors_of(change), may_wait=not is_last):
+                    raise other_writer([change], "while an unknown client was connected")
+            surplus: set[Hashable] = {(attribution.step, trace) for trace in traces if trace.table in visited}
+            surplus |= visited & {change.table for change in unexplained if not attribution.is_kept(change)}
+            self._had_visitors |= any(visitors.were_here for visitors in self._catalog.visitors.values())
             if not (is_last and self._had_visitors):  # the last look also finds older changes, in large tables
                 if was_called is False and not self._of_visitors(unexplained):
                     attribution.claim_reactions()
                 unexplained = self._of_visitors(unexplained)
-            if self._were_restarted():  # their start may replace the first rows of a table
+            if were_restarted:  # their start may replace the first rows of a table
                 unexplained = [change for change in unexplained if change.before and change.after]
             self._keep([change for change in unexplained if self._can_stay(change, changes)])
             self._watch_if_new(surplus)
-            self._may_have_undone_others |= has_visitors and bool(surplus)
         except UnsafeDatabaseError:
             self._keep(changes)
             raise
+
+    def _is_stranger(self, visitors: Visitors, *, may_wait: bool) -> bool:
+        """Early in an audit, the first visit may be a slow health check. That one comes again, and writes nothing."""
+        if not visitors.were_unexpected:
+            return False
+        if not may_wait or time.monotonic() - visitors.ready_at > _HEALTH_CHECK_S:
+            return True
+        for _ in range(round(_HEALTH_CHECK_S / 0.5)):
+            time.sleep(0.5)
+            self._check_sessions()
+            if visitors.were_here:
+                return any(map(self.attribution.is_at_risk, diff(self._base, self._catalog.snapshot())))
+        return True
+
+    def _visitors_of(self, change: Change) -> Visitors:
+        return self._catalog.visitors[self._catalog.locate(change.table)[0]]
 
     def _were_restarted(self) -> bool:
         earlier = self._last_pids
@@ -129,8 +174,7 @@ class Restorer:
 
     def _of_visitors(self, changes: Sequence[Change]) -> list[Change]:
         """Return the changes in the databases that an unknown client may have used."""
-        visitors = self._catalog.visitors
-        return [each for each in changes if visitors[self._catalog.locate(each.table)[0]].were_here is not False]
+        return [change for change in changes if self._visitors_of(change).may_have_written]
 
     def _keep(self, changes: Sequence[Change]) -> None:
         self._kept += changes
@@ -187,36 +231,42 @@ class Restorer:
             except UnsafeDatabaseError as error:
                 self._has_stopped = True
                 self._catalog.notes.append(error.what)
-        failed = self._write_what_fits(self._changes(now, self._home))
-        self._give_back()
+        way_home = self._changes(now, self._home)
+        withheld = self._withheld(cautious=self._has_stopped)
+        self._if_killed(way_home, withheld)
+        failed = self._catalog.write_what_fits(way_home)
+        renumbered, misfits = self._catalog.give_back(withheld)
         left = diff(self._home, self._catalog.snapshot())
         if left:
             self._catalog.notes.append(
                 f"kept {plural(len(left), 'changed row')} that may not be from the experiments, in {table_names(left)}"
             )
-        if self._may_have_undone_others:
-            self._catalog.notes.append(
-                "an unknown client, perhaps a health check, connected during an experiment; "
-                "if it wrote rows like your traffic's, they are only in backup-replaced.jsonl.gz"
-            )
+        self._name_losses(renumbered, misfits)
         if failed:
             raise UnsafeDatabaseError(
                 f"could not put back {plural(len(failed), 'row')} of {table_names(failed)}",
                 hint=f"take the rows from the backup in {self._catalog.folder} (docs/audit.md)",
             )
 
-    def _give_back(self) -> None:
-        missing = [
-            change
-            for change in self.attribution.foreign_inserts(cautious=self._has_stopped)
-            if not has_expired(change.after, time.time()) and not self._is_in_place(change)
-        ]
-        renumbered = []
-        for change in self._write_what_fits(missing) + self._displaced():  # SQLite uses the ids of deleted rows again
-            row = dict(change.after or {})
-            if row.pop(self._catalog.generated_key(change.table), None) is not None:
-                renumbered.append(Change(change.table, change.key, None, row))
-        self._write_what_fits(renumbered)
+    def _withheld(self, *, cautious: bool) -> list[Change]:
+        """Return what others may have written, and what must be written again at the end. The newest row wins a key."""
+        inserts = [*self.attribution.foreign_inserts(cautious=cautious), *self._surplus.inserts()]
+        missing = [each for each in inserts if not has_expired(each.after, time.time()) and not self._is_in_place(each)]
+        updates, _ = self._surplus.updates(self._home)
+        return updates + missing[::-1] + self._displaced()
+
+    def _name_losses(self, renumbered: list[Change], misfits: list[Change]) -> None:
+        if renumbered:
+            self._catalog.notes.append(f"kept with a new id, because theirs was taken: {_row_names(renumbered)}")
+        _, undone = self._surplus.updates(self._home)
+        undone += [change for change in misfits if change.before or self.attribution.may_be_foreign(change)]
+        now = self._catalog.snapshot()
+        undone = [change for change in undone if now.tables.get(change.table, {}).get(change.key) != change.after]
+        if undone:
+            self._catalog.notes.append(
+                f"undid a change of {_row_names(undone)} that may not be from the experiments; "
+                f"if another client made it, see {self._catalog.folder / 'backup-replaced.jsonl.gz'}"
+            )
 
     def _displaced(self) -> list[Change]:
         """Return the traffic's rows whose keys were taken by rows that stay."""
@@ -228,42 +278,40 @@ class Restorer:
         return displaced
 
     def _is_in_place(self, change: Change) -> bool:
-        return change.table in self.attribution.kept_tables or change in self._kept
-
-    def _write_what_fits(self, changes: list[Change]) -> list[Change]:
-        """Return the changes that could be made neither together nor one by one."""
-        failed = []
-        for batch in self._catalog.by_database(changes):
-            if not self._try_to_write(batch):
-                failed += batch
-        for _ in range(3):  # a row may have to wait for one that it refers to
-            for change in list(failed):
-                if self._try_to_write([change]):
-                    failed.remove(change)
-        return failed
-
-    def _try_to_write(self, changes: list[Change]) -> bool:
-        try:
-            self._catalog.write(changes)
-        except DatabaseError:
-            return False
-        return True
+        return change.table in self.attribution.kept_tables or any(change is kept for kept in self._kept)
 
 
-def _aged_keys(now: State, target: State) -> list[Change]:
-    """Return the unchanged Redis keys that could expire too early in an experiment, or whose lifetime was extended."""
-    changes = []
-    for name, table in now.tables.items():
+def _row_names(changes: Iterable[Change]) -> str:
+    names = sorted({f"{change.table}[{', '.join(map(str, change.key))}]" for change in changes})
+    return ", ".join(names[:20]) + (" and more" if names[20:] else "")
+
+
+def _expiring_keys(before: State, after: State) -> Iterator[Change]:
+    """Yield the Redis keys that differ at most in their deadlines."""
+    for name, table in before.tables.items():
         if not isinstance(table, dict):  # SQL tables stay packed
             continue
         for key, row in table.items():
-            wanted = target.tables[name].get(key)
-            if row == wanted and isinstance(wanted, RedisRow) and wanted.expires_at is not None:
-                left_s = row.expires_at - now.taken_at
-                wanted_s = wanted.expires_at - target.taken_at
-                if not min(wanted_s - 1, 120) <= left_s <= wanted_s + 1:
-                    changes.append(Change(name, key, row, wanted))
-    return changes
+            if isinstance(row, RedisRow) and row.expires_at is not None and row == after.tables[name].get(key):
+                yield Change(name, key, row, after.tables[name][key])
+
+
+def _deadline(row: Row | None) -> float:
+    assert isinstance(row, RedisRow)
+    return row.expires_at or 0.0
+
+
+def _delay_s(change: Change) -> float:
+    return _deadline(change.after) - _deadline(change.before)
+
+
+def _aged_keys(now: State, target: State) -> Iterator[Change]:
+    """Yield the unchanged Redis keys that could expire too early in an experiment, or whose lifetime was changed."""
+    for change in _expiring_keys(now, target):
+        left_s = _deadline(change.before) - now.taken_at
+        wanted_s = _deadline(change.after) - target.taken_at
+        if _delay_s(change) > 1 or not min(wanted_s - 1, 120) <= left_s <= wanted_s + 1:
+            yield change
 
 
 def _postponed(change: Change, delay_s: float) -> Change:

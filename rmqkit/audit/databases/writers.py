@@ -9,7 +9,7 @@ import os
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -17,12 +17,11 @@ from typing import Final
 import psutil
 
 from rmqkit.audit.databases.database import Database, Session
-from rmqkit.audit.state import Change, Key, RedisRow, State, diff
+from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff
 
 _GENERATED: Final = re.compile(r"\d{4}-\d\d-\d\d[ T][\d:.]+|[\da-f]{8}-[\da-f-]{27}|[\da-f]{16,}|\d{10,}(\.\d+)?", re.I)
 _DIGITS: Final = re.compile(r"[\da-f]+", re.I)
 _EACH_CHARACTER: Final = re.compile(r".", re.S)
-_AMOUNT: Final = re.compile(r"-?\d{1,9}(\.\d+)?")
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T][\d:.+-]+)?")
 _WORD: Final = re.compile(r"[^\W_]+")
 
@@ -47,11 +46,22 @@ class Visitors:
         self.seen: set[int] = set()
         self.were_here: bool | None = None
         """Whether unknown clients were active before the last look. They may be health checks. None if unknowable."""
+        self.may_have_written = False
+        """The same for the last two looks, because a visit can fall between a snapshot and its look."""
+        self.were_unexpected = False
+        """Whether the last look found the first visit since ``ready_at``, and no ping or pool explains it."""
+        self.are_usual = False
+        self.ready_at = time.monotonic()
+        self.is_disturbed = False
+        """Whether a block or a restart may have made the services connect since the last look."""
+        self._open: set[int] = set()
+        self._pings = 0
 
     def look(self, pids: Iterable[int]) -> Session | None:
         """Return a session that is certainly another client's, and may have written since the last look."""
         counts = self._database.connection_counts()
         if counts is None:
+            self.may_have_written = True
             return None
         total, connected = counts
         sessions = self._database.sessions()
@@ -59,14 +69,29 @@ class Visitors:
         self._looked_at += elapsed_s
         self.seen.update(session.id for session in sessions)
         active = [session for session in self._unknown(sessions, pids) if session.idle_s <= elapsed_s]
-        self.were_here = bool(active) or connected > len(sessions) or total - len(self.seen) > self._unseen
-        self._unseen = total - len(self.seen)
+        self._count(total, sessions, are_here=bool(active) or connected > len(sessions))
         suspects = {session.id for session in active if session.may_write}
         # Behind a port of Docker, the server sees other ports than the clients have, and nobody is recognised.
         if not suspects or not self._own or not self._of_services:
             return None
         time.sleep(1)  # the server may not have noticed yet that a service has closed this connection
         return next((session for session in self._database.sessions() if session.id in suspects), None)
+
+    def _count(self, total: int, sessions: list[Session], *, are_here: bool) -> None:
+        visits = total - len(self.seen) - self._unseen
+        self._unseen += visits
+        pings = self._database.pings() - self._pings
+        self._pings += pings
+        earlier = self._open
+        self._open = {session.id for session in sessions}
+        have_left = bool(earlier - self._open - self._own - self._of_services)
+        were_here = are_here or have_left or visits > 0
+        self.may_have_written = were_here or bool(self.were_here)
+        self.were_here = were_here
+        is_calm = not self.is_disturbed and earlier <= self._open <= earlier | self._own
+        self.were_unexpected = is_calm and not self.are_usual and visits > pings
+        self.are_usual |= is_calm and were_here
+        self.is_disturbed = visits < 0  # the server has yet to count a session
 
     def _unknown(self, sessions: list[Session], pids: Iterable[int]) -> list[Session]:
         for known, owners in ((self._own, [os.getpid()]), (self._of_services, pids)):
@@ -86,19 +111,18 @@ def _words(changes: Iterable[Change], *, without: str = "") -> set[str]:
     return words
 
 
-def _amount(value: object) -> float:
-    """Return a number that grows if something is added to the value."""
-    if isinstance(value, Mapping):
-        return len(value) + sum(map(_amount, value.values()))
-    if isinstance(value, list | frozenset):
-        return len(value)
-    return float(str(value)) if _AMOUNT.fullmatch(str(value)) else 0.0
+def without_ids(value: object) -> str:
+    """Return a value as text, without its times and long ids."""
+    if isinstance(value, frozenset):
+        return str(sorted(map(without_ids, value)))
+    return _GENERATED.sub("0", str(value))
 
 
 @dataclass(frozen=True, slots=True)
 class _Insert:
     change: Change
     run: int
+    was_visited: bool = False
 
 
 class Attribution:
@@ -111,13 +135,19 @@ class Attribution:
         self._run = 0
         self.step = 0.0
         """The checkpoint of the step that is being repeated."""
-        self._steps: dict[float, list[Change]] = {}
+        self.steps: dict[float, list[Change]] = {}
+        self.ends: set[float] = set()
+        """The checkpoints after the steps."""
         self._words: set[str] = set()
         self._shrinking_tables: set[str] = set()
         self._masks: dict[tuple[str, str], re.Pattern[str]] = {}
         self._later: list[_Insert] = []
+        self._certain: list[_Insert] = []
+        """These come back even if a later mask makes them look like the traffic's."""
+        self._first_tables: dict[float, set[str]] = {}
         self._first_runs: dict[float, int] = {}
-        self._own_rows: set[tuple[str, Key]] = set()
+        self._own_rows: dict[tuple[str, Key], list[Row]] = {}
+        self._own_values: set[tuple[str, Key, str]] = set()
         self._own_columns: set[tuple[str, str]] = set()
         self._stages: list[_Insert] = []
         """The recorded rows as later steps left them. One run can go through a whole chain of steps."""
@@ -130,12 +160,15 @@ class Attribution:
     def expect(self, before: State, after: State) -> None:
         """Learn what a step changes."""
         changes = diff(before, after)
-        self._steps[before.taken_at] = changes
+        self.steps[before.taken_at] = changes
+        self.ends.add(after.taken_at)
         self._words |= _words(changes)
         self._shrinking_tables.update(change.table for change in changes if change.after is None)
-        inserted = {(each.table, each.key) for step in self._steps.values() for each in step if each.before is None}
+        inserted = {(each.table, each.key) for step in self.steps.values() for each in step if each.before is None}
         for change in changes:
-            self._own_rows.add((change.table, change.key))
+            self._own_rows.setdefault((change.table, change.key), []).append(change.after or {})
+            if change.before and change.after:
+                self._own_values.update((change.table, change.key, column) for column in change.columns)
             self._own_columns.update((change.table, column) for column in change.columns)
             if change.after is not None and (change.table, change.key) in inserted:
                 self._stages.append(_Insert(change, self._run))
@@ -162,44 +195,35 @@ class Attribution:
             return not self._unlike_the_steps(self._inserts([change]))
         return (change.table, change.key) in self._own_rows
 
-    def observe(self, changes: Sequence[Change], checkpoint: float) -> list[Change]:
+    def observe(
+        self, changes: Sequence[Change], checkpoint: float, visited_tables: Collection[str] = ()
+    ) -> list[Change]:
         """Note what a run from this checkpoint changed, and return the changes that no step explains."""
         self._run += 1
         changes = [change for change in changes if change.table not in self.kept_tables]
         inserts = self._inserts(changes)
-        self._later += inserts
-        if checkpoint in self._steps:
+        self._later += [_Insert(each.change, each.run, each.change.table in visited_tables) for each in inserts]
+        if checkpoint in self.steps:
             self.step = checkpoint
-        if changes and checkpoint in self._steps and checkpoint not in self._first_runs:
+        if changes and checkpoint in self.steps and checkpoint not in self._first_runs:
             self._first_runs[checkpoint] = self._run
             self._learn_masks(inserts, checkpoint)
         others = [each for each in changes if each.before and (each.table, each.key) not in self._own_rows]
         unexplained = [change for change in others if change.after or change.table not in self._shrinking_tables]
-        return unexplained + [insert.change for insert in self._unlike_the_steps(inserts)]
+        unlike = [insert.change for insert in self._unlike_the_steps(inserts)]
+        if checkpoint in self.steps:
+            self._first_tables.setdefault(checkpoint, {change.table for change in unlike})
+        unusual = set(visited_tables) - self._first_tables.get(self.step, set())
+        self._certain += [_Insert(each, self._run, was_visited=True) for each in unlike if each.table in unusual]
+        return unexplained + unlike
 
-    def surplus(self, changes: Sequence[Change]) -> set[Hashable]:
-        """Return what the observed run did beyond its step: doubled work, a reaction, or the work of others."""
-        return self._traces(changes) - self._traces(self._steps.get(self.step, ()))
+    def is_free(self, change: Change, column: str) -> bool:
+        """Whether no step updates this column of the row. A Redis key is one value."""
+        return not isinstance(change.after, RedisRow) and (change.table, change.key, column) not in self._own_values
 
-    def _traces(self, changes: Sequence[Change]) -> set[Hashable]:
-        """Describe changes so that equal runs of a step have equal descriptions."""
-        traces: set[Hashable] = set()
-        own_tables = {table for table, _ in self._own_rows}
-        inserts: Counter[str] = Counter()
-        for change in changes:
-            if self.is_kept(change):
-                continue
-            place = (change.table, self.step if change.table in own_tables else None)
-            before = change.before or {}
-            after = change.after or {}
-            if not before and not (isinstance(after, RedisRow) and (change.table, change.key) in self._own_rows):
-                inserts[change.table] += 1
-                traces.add((place, inserts[change.table]))
-                continue
-            for column in change.columns:
-                growth = _amount(after.get(column)) - _amount(before.get(column))
-                traces.add((place, change.key, column, growth, _DIGITS.sub("", str(after.get(column)))))
-        return traces
+    def recorded_rows(self, change: Change) -> list[Row]:
+        """Return the row as each step has left it."""
+        return self._own_rows.get((change.table, change.key), [])
 
     def may_be_reaction(self, insert: Change, run: Sequence[Change]) -> bool:
         """Whether a new row may be a lease, or shares a value with the traffic. If it stayed, it could spoil a run."""
@@ -235,10 +259,17 @@ class Attribution:
         for signature, inserts in alike.items():
             if cautious or signature in idle or not self._is_reaction(inserts):
                 foreign += inserts
-        return [insert.change for insert in sorted(foreign, key=lambda insert: insert.run)]
+        unique = {id(insert.change): insert for insert in foreign + self._certain}
+        return [insert.change for insert in sorted(unique.values(), key=lambda insert: insert.run)]
+
+    def may_be_foreign(self, change: Change) -> bool:
+        """Whether an unknown client may have inserted the row, under a key of its own."""
+        return not self.has_own_key(change) and any(each.was_visited for each in self._later if each.change is change)
 
     def _is_reaction(self, inserts: list[_Insert]) -> bool:
         """Whether equal rows are a reaction to an experiment, which runs twice in a row if it makes a difference."""
+        if all(insert.was_visited for insert in inserts):
+            return False
         runs = {insert.run for insert in inserts}
         is_steady = len(runs) > 4 and runs >= set(range(min(runs), self._run))
         if is_steady or not runs.isdisjoint(self._first_runs.values()):
@@ -257,7 +288,7 @@ class Attribution:
         return [
             insert
             for insert in unlike
-            if not self._has_own_key(insert) and not self._differs_only_in_ids(insert, new_ids[insert.run], known)
+            if not self.has_own_key(insert.change) and not self._differs_only_in_ids(insert, new_ids[insert.run], known)
         ]
 
     def _differs_only_in_ids(self, insert: _Insert, parents: list[Change], known: set[tuple[str, ...]]) -> bool:
@@ -269,8 +300,8 @@ class Attribution:
         pattern = "".join(r"\d+" if word in ids else re.escape(word) for word in words)
         return any(re.fullmatch(pattern, str(signature)) for signature in known)
 
-    def _has_own_key(self, insert: _Insert) -> bool:
-        change = insert.change
+    def has_own_key(self, change: Change) -> bool:
+        """Whether a new row has a key that the traffic has chosen, too."""
         return (change.table, change.key) in self._own_rows and not self._generated_key(change.table)
 
     def _inserts(self, changes: Sequence[Change]) -> list[_Insert]:
@@ -278,7 +309,7 @@ class Attribution:
 
     def _learn_masks(self, repeated: list[_Insert], checkpoint: float) -> None:
         """The first run from a checkpoint is undisturbed, so whatever differs from the recording is generated."""
-        recorded = self._inserts(self._steps[checkpoint])
+        recorded = self._inserts(self.steps[checkpoint])
         for table in {insert.change.table for insert in recorded}:
             first = [insert.change.after or {} for insert in recorded if insert.change.table == table]
             second = [insert.change.after or {} for insert in repeated if insert.change.table == table]
@@ -294,7 +325,7 @@ class Attribution:
                         self._masks[table, column] = mask
 
     def _masked(self, table: str, column: str, value: object) -> str:
-        text = _GENERATED.sub("0", str(value))
+        text = without_ids(value)
         mask = self._masks.get((table, column))
         return mask.sub("0", text) if mask else text
 

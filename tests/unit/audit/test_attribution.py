@@ -33,6 +33,14 @@ def test_only_rows_with_an_id_of_the_traffic_from_a_run_without_others_are_claim
     assert attribution.foreign_inserts(cautious=False) == among_others + unrelated
 
 
+def test_a_visitors_row_comes_back_although_its_column_later_turns_out_to_be_random():
+    attribution = Attribution([(EMPTY, state(coupon={"id": 1, "code": "xyz"}))], [], lambda table: "id")
+    foreign = diff(EMPTY, state(coupon={"id": 2, "code": "own"}))
+    attribution.observe(foreign, 0, {"coupon"})
+    attribution.observe(diff(EMPTY, state(coupon={"id": 3, "code": "qrs"})), EMPTY.taken_at, {"coupon"})
+    assert attribution.foreign_inserts(cautious=False) == foreign
+
+
 def test_a_heartbeat_is_kept_although_it_also_beats_during_a_step():
     beats = [state(heartbeat={"id": 1, "count": count}) for count in range(4)]
     idle = diff(beats[0], beats[1]) + diff(beats[1], beats[2])

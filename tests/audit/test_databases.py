@@ -335,6 +335,15 @@ def test_one_write_of_an_unusual_client_stops_the_audit_and_stays(kind, db, tmp_
     assert balance(kind, db) == 80
 
 
+@pytest.mark.parametrize("kind", ["postgresql"])
+def test_a_visitors_row_comes_back_with_the_row_that_it_refers_to(kind, db, tmp_path):
+    db.run("CREATE TABLE remark (entry INT REFERENCES ledger)")
+    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+        databases.restore(before)
+        db.run(insert(kind, "own"), "INSERT INTO remark VALUES (2)")
+    assert db.run("SELECT * FROM remark") == [(2,)]
+
+
 def test_a_visitors_new_lifetime_stays_but_not_that_of_an_experiment(redis_db, tmp_path):
     redis_db.run("SET other 1 EX 300")
     with recorded(redis_db, tmp_path, "SET own 1 EX 9000"):

@@ -113,15 +113,15 @@ class Catalog:
         """Return the changes that could be made neither together nor one by one."""
         failed = []
         for batch in self.by_database(changes):
-            if not self._try_to_write(batch):
+            if not self.try_to_write(batch):
                 failed += batch
         for _ in range(3):  # a row may have to wait for one that it refers to
             for change in list(failed):
-                if self._try_to_write([change]):
+                if self.try_to_write([change]):
                     failed.remove(change)
         return failed
 
-    def _try_to_write(self, changes: list[Change]) -> bool:
+    def try_to_write(self, changes: list[Change]) -> bool:
         try:
             self.write(changes)
         except DatabaseError:
@@ -137,7 +137,7 @@ class Catalog:
         for change in self.write_what_fits(changes):  # SQLite uses the ids of deleted rows again
             row = dict(change.after or {})
             has_id = change.before is None and row.pop(self.generated_key(change.table), None) is not None
-            if has_id and self._try_to_write([replace(change, after=row)]):
+            if has_id and self.try_to_write([replace(change, after=row)]):
                 renumbered.append(change)
             else:
                 failed.append(change)

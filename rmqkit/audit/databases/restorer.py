@@ -49,6 +49,7 @@ class Restorer:
         self._cleared: set[Hashable] = set()
         """The surplus after which a watch has seen no other writer."""
         self._kept: list[Change] = []
+        self._doubtful: list[Change] = []
         self._had_visitors = False
         self._has_stopped = False
         self._home = catalog.snapshot(thorough=True)
@@ -130,6 +131,7 @@ class Restorer:
             for change in self._surplus.latest():
                 if self._is_stranger(self._visitors_of(change), may_wait=not is_last):
                     raise other_writer([change], "while an unknown client was connected")
+            self._doubt_if_partial(alike)
             surplus: set[Hashable] = {(attribution.step, trace) for trace in traces if trace.table in visited}
             surplus |= visited & {change.table for change in unexplained if not attribution.is_kept(change)}
             self._had_visitors |= any(visitors.were_here for visitors in self._catalog.visitors.values())
@@ -157,6 +159,12 @@ class Restorer:
             if visitors.were_here:
                 return any(map(self.attribution.is_at_risk, diff(self._base, self._catalog.snapshot())))
         return True
+
+    def _doubt_if_partial(self, run: Sequence[Change]) -> None:
+        """If the service has left work out, a row like its own may be that of an unexpected visitor."""
+        step = self.attribution.steps.get(self._checkpoint, [])
+        if len(run) < sum(self._catalog.has(change.table) for change in step):
+            self._doubtful += [each for each in run if not each.before and self._visitors_of(each).were_unexpected]
 
     def _visitors_of(self, change: Change) -> Visitors:
         return self._catalog.visitors[self._catalog.locate(change.table)[0]]
@@ -236,6 +244,9 @@ class Restorer:
         self._if_killed(way_home, withheld)
         failed = self._catalog.write_what_fits(way_home)
         renumbered, misfits = self._catalog.give_back(withheld)
+        for orphan in filter(self.attribution.may_be_foreign, misfits):
+            family = [orphan, *self._surplus.parents(orphan)]
+            self._catalog.try_to_write(self._catalog.by_database(family)[0])
         left = diff(self._home, self._catalog.snapshot())
         if left:
             self._catalog.notes.append(
@@ -250,7 +261,7 @@ class Restorer:
 
     def _withheld(self, *, cautious: bool) -> list[Change]:
         """Return what others may have written, and what must be written again at the end. The newest row wins a key."""
-        inserts = [*self.attribution.foreign_inserts(cautious=cautious), *self._surplus.inserts()]
+        inserts = [*self.attribution.foreign_inserts(cautious=cautious), *self._surplus.inserts(), *self._doubtful]
         missing = [each for each in inserts if not has_expired(each.after, time.time()) and not self._is_in_place(each)]
         updates, _ = self._surplus.updates(self._home)
         return updates + missing[::-1] + self._displaced()
@@ -258,10 +269,10 @@ class Restorer:
     def _name_losses(self, renumbered: list[Change], misfits: list[Change]) -> None:
         if renumbered:
             self._catalog.notes.append(f"kept with a new id, because theirs was taken: {_row_names(renumbered)}")
+        now = self._catalog.snapshot()
+        misfits = [change for change in misfits if now.tables.get(change.table, {}).get(change.key) != change.after]
         _, undone = self._surplus.updates(self._home)
         undone += [change for change in misfits if change.before or self.attribution.may_be_foreign(change)]
-        now = self._catalog.snapshot()
-        undone = [change for change in undone if now.tables.get(change.table, {}).get(change.key) != change.after]
         if undone:
             self._catalog.notes.append(
                 f"undid a change of {_row_names(undone)} that may not be from the experiments; "

@@ -113,6 +113,12 @@ class Surplus:
                 else:
                     yield change
 
+    def parents(self, orphan: Change) -> list[Change]:
+        """Return the experiments' rows whose new keys occur in this row."""
+        values = list((orphan.after or {}).values())
+        others = [change for run in self._runs for change in run.inserts if change.table != orphan.table]
+        return [each for each in others if each.key[0] in values and not self._attribution.recorded_rows(each)]
+
     def updates(self, home: State) -> tuple[list[Change], list[Change]]:
         """Return the updates that the rows of ``home`` must get, and the changes that stay undone."""
         updates: dict[tuple[str, Key], Change] = {}
@@ -121,7 +127,7 @@ class Surplus:
             for trace, change in run.unrepeated().items():
                 table, key, column, _ = trace
                 row = home.tables.get(table, {}).get(key)
-                if row is None:
+                if row is None or (change.after and change.after[column] == row.get(column)):
                     continue
                 fits = (change.before or {}).get(column) == row.get(column)
                 if change.after and fits and self._attribution.is_free(change, column):

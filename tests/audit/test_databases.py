@@ -177,6 +177,68 @@ def test_rows_are_put_back_exactly(kind, db, tmp_path):
     assert b'["e", 3]' in gzip.decompress((tmp_path / "backup-1.jsonl.gz").read_bytes())
 
 
+def test_timestamps_in_the_hour_that_occurs_twice_are_put_back(tmp_path, monkeypatch):
+    monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+    with database_servers.start_mysql() as admin:
+        admin.run("CREATE DATABASE shop")
+        db = database_servers.Account(admin.url.removesuffix("mysql") + "shop")
+        db.run(
+            "SET time_zone = '+00:00'",
+            "CREATE TABLE visit (at TIMESTAMP NULL)",
+            "INSERT INTO visit VALUES ('2024-10-27 00:30:00'), ('2024-10-27 01:30:00')",
+        )
+        with recorded(db, tmp_path, "DELETE FROM visit") as (databases, before):
+            databases.restore(before)
+            assert sorted(db.run("SELECT UNIX_TIMESTAMP(at) FROM visit")) == [(1729989000,), (1729992600,)]
+
+
+def test_text_that_unicode_cannot_hold_is_an_obstacle(mysql, tmp_path):
+    mysql.run("CREATE TABLE common (name TEXT CHARACTER SET gbk)", "CREATE TABLE rare LIKE common")
+    with Databases([mysql.url], allow_writes=True, folder=tmp_path) as databases:
+        before = databases.snapshot()
+        mysql.run("INSERT INTO common VALUES ('订单?'), (NULL)", "INSERT INTO rare VALUES (x'AAA1')")
+        assert "rows of rare cannot be put back" in databases.obstacle(diff(before, databases.snapshot()))
+
+
+def test_rows_that_refer_to_each_other_are_inserted_again(postgresql, tmp_path):
+    postgresql.run(
+        "CREATE TABLE person (id INT PRIMARY KEY, partner INT REFERENCES person)",
+        "INSERT INTO person VALUES (1, 2), (2, 1), (3, NULL)",
+    )
+    with recorded(postgresql, tmp_path, "DELETE FROM person WHERE id = 3") as (databases, _):
+        couple = databases.snapshot()
+        postgresql.run("DELETE FROM person")
+        databases.expect(couple, databases.snapshot())
+        databases.restore(couple)
+    assert sorted(postgresql.run("SELECT * FROM person")) == [(1, 2), (2, 1)]
+
+
+@pytest.mark.parametrize("kind", SQL)
+def test_a_column_that_is_added_during_the_audit_keeps_its_values(kind, db, tmp_path):
+    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+        db.run("ALTER TABLE ledger ADD remark TEXT", "UPDATE ledger SET remark = 'new'")
+        with pytest.raises(UnsafeDatabaseError, match="new column or trigger"):
+            databases.restore(before)
+    assert db.run("SELECT * FROM ledger") == [(1, "own", "new")]
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_a_trigger_that_is_added_during_the_audit_never_runs(kind, db, tmp_path):
+    db.run(insert(kind, "old"))
+    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+        db.run("CREATE TRIGGER purge AFTER DELETE ON ledger BEGIN DELETE FROM ledger; END")
+        with pytest.raises(UnsafeDatabaseError, match="new column or trigger"):
+            databases.restore(before)
+    assert entries(kind, db) == ["old", "own"]
+
+
+def test_redis_keys_that_cannot_be_told_apart_are_refused(redis_db, tmp_path):
+    with redis.from_url(redis_db.url) as client:
+        client.mset({b"\xff": 1, rb"\xff": 2})
+    with pytest.raises(UnsafeDatabaseError, match="two of its keys"):
+        Databases([redis_db.url], allow_writes=True, folder=tmp_path)
+
+
 def test_redis_keys_are_put_back_with_the_lifetime_that_they_had_left(redis_db, tmp_path):
     redis_db.run("SET s 1 EX 100", "HSET h a 1", "SADD e a", "RPUSH l a", "ZADD z 1 a", "XADD x * a 1", "PFADD p a")
     redis_db.run("SET untouched 1 EX 100")

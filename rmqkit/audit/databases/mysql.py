@@ -23,6 +23,7 @@ _NO_LEASE: Final = "SET wait_timeout = 28800"
 _SETTINGS: Final = (
     f"SET lock_wait_timeout = {LOCK_TIMEOUT_S}, innodb_lock_wait_timeout = {LOCK_TIMEOUT_S}, foreign_key_checks = 0",
     "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES' /*!80003 , information_schema_stats_expiry = 0 */",
+    "SET time_zone = '+00:00'",  # in local time, one hour occurs twice when summer time ends
     _NO_LEASE,
 )
 _TABLES: Final = """FROM information_schema.tables
@@ -139,13 +140,33 @@ class MySql(SqlDatabase):
             return f"CAST(CONVERT({column.read} USING utf8mb4) AS BINARY) = %s"
         return f"{column.read} <=> %s"
 
+    def has_trigger(self, table: str) -> bool:
+        triggers = "information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = %s"
+        return bool(self.query(f"SELECT 1 FROM {triggers}", table))
+
+    def _has_lossy_text(self, table: str) -> bool:
+        """The server sends a user-defined character of GBK, for example, as a question mark."""
+        columns = self.query(
+            """SELECT column_name, character_set_name FROM information_schema.columns
+            WHERE table_schema = DATABASE() AND table_name = %s AND LEFT(character_set_name, 3) <> 'utf'""",
+            table,
+        )
+        for name, charset in columns:
+            column = self.quote(name)
+            converted = f"CONVERT(CONVERT({column} USING utf8mb4) USING {charset})"
+            differs = f"CAST({converted} AS BINARY) <> CAST({column} AS BINARY)"
+            if self.query(f"SELECT 1 FROM {self.quote(table)} WHERE {differs} LIMIT 1"):
+                return True
+        return False
+
     def obstacle(self, table: str) -> str:
         [(engine, kind)] = self.query(f"SELECT engine, table_type {_TABLES} AND table_name = %s", table)
         if engine != "InnoDB" or kind != "BASE TABLE":
             return "it is not a plain InnoDB table"
-        triggers = "information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = %s"
-        if self.query(f"SELECT 1 FROM {triggers}", table):
+        if self.has_trigger(table):
             return "it has a trigger"
+        if self._has_lossy_text(table):
+            return "it has text that changes when it is converted to Unicode and back"
         missing = {"INSERT", "UPDATE", "DELETE", "LOCK TABLES", "TRIGGER"}  # without the last, triggers are invisible
         for (grant,) in self.query("SHOW GRANTS"):
             rights, _, rest = grant.removeprefix("GRANT ").partition(" ON ")

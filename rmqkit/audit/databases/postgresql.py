@@ -6,8 +6,10 @@ import re
 import socket
 import zlib
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
+
+import sqlalchemy as sa
 
 from rmqkit.audit.databases.database import LEASE_S, LOCK_TIMEOUT_S, Session
 from rmqkit.audit.databases.sql import Column, Layout, Reference, SqlDatabase
@@ -109,18 +111,24 @@ class PostgreSql(SqlDatabase):
     def is_exactly(self, column: Column, value: object) -> str:  # noqa: ARG002
         return f'{column.read}::text COLLATE "C" IS NOT DISTINCT FROM {column.write}::text'
 
-    def obstacle(self, table: str) -> str:
-        [(has_trigger, has_rights)] = self.query(
-            """SELECT relhasrules OR EXISTS (
-                    SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgenabled::text = ANY (%s)),
-                has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'UPDATE')
-                    AND has_table_privilege(oid, 'DELETE')
-            FROM pg_class c WHERE oid = %s""",
+    def has_trigger(self, table: str) -> bool:
+        rows = self.query(
+            """SELECT 1 FROM pg_class c WHERE oid = %s AND (relhasrules OR EXISTS (
+                SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgenabled::text = ANY (%s)))""",
+            self._oids[table],
             ["A", "R"] if self._is_superuser else ["A", "O"],
+        )
+        return bool(rows)
+
+    def obstacle(self, table: str) -> str:
+        if self.has_trigger(table):
+            return "it has a trigger or a rule"
+        [(has_rights,)] = self.query(
+            """SELECT has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'UPDATE')
+                AND has_table_privilege(oid, 'DELETE')
+            FROM pg_class WHERE oid = %s""",
             self._oids[table],
         )
-        if has_trigger:
-            return "it has a trigger or a rule"
         return "" if has_rights else "the account lacks one of the rights INSERT, UPDATE and DELETE"
 
     def apply_all(self, changes: Sequence[Change], references: Mapping[str, list[Reference]]) -> None:
@@ -141,7 +149,7 @@ class PostgreSql(SqlDatabase):
             pending = left[::-1]
 
     def _break_cycle(self, changes: list[Change], references: Mapping[str, list[Reference]]) -> list[Change]:
-        """Rows have swapped unique values: delete one now, and insert it later."""
+        """Return what is left to do. Of rows that have swapped unique values, one is deleted and inserted later."""
         for change in changes:
             removal = Change(change.table, change.key, change.before, None)
             if change.before is None or change.after is None or self.is_referred_to(removal, references[change.table]):
@@ -149,7 +157,22 @@ class PostgreSql(SqlDatabase):
             if self.try_to_apply(removal):
                 others = [other for other in changes if other is not change]
                 return [*others, Change(change.table, change.key, None, change.after)]
+        inserts = [change for change in changes if change.before is None]
+        if inserts:
+            with suppress(sa.exc.IntegrityError):
+                self._insert_together(inserts)
+                return [change for change in changes if change.before is not None]
         raise RowChangedError(f"a constraint or a row that refers to it keeps a row of {changes[0].table} in place")
+
+    def _insert_together(self, inserts: list[Change]) -> None:
+        """Foreign keys are checked at the end of a statement, so the rows of one statement may refer to each other."""
+        parts = []
+        values = []
+        for index, change in enumerate(inserts):
+            statement, row = self.statement(change)
+            parts.append(f"insert_{index} AS ({statement})")
+            values += row
+        self.query(f"WITH {', '.join(parts)} SELECT 1", *values)
 
     def blocked(self, table: str) -> AbstractContextManager[None]:
         lock = ["BEGIN", f"LOCK TABLE {self.layouts[table].source} IN SHARE MODE"]

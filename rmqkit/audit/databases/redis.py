@@ -103,6 +103,8 @@ class Redis(Database):
             answers = pipeline.execute()
             for name, dump, lifetime_ms in zip(batch, answers[::2], answers[1::2], strict=True):
                 key = (_text(name),)
+                if key in rows:  # a byte that is not UTF-8, and its escape sequence
+                    raise self.refusal(f"two of its keys are both shown as {key[0]}")
                 row = self._rows.get(key)
                 if row is None or row.dump != dump or not _is_close(row.expires_at, _deadline(now, lifetime_ms)):
                     row = self._fetch_one(name)

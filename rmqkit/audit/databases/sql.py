@@ -157,6 +157,10 @@ class SqlDatabase(Database):
     def references(self, table: str) -> list[Reference]:
         """Return the foreign keys that refer to the table, also from other schemas."""
 
+    @abstractmethod
+    def has_trigger(self, table: str) -> bool:
+        """Whether a write of rmqkit to the table would run other statements."""
+
     def open(self, url: sa.URL, settings: Sequence[str], **options: Any) -> None:
         """Open one session for reading and writing, and one for blocking."""
         self.engine = sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT", connect_args=options)
@@ -271,6 +275,8 @@ class SqlDatabase(Database):
     def write(self, changes: Sequence[Change]) -> None:
         references = {table: self.references(table) for table in {change.table for change in changes}}
         with self.transaction(self.begin_write):
+            for table in references:
+                self._check_definition(table)
             for change in changes:
                 if change.before is not None and not self._holds(change.table, change.before):
                     raise RowChangedError(f"a row of {change.table} changed while rmqkit was putting it back")
@@ -278,6 +284,14 @@ class SqlDatabase(Database):
             for change in changes:
                 if change.after is not None and not self._holds(change.table, change.after):
                     raise self.refusal(f"a row of {change.table} cannot be put back exactly")
+
+    def _check_definition(self, table: str) -> None:
+        """The values of a new column are in no backup, and a new trigger could change any row."""
+        layout = self.layouts[table]
+        with self.session.exec_driver_sql(f"SELECT * FROM {layout.source} LIMIT 0") as result:
+            new_columns = set(result.keys()) - {column.name for column in layout.columns}
+        if new_columns or self.has_trigger(table):
+            raise self.refusal(f"{table} got a new column or trigger during the audit")
 
     def apply_all(self, changes: Sequence[Change], references: Mapping[str, list[Reference]]) -> None:
         """Apply the changes in a session that ignores foreign keys, so that nothing cascades."""

@@ -140,10 +140,12 @@ class Sqlite(SqlDatabase):
         statement, values = super().statement(change)
         return re.sub(r"^(INSERT|UPDATE)", r"\1 OR ABORT", statement), values
 
+    def has_trigger(self, table: str) -> bool:
+        triggers = "sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
+        return bool(self.query(f"SELECT 1 FROM {triggers}", table))
+
     def obstacle(self, table: str) -> str:
-        if self.query("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", table):
-            return "it has a trigger"
-        return ""
+        return "it has a trigger" if self.has_trigger(table) else ""
 
     @contextmanager
     def blocked(self, table: str) -> Iterator[None]:

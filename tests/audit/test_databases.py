@@ -232,6 +232,18 @@ def test_a_trigger_that_is_added_during_the_audit_never_runs(kind, db, tmp_path)
     assert entries(kind, db) == ["old", "own"]
 
 
+def test_nothing_cascades_from_a_table_that_was_created_anew(postgresql, tmp_path):
+    create = "CREATE TABLE parent (id INT PRIMARY KEY)"
+    step = "INSERT INTO parent VALUES (1)"
+    postgresql.run(create)
+    with recorded(postgresql, tmp_path, step) as (databases, before):
+        postgresql.run("DROP TABLE parent", create, step)
+        postgresql.run("CREATE TABLE child (id INT REFERENCES parent ON DELETE CASCADE)", "INSERT INTO child SELECT 1")
+        with pytest.raises(UnsafeDatabaseError, match="refers to it"):
+            databases.restore(before)
+    assert postgresql.run("SELECT * FROM child") == [(1,)]
+
+
 def test_redis_keys_that_cannot_be_told_apart_are_refused(redis_db, tmp_path):
     with redis.from_url(redis_db.url) as client:
         client.mset({b"\xff": 1, rb"\xff": 2})

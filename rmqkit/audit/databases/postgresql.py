@@ -27,7 +27,7 @@ _SETTINGS: Final = (
 )
 _NATIVE_TYPES: Final = frozenset({"smallint", "integer", "bigint", "boolean", "bytea"})
 _COLUMNS: Final = """
-    SELECT c.oid, nspname, relname, attname, format_type(atttypid, atttypmod), attgenerated <> '',
+    SELECT c.oid::regclass::text, nspname, relname, attname, format_type(atttypid, atttypmod), attgenerated <> '',
         EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' AND attnum = ANY (conkey)),
         attidentity <> '' OR atthasdef
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
@@ -37,7 +37,7 @@ _COLUMNS: Final = """
 _REFERENCES: Final = """
     SELECT conrelid::regclass::text, json_object_agg(own.attname, target.attname)
     FROM pg_constraint c, unnest(conkey, confkey) AS pair (own, target), pg_attribute own, pg_attribute target
-    WHERE confrelid = %s AND (own.attrelid, own.attnum) = (conrelid, pair.own)
+    WHERE confrelid = %s::regclass AND (own.attrelid, own.attnum) = (conrelid, pair.own)
         AND (target.attrelid, target.attnum) = (confrelid, pair.target)
     GROUP BY c.oid, conrelid"""
 
@@ -62,7 +62,7 @@ class PostgreSql(SqlDatabase):
             connect_timeout=10,
             prepare_threshold=None,
         )
-        self._oids: dict[str, int] = {}
+        self._relations: dict[str, str] = {}  # names, because a table that is created anew gets another OID
         self._is_superuser = self.query("SHOW is_superuser")[0][0] == "on"
         if allow_writes:
             [(is_replicated,)] = self.query(
@@ -76,9 +76,9 @@ class PostgreSql(SqlDatabase):
 
     def describe(self) -> dict[str, Layout]:
         layouts: dict[str, Layout] = {}
-        for oid, schema, table, name, kind, is_computed, is_key, has_default in self.query(_COLUMNS):
+        for relation, schema, table, name, kind, is_computed, is_key, has_default in self.query(_COLUMNS):
             label = table if schema == "public" else f"{schema}.{table}"
-            self._oids[label] = oid
+            self._relations[label] = relation
             layout = layouts.setdefault(label, Layout(f"ONLY {self.quote(schema)}.{self.quote(table)}"))
             # Every type can be read back from its text.
             read = self.quote(name) if kind in _NATIVE_TYPES else f"{self.quote(name)}::text"
@@ -106,16 +106,16 @@ class PostgreSql(SqlDatabase):
                 yield list(map(tuple, rows))
 
     def references(self, table: str) -> list[Reference]:
-        return [Reference(source, columns) for source, columns in self.query(_REFERENCES, self._oids[table])]
+        return [Reference(source, columns) for source, columns in self.query(_REFERENCES, self._relations[table])]
 
     def is_exactly(self, column: Column, value: object) -> str:  # noqa: ARG002
         return f'{column.read}::text COLLATE "C" IS NOT DISTINCT FROM {column.write}::text'
 
     def has_trigger(self, table: str) -> bool:
         rows = self.query(
-            """SELECT 1 FROM pg_class c WHERE oid = %s AND (relhasrules OR EXISTS (
+            """SELECT 1 FROM pg_class c WHERE oid = %s::regclass AND (relhasrules OR EXISTS (
                 SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgenabled::text = ANY (%s)))""",
-            self._oids[table],
+            self._relations[table],
             ["A", "R"] if self._is_superuser else ["A", "O"],
         )
         return bool(rows)
@@ -126,8 +126,8 @@ class PostgreSql(SqlDatabase):
         [(has_rights,)] = self.query(
             """SELECT has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'UPDATE')
                 AND has_table_privilege(oid, 'DELETE')
-            FROM pg_class WHERE oid = %s""",
-            self._oids[table],
+            FROM pg_class WHERE oid = %s::regclass""",
+            self._relations[table],
         )
         return "" if has_rights else "the account lacks one of the rights INSERT, UPDATE and DELETE"
 

@@ -244,6 +244,15 @@ def test_nothing_cascades_from_a_table_that_was_created_anew(postgresql, tmp_pat
     assert postgresql.run("SELECT * FROM child") == [(1,)]
 
 
+@pytest.mark.parametrize("kind", ["postgresql"])
+def test_rows_are_put_back_although_ctrl_c_skipped_the_end_of_a_block(kind, db, tmp_path):
+    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+        databases.restore(before)
+        block = databases.block("ledger")
+        block.__enter__()
+    assert entries(kind, db) == ["own"]
+
+
 def test_redis_keys_that_cannot_be_told_apart_are_refused(redis_db, tmp_path):
     with redis.from_url(redis_db.url) as client:
         client.mset({b"\xff": 1, rb"\xff": 2})

@@ -114,6 +114,7 @@ class Databases(Closing):
         self._allow_writes = allow_writes
         self._mutex = threading.RLock()
         self._restorer: Restorer | None = None
+        self._blocks = ExitStack()
         with ExitStack() as undo:
             databases = [_database_at(url) for url in dict.fromkeys(urls)]
             for database in databases:
@@ -203,6 +204,7 @@ class Databases(Closing):
             finally:
                 self._restorer = None
                 with self._mutex, signals_deferred():
+                    self._blocks.close()  # Ctrl-C can arrive just before a block would end
                     restorer.finish()
 
     @classmethod
@@ -250,10 +252,14 @@ class Databases(Closing):
         self._catalog.expect_connections()
         ended = threading.Event()
         renewer = threading.Thread(target=block.renew_until, args=[ended], daemon=True)
-        with ExitStack() as undo:
+        undo = self._blocks.enter_context(ExitStack())
+        try:
             with signals_deferred(), database.explained("block writes to"):
                 undo.enter_context(database.blocked(name))
                 renewer.start()
                 undo.callback(renewer.join)
                 undo.callback(ended.set)
             yield block
+        finally:
+            with signals_deferred():
+                undo.close()

@@ -427,6 +427,16 @@ def test_a_visitors_row_comes_back_with_the_row_that_it_refers_to(kind, db, tmp_
     assert db.run("SELECT * FROM remark") == [(2,)]
 
 
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_after_a_stop_the_traffic_keeps_its_work_on_other_columns(kind, db, tmp_path):
+    db.run(*ACCOUNT)
+    with recorded(db, tmp_path, "UPDATE account SET name = 'b'", was_called=lambda: True) as (databases, before):
+        databases.restore(before)
+        db.run(CHARGE)
+    assert db.run("SELECT * FROM account") == [(7, 90, "b")]
+    assert databases.notes[-1] == "kept 1 changed row that may not be from the experiments: account[7]"
+
+
 def test_a_visitors_new_lifetime_stays_but_not_that_of_an_experiment(redis_db, tmp_path):
     redis_db.run("SET other 1 EX 300")
     with recorded(redis_db, tmp_path, "SET own 1 EX 9000"):

@@ -155,13 +155,12 @@ class Catalog:
 
 
 def _rebased(change: Change, now: State) -> Change:
-    """Let an update pass although other columns of its row have changed."""
+    """Limit an update to the columns that nobody has changed since."""
     row = now.tables.get(change.table, {}).get(change.key)
     if not (row and change.before and change.after) or isinstance(row, RedisRow):
         return change
-    before = {column: change.before.get(column) for column in change.columns}
-    after = {column: change.after[column] for column in change.columns}
-    return replace(change, before={**row, **before}, after={**row, **after})
+    values = {name: change.after[name] for name in change.columns if row.get(name) == change.before.get(name)}
+    return replace(change, before=row, after={**row, **values}) if values else change
 
 
 def _saved(row: Row) -> Row:

@@ -211,7 +211,7 @@ class Databases(Closing):
     def _rescue(
         cls, urls: list[str], folder: Path, pids: list[int], way_home: list[Change], withheld: list[Change]
     ) -> None:
-        """Runs in another process after kill -9. Nobody has reviewed the last run, so its changes stay."""
+        """Runs in another process after kill -9. Nobody has reviewed the last run, so its surplus stays."""
         time.sleep(0.5)  # the servers must notice that the audit has ended
         with cls(urls, allow_writes=True, folder=folder) as databases:
             services = [process for process in psutil.process_iter() if process.pid in pids]
@@ -220,8 +220,12 @@ class Databases(Closing):
             missing = {}
             for change in way_home:
                 row = tables.get(change.table, {}).get(change.key)
-                if row != change.after and change.before in (row, None):
+                if row == change.after:
+                    continue
+                if row == change.before:
                     missing[change.table, change.key] = change
+                else:
+                    missing.setdefault((change.table, change.key), change)
             databases._catalog.give_back(list(missing.values()))
             databases._catalog.give_back(withheld)
 

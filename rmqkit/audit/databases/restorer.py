@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
+from dataclasses import replace
 from typing import Final
 
 from rmqkit.audit.databases.catalog import Catalog, other_writer, table_names
@@ -90,6 +91,8 @@ class Restorer:
             with signals_deferred():
                 written = _applied(self._base, changes)
                 way_home = self._changes(written, self._home)
+                for change in list(way_home):  # the next run may leave a row as a step did
+                    way_home += [replace(change, before=row or None) for row in self.attribution.recorded_rows(change)]
                 self._if_killed(self._changes(self._base, self._home) + way_home, withheld)
                 self._catalog.write(changes)
                 self._if_killed(way_home, withheld)
@@ -164,7 +167,7 @@ class Restorer:
         """If the service has left work out, a row like its own may be that of an unexpected visitor."""
         step = self.attribution.steps.get(self._checkpoint, [])
         if len(run) < sum(self._catalog.has(change.table) for change in step):
-            self._doubtful += [each for each in run if not each.before and self._visitors_of(each).were_unexpected]
+            self._doubtful += [each for each in run if self._visitors_of(each).were_unexpected]
 
     def _visitors_of(self, change: Change) -> Visitors:
         return self._catalog.visitors[self._catalog.locate(change.table)[0]]
@@ -250,7 +253,7 @@ class Restorer:
         left = diff(self._home, self._catalog.snapshot())
         if left:
             self._catalog.notes.append(
-                f"kept {plural(len(left), 'changed row')} that may not be from the experiments, in {table_names(left)}"
+                f"kept {plural(len(left), 'changed row')} that may not be from the experiments: {_row_names(left)}"
             )
         self._name_losses(renumbered, misfits)
         if failed:
@@ -261,7 +264,8 @@ class Restorer:
 
     def _withheld(self, *, cautious: bool) -> list[Change]:
         """Return what others may have written, and what must be written again at the end. The newest row wins a key."""
-        inserts = [*self.attribution.foreign_inserts(cautious=cautious), *self._surplus.inserts(), *self._doubtful]
+        inserts = [*self.attribution.foreign_inserts(cautious=cautious), *self._surplus.inserts()]
+        inserts += [change for change in self._doubtful if not change.before]
         missing = [each for each in inserts if not has_expired(each.after, time.time()) and not self._is_in_place(each)]
         updates, _ = self._surplus.updates(self._home)
         return updates + missing[::-1] + self._displaced()
@@ -273,6 +277,8 @@ class Restorer:
         misfits = [change for change in misfits if now.tables.get(change.table, {}).get(change.key) != change.after]
         _, undone = self._surplus.updates(self._home)
         undone += [change for change in misfits if change.before or self.attribution.may_be_foreign(change)]
+        undone += [change for change in self._doubtful if change.before]
+        undone = [change for change in undone if not (change.before and self.attribution.is_kept(change))]
         if undone:
             self._catalog.notes.append(
                 f"undid a change of {_row_names(undone)} that may not be from the experiments; "
@@ -280,12 +286,13 @@ class Restorer:
             )
 
     def _displaced(self) -> list[Change]:
-        """Return the traffic's rows whose keys were taken by rows that stay."""
+        """Return the traffic's work on the rows that stay, and its rows whose keys they have taken."""
         displaced = []
-        for change in self._kept:
+        first_changes = {(change.table, change.key): change for change in reversed(self._kept)}
+        for change in first_changes.values():
             own = self._home.tables.get(change.table, {}).get(change.key)
-            if change.before is None and own is not None:
-                displaced.append(Change(change.table, change.key, None, own))
+            if own is not None and own != change.before:
+                displaced.append(replace(change, after=own))
         return displaced
 
     def _is_in_place(self, change: Change) -> bool:

@@ -677,6 +677,14 @@ def test_a_bad_address_gets_one_error_without_the_password(url, message, tmp_pat
     assert "cret" not in str(raised.value).replace("/", "")
 
 
+def test_a_full_text_index_is_left_alone(sqlite, tmp_path):
+    sqlite.run("CREATE VIRTUAL TABLE search USING fts5(word)")
+    with Databases([sqlite.url], allow_writes=True, folder=tmp_path) as databases:
+        before = databases.snapshot()
+        sqlite.run("INSERT INTO search VALUES ('own')")
+        assert databases.obstacle(diff(before, databases.snapshot())).endswith("part of a virtual table")
+
+
 def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
     redis_db.run("ACL SETUSER default -restore")
     with Databases([redis_db.url], allow_writes=True, folder=tmp_path) as databases:

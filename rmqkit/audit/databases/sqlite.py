@@ -145,6 +145,9 @@ class Sqlite(SqlDatabase):
         return bool(self.query(f"SELECT 1 FROM {triggers}", table))
 
     def obstacle(self, table: str) -> str:
+        virtual = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND rootpage = 0 AND name = ?"
+        if self.query(virtual, table.rpartition("_")[0]):  # one leftover row would corrupt a full-text index
+            return "it is part of a virtual table"
         return "it has a trigger" if self.has_trigger(table) else ""
 
     @contextmanager

@@ -315,7 +315,11 @@ class Attribution:
             second = [insert.change.after or {} for insert in repeated if insert.change.table == table]
             if len(first) != len(second):
                 continue
+            stages = [stage.change.after or {} for stage in self._stages if stage.change.table == table]
             for column in first[0]:
+                known = [row.get(column) for row in stages]
+                if all(row.get(column) in known for row in second):  # a handler down the chain has set a status
+                    continue
                 for mask in (_DIGITS, _EACH_CHARACTER):
                     values = [
                         Counter(self._masked(table, column, row.get(column)) for row in rows)

@@ -55,3 +55,12 @@ def test_a_key_that_expires_is_no_change_but_one_that_is_deleted_is():
     before = State({"redis": {("mark",): row}}, 1.0)
     assert diff(before, State({}, 6.0)) == []
     assert len(diff(before, State({}, 4.0))) == 1
+
+
+def test_a_status_that_a_handler_sets_does_not_count_as_random():
+    ordered = state(2.0, orders={"id": 1, "status": "new"})
+    paid = state(orders={"id": 1, "status": "paid"})
+    attribution = Attribution([(EMPTY, ordered), (ordered, paid)], [], lambda table: "id")
+    attribution.observe(diff(EMPTY, paid), EMPTY.taken_at)
+    gift = diff(EMPTY, state(orders={"id": 2, "status": "gift"}))
+    assert attribution.observe(gift, EMPTY.taken_at) == gift

@@ -1,4 +1,4 @@
-"""Create HTML reports with figures. matplotlib and jinja2 (extra ``report``) are imported only to draw a page."""
+"""Create HTML reports with figures. matplotlib (extra ``report``) is imported only to draw a page."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rmqkit.resources import ignoring_matplotlibrc
 
 def require_report_libraries() -> None:
     """Raise MachineError if a library of the extra ``report`` cannot be imported."""
-    for name in ("jinja2", "matplotlib", "numpy"):
+    for name in ("matplotlib", "numpy"):
         try:
             with ignoring_matplotlibrc():
                 importlib.import_module(name)

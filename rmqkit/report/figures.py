@@ -6,7 +6,6 @@ Without pyplot and with fixed settings, equal data gives equal bytes. Text from 
 from __future__ import annotations
 
 import io
-import re
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -39,23 +38,8 @@ from rmqkit.report.analysis import (
     rate_curve,
     steps_between,
 )
+from rmqkit.report.templating import COLOURS, sanitize_text
 
-COLOURS = {
-    "surface": ("#ffffff", "#14191f"),
-    "ink": ("#1c2329", "#e8ebee"),
-    "muted": ("#59646e", "#a3adb7"),
-    "grid": ("#e3e7ea", "#2b333b"),
-    "fault": ("#fbe3d6", "#452a1d"),
-    "edge": ("#c2410c", "#f0824a"),
-    "s1": ("#0072b2", "#5ab4ee"),
-    "s2": ("#d55e00", "#f58b45"),
-    "s3": ("#00795a", "#35c498"),
-    "s4": ("#a3457e", "#e59ac6"),
-    "s5": ("#8c6a00", "#e7bd3e"),
-    "s6": ("#6b767f", "#9ba7b1"),
-}
-"""Each colour for light and for dark mode. They are the hues of Okabe and Ito, which colour-blind people can
-distinguish, adjusted so that thin lines are visible. All are different, so that the page can exchange them."""
 DASHES = ("-", (0, (5, 2)), (0, (1.5, 1.5)), (0, (7, 2, 1.5, 2)), (0, (3, 3)), "-")
 """Line styles, so that lines can be distinguished without colours."""
 WIDTH = 8.0
@@ -64,7 +48,6 @@ _MIN_EVENT_SPACING = 4.0
 """The minimum average distance of fault events, in units of the drawing. If they are closer, only faults are shown."""
 _LATE_STEPS = (FAULT_UNDONE, CAUGHT_UP)
 """Steps that come long after the service is back."""
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
 
 
 def colour(name: str) -> str:
@@ -75,12 +58,6 @@ def colour(name: str) -> str:
 def series_colour(place: int) -> str:
     """Return the colour of the curve or bar with this index."""
     return colour(f"s{place % 6 + 1}")
-
-
-def sanitize_text(text: str, limit: int = 0) -> str:
-    """Replace control characters in text of the run, and cut it to ``limit`` characters unless that is 0."""
-    text = _CONTROL.sub("\N{REPLACEMENT CHARACTER}", text)
-    return f"{text[: limit - 1]}…" if limit and len(text) > limit else text
 
 
 @contextmanager

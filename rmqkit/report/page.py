@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from jinja2 import Environment, FileSystemLoader, StrictUndefined, select_autoescape
 from markupsafe import Markup
 
 from rmqkit.artifacts.run_folder import SavedRun
@@ -24,15 +22,14 @@ from rmqkit.report.analysis import (
     format_seconds,
 )
 from rmqkit.report.figures import (
-    COLOURS,
     OUTAGE_NOTE,
     figures,
     fixed_settings,
     outage_table,
-    sanitize_text,
     save_figure,
 )
 from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons, rehearsal_lines
+from rmqkit.report.templating import COLOURS, escape_controls, sanitize_text, style, templates
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
@@ -109,9 +106,6 @@ def phases_table(run: Analysis) -> TextTable | None:
     return TextTable(["", *(["fault"] if several else []), *names], rows, text_columns=3 if several else 2)
 
 
-TEMPLATE_FOLDER = Path(__file__).parent
-
-
 def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[str, bytes]:
     """Create the page and its figures. Returns the content of each file by name."""
     run = Analysis(saved.history)
@@ -145,31 +139,6 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         outage_note=OUTAGE_NOTE,
     )
     return files | {"index.html": html.encode(errors="backslashreplace")}
-
-
-def templates(*, finalize: Callable[[Any], Any] | None = None) -> Environment:
-    """Return the templates of this package. HTML templates escape their values."""
-    return Environment(
-        loader=FileSystemLoader(TEMPLATE_FOLDER),
-        autoescape=select_autoescape(["html.jinja"]),
-        undefined=StrictUndefined,
-        finalize=finalize,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        keep_trailing_newline=True,
-    )
-
-
-def style() -> str:
-    """Return the CSS of the page, with the colours for light and dark mode."""
-    light, dark = ("".join(f"--{name}:{tones[theme]};" for name, tones in COLOURS.items()) for theme in (0, 1))
-    text = (TEMPLATE_FOLDER / "page.css").read_text(encoding="utf-8")
-    return text.replace("/*light*/", light).replace("/*dark*/", dark)
-
-
-def escape_controls(value: Any) -> Any:
-    """Replace control characters in text of the run, because HTML must not contain them."""
-    return sanitize_text(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
 def inline_svg(document: str, *, label: str) -> Markup:

@@ -74,8 +74,8 @@ def saved_results(saved: SavedRun) -> ServiceResults:
 
 
 def render_page(results: ServiceResults) -> str:
-    """Return the page, which for trials also has the events of each message. Needs the extra ``report``."""
-    from rmqkit.report.page import escape_controls, style, templates  # noqa: PLC0415 - Markdown needs no extra
+    """Return the page, which for trials also has the events of each message."""
+    from rmqkit.report.templating import escape_controls, style, templates  # noqa: PLC0415 - slow to import
 
     template = templates(finalize=escape_controls).get_template("trials.html.jinja")
     functions = {"path_of": path_of, "untested_reasons": untested_reasons}

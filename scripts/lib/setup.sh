@@ -240,6 +240,14 @@ java_ensure() {
     _engine_apt default-jdk-headless maven
 }
 
+# browser_ensure: makes sure that Chromium or Chrome is installed, for the tests of the live page.
+browser_ensure() {
+    local advice
+    ! command -v chromium google-chrome >/dev/null || return 0
+    advice=$(_engine_may_install Chromium) || die "the tests of the live page need chromium or google-chrome in the PATH" "$advice"
+    _engine_apt chromium
+}
+
 # go_ensure: makes sure that Go is installed, for the tests with RocketMQ's Go client.
 go_ensure() {
     local advice

@@ -88,6 +88,7 @@ case "$*" in
 esac
 """,
     "apt-get": "#!/bin/sh\nexit 100\n",
+    "chromium": "#!/bin/sh\n",
     "java": "#!/bin/sh\n",
     "javac": "#!/bin/sh\n",
     "mvn": "#!/bin/sh\n",

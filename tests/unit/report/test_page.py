@@ -15,7 +15,7 @@ from rmqkit.artifacts.run_folder import build_saved_run
 from rmqkit.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, ReadRecord
 from rmqkit.report import page
-from rmqkit.report.figures import COLOURS
+from rmqkit.report.templating import COLOURS
 
 HOSTILE = "</style><script>alert(1)</script>\"'>&$\\frac{x$ \x00\x1b[31m\u2028_ {{ 7 * 7 }} http://evil.example/x.js"
 FETCHING = {"src", "href", "xlink:href", "action", "formaction", "data", "poster", "srcset", "background", "xml:base"}

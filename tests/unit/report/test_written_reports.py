@@ -201,7 +201,7 @@ def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value
 # ---- checks before a long run
 
 
-@pytest.mark.parametrize("name", ["matplotlib", "jinja2"])
+@pytest.mark.parametrize("name", ["matplotlib", "numpy"])
 def test_a_missing_library_is_reported_before_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

@@ -287,11 +287,11 @@ class ReplacementError(FaultError):
 
 
 def check_platform() -> None:
-    """Raise MachineError on Windows."""
-    if sys.platform == "win32":
+    """Raise MachineError if the clock is too coarse to tell the order of events."""
+    if sys.platform == "win32" and sys.version_info < (3, 13):
         raise MachineError(
-            "rmqkit does not run natively on Windows",
-            hint="run it in WSL 2, and turn on Docker Desktop's WSL integration for that distribution",
+            "on Windows, rmqkit needs Python 3.13 or later, because the clock of older versions ticks only every 16 ms",
+            hint="install a later Python, or use uvx --python 3.13",
         )
 
 

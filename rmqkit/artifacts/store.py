@@ -299,7 +299,7 @@ class Store(Closing):
             checkpoint = parse_properties(path.read_text(encoding="utf-8"))
             end = int(checkpoint["endIndex"])
             committed = int(checkpoint["committedIndex"])
-        except (KeyError, ValueError, WireError) as error:
+        except (KeyError, ValueError) as error:
             self.damage.append(f"{path.name} is damaged: {error!r}")
             return
         self.committed_index = min(committed, self.end_index)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import logging
 from collections import Counter
 from collections.abc import Sequence
@@ -49,7 +50,7 @@ def doctor(
     """Exit code: 0 if there are no errors, 1 if there are errors, 2 if a configuration could not be judged."""
     security = access_of(read_settings(client_config=client_config)) if network else NO_SECURITY
     diagnosis = examine_paths(
-        paths,
+        [match for path in paths for match in _expand(path)],
         version=version,
         machine=local_facts if machine or host is not None else None,
         network=partial(network_facts, security=security) if network else None,
@@ -65,6 +66,13 @@ def doctor(
     if diagnosis.has(Level.ERROR):
         return EXIT_FAILED
     return EXIT_OK if diagnosis.healthy else EXIT_USAGE
+
+
+def _expand(path: Path) -> list[Path]:
+    """Return the files that match a pattern, or else the path itself. The shells of Windows do not expand patterns."""
+    if path.exists():
+        return [path]
+    return sorted(map(Path, glob.glob(str(path)))) or [path]  # noqa: PTH207 - Path.glob refuses absolute patterns
 
 
 def _describe_check(check: Check, places: Sequence[ConfigFinding]) -> list[str]:

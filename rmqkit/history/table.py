@@ -14,10 +14,12 @@ The split depends only on the id, so two ids are equal if and only if both parts
 from __future__ import annotations
 
 import atexit
+import glob
 import hashlib
 import os
 import re
 import shutil
+import sys
 import tempfile
 import threading
 import weakref
@@ -418,7 +420,7 @@ def read_parquet_sql(*paths: Path) -> str:
 
     By default, DuckDB takes ``name=value`` in a path for a column, as in folders that are named after a test.
     """
-    files = ", ".join(sql_literal(duckdb_path(path)) for path in paths)
+    files = ", ".join(sql_literal(glob.escape(duckdb_path(path))) for path in paths)
     return f"read_parquet([{files}], file_row_number = true, hive_partitioning = false)"
 
 
@@ -429,6 +431,8 @@ def duckdb_path(path: Path) -> str:
     are reached through a temporary link. Raises :class:`MachineError` if it cannot be created.
     """
     path = path.absolute()
+    if sys.platform == "win32":  # links need a privilege there, but names are Unicode and have no backslashes
+        return path.as_posix()
     if is_plain_path(str(path)):
         return str(path)
     temporary = tempfile.gettempdir()

@@ -65,7 +65,8 @@ class Interceptor(Closing):
         """The address to give to clients, in place of the NameServers'."""
         self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
         self.grpc_endpoint = ""
-        self._loop = asyncio.new_event_loop()
+        # The default loop of Windows stops listening if a client resets its connection while it is being accepted.
+        self._loop = asyncio.SelectorEventLoop()
         # Tunnels to a dead server must not delay the others.
         self._loop.set_default_executor(ThreadPoolExecutor(256, "rmqkit-tunnel"))
         self._dispatcher = Dispatcher(endpoints, self._loop, history)

@@ -7,7 +7,8 @@ import json
 import os
 import platform
 import re
-import resource
+import shutil
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -88,12 +89,12 @@ def _document(file: Path, kind: FileKind) -> Document:
         with suppress(UnicodeDecodeError):
             text = text.encode("latin-1").decode("gb2312")
     return Document(
-        path=str(file),
+        path=file.as_posix(),
         kind=kind,
         text=text,
         host=_host_of(file, kind),
         siblings=tuple(sorted(sibling.name for sibling in file.parent.iterdir())),
-        readable_by_all=bool(file.stat().st_mode & 0o004),
+        readable_by_all=sys.platform != "win32" and bool(file.stat().st_mode & 0o004),
         encoding=encoding,
     )
 
@@ -255,6 +256,8 @@ def examine_paths(
 
 def _owners(folders: Iterable[str]) -> Iterator[tuple[str, Ownership | None]]:
     """Yield the owner of each folder that can be examined; None if it does not exist."""
+    if sys.platform == "win32":  # its files have neither numeric owners nor modes
+        return
     for folder in folders:
         try:
             status = Path(folder).stat()
@@ -270,7 +273,7 @@ def _unread_files(paths: Sequence[Path], read: Collection[str]) -> Iterator[Path
     """Yield the links and configuration files in these folders that were not recognised."""
     for folder in filter(Path.is_dir, paths):
         for file in _files_below(folder, MAX_FOLDER_DEPTH):
-            if (file.is_symlink() or file.name.endswith(_KNOWN_SUFFIXES)) and str(file) not in read:
+            if (file.is_symlink() or file.name.endswith(_KNOWN_SUFFIXES)) and file.as_posix() not in read:
                 yield file
 
 
@@ -304,8 +307,9 @@ def local_facts(
     brokers: Sequence[ProcessConfig], *, proc: Path = Path("/proc"), engine_pid: Path = Path("/var/run/docker.pid")
 ) -> MachineFacts:
     """Examine this machine. Raises :class:`MachineError` if it is not Linux."""
-    if not (proc / "meminfo").is_file():
-        raise MachineError("this machine has no /proc", hint="run the doctor with --machine on the Linux host itself")
+    if sys.platform != "linux" or not (proc / "meminfo").is_file():
+        raise MachineError("--machine needs Linux with /proc", hint="run the doctor on the brokers' host itself")
+    import resource  # noqa: PLC0415 - Windows lacks it
 
     def read(name: str) -> str:
         with suppress(OSError):
@@ -377,7 +381,7 @@ def _local_store(store: str, mountinfo: str) -> StoreFacts | None:
             folder = Path(settings.get("data-root") or "/var/lib/docker") / "volumes"
     try:
         real = next(ancestor for ancestor in (folder, *folder.parents) if ancestor.exists()).resolve()
-        stats = os.statvfs(real)
+        stats = shutil.disk_usage(real)
     except OSError:
         return None
     best = ""
@@ -388,7 +392,7 @@ def _local_store(store: str, mountinfo: str) -> StoreFacts | None:
         if real.is_relative_to(mount) and len(mount) >= len(best):  # a later mount hides earlier ones there
             best = mount
             fstype = right.split()[0]
-    return StoreFacts(fstype, stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
+    return StoreFacts(fstype, stats.total, stats.free)
 
 
 def _clock_synchronised() -> bool | None:

@@ -279,7 +279,7 @@ def _write(path: Path, text: str) -> None:
     """Write a file atomically. Only its owner can read one that may contain passwords."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path, mode=0o600) as new:
-        new.write_text(text, encoding="utf-8")
+        new.write_text(text, encoding="utf-8", newline="\n")
         secret = any(map(SECRET_NAME.search, _SETTING.findall(text))) or without_secrets(text) != text
         if path.name != ENV_NAME and not secret:
             new.chmod(0o644)  # each broker runs as its own user

@@ -548,17 +548,13 @@ def _hashable(value: Any) -> Any:
 _PROPERTY_BLANKS = " \t\f"
 _PROPERTY = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
 """Key, separator with surrounding whitespace, value."""
-_PROPERTY_ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.?))", re.DOTALL)
 
 
 @lru_cache(maxsize=32)  # a status reads three texts of 10 kB that rarely change, and the result is frozen
 def parse_properties(text: str) -> Mapping[str, str]:
-    """Parse the text form of ``java.util.Properties``, in which brokers send and receive their configuration.
-
-    Raises :class:`WireError` for a malformed ``\\uXXXX``, as Java does.
-    """
-    entries = (entry.groups() for _, entry in property_entries(text))
-    return MappingProxyType({_unescape_property(key): _unescape_property(value) for key, value in entries})
+    """Parse ``key=value`` lines as servers write them: without any escapes (MixAll.properties2String)."""
+    entries = (line.partition("=") for line in text.split("\n"))
+    return MappingProxyType({key: value for key, separator, value in entries if separator})
 
 
 def property_entries(text: str, *, first_line: int = 1) -> Iterator[tuple[int, re.Match[str]]]:
@@ -575,14 +571,3 @@ def property_entries(text: str, *, first_line: int = 1) -> Iterator[tuple[int, r
         entry = _PROPERTY.match("".join((*parts, line)))
         assert entry is not None, "every part of the expression may be empty"
         yield number, entry
-
-
-def _unescape_property(text: str) -> str:
-    def unescape(escape: re.Match[str]) -> str:
-        if escape[1]:
-            return chr(int(escape[1], 16))
-        if escape[2] == "u":
-            raise WireError(f"a property has a malformed \\uXXXX: {text!r}")
-        return {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}.get(escape[2], escape[2])
-
-    return _PROPERTY_ESCAPE.sub(unescape, text)

@@ -5,8 +5,7 @@ and delivers all answers; the others sleep. When the reader has its own answer, 
 over. So an idle channel costs nothing, and a long poll does not delay other requests. Brokers send requests, too, for
 example to check a transaction. The current reader handles them; :func:`read_any` reads when nobody waits for an answer.
 
-System calls dominate the cost of a request, so there are only two: one writes it and one reads the answer. That is why
-the socket is blocking with a short receive timeout.
+The socket is non-blocking, because MSG_DONTWAIT is missing on Windows and does not apply to sending on macOS.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ import contextlib
 import itertools
 import select
 import socket
-import struct
+import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
 from rmqkit.errors import ConnectionLostError, RequestTimeoutError, RmqkitError, TransportError, WireError
@@ -31,7 +30,7 @@ from rmqkit.transport.connect import TlsClient, TlsMismatchError, Tunnel, descri
 _READ_BYTES = 262_144
 _MAX_READS = 32  # more than a socket's receive buffer holds (Linux: 6 MB)
 _OPAQUE_LIMIT = 0x7FFF_FFFF
-_RECV_TIMEOUT_S = 0.05  # the socket's receive timeout, and so the longest delay before a caller notices its deadline
+_READ_WAIT_S = 0.05  # the longest delay before a reader notices its deadline
 _READER_LOCK_TIMEOUT_S = 0.005
 _REPLY_TIMEOUT_S = 3.0
 
@@ -76,18 +75,13 @@ class Channel(Closing):
         end = time.monotonic() + connect_timeout_s
         stream = (tunnel or dial)(address, timeout_s=connect_timeout_s)
         self._tls = None if tls is None else tls.handshake(stream, address, timeout_s=end - time.monotonic())
-        stream.settimeout(None)
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, int(_RECV_TIMEOUT_S * 1e6)))
+        stream.settimeout(0)
         self.address = address
         self._socket = stream
         self._has_received = False
         self._decoder = FrameDecoder()
         self._buffer = bytearray(_READ_BYTES)
         self._view = memoryview(self._buffer)
-        self._readable = select.poll()  # needs the reader lock
-        self._readable.register(stream, select.POLLIN)
-        self._writable = select.poll()  # needs the writer lock
-        self._writable.register(stream, select.POLLOUT)
         self._opaques = itertools.count(1)
         # Reading needs the reader lock, writing the writer lock, and closing the socket both of them: no thread can use
         # a file descriptor after the system has reused it.
@@ -143,7 +137,7 @@ class Channel(Closing):
         if self._reader.acquire(timeout=_READER_LOCK_TIMEOUT_S):
             try:
                 if self._failure is None:
-                    self._receive(socket.MSG_DONTWAIT)
+                    self._receive()
             finally:
                 self._stop_reading()
             self._serve_peer()
@@ -244,7 +238,7 @@ class Channel(Closing):
                 raise self._lost_error(request_sent=False) from error
         while sent < len(frame):
             try:
-                sent += self._socket.send(memoryview(frame)[sent:] if sent else frame, socket.MSG_DONTWAIT)
+                sent += self._socket.send(memoryview(frame)[sent:] if sent else frame)
                 continue
             except BlockingIOError:
                 pass
@@ -252,7 +246,7 @@ class Channel(Closing):
                 self._fail(RmqkitError(f"the connection broke while a request was written ({describe_error(error)})"))
                 raise self._lost_error(request_sent=sent > 0) from error
             left = deadline - time.monotonic()
-            if not self._writable.poll(max(left, 0) * 1000) and time.monotonic() >= deadline:
+            if not _ready([self._socket.fileno()], left, to_write=True) and time.monotonic() >= deadline:
                 if sent or self._tls is not None:  # half a frame, or a numbered TLS record, cannot be taken back
                     self._fail(RmqkitError("a request was cut off by its deadline"))
                 raise self._timeout_error(code, timeout_s, sent=sent > 0, reason="the peer does not read")
@@ -262,9 +256,9 @@ class Channel(Closing):
         if self._reader.acquire(blocking=False):
             try:
                 for _ in range(_MAX_READS):
-                    if self._failure is not None or not self._readable.poll(0):  # recv would be slower: it raises
+                    if self._failure is not None or not _ready([self._socket.fileno()], 0):  # faster than recv
                         break
-                    self._receive(socket.MSG_DONTWAIT)
+                    self._receive()
             finally:
                 self._stop_reading()
 
@@ -286,7 +280,8 @@ class Channel(Closing):
             elif self._reader.acquire(blocking=False):
                 try:
                     while ticket.response is None and self._failure is None and left > 0:
-                        self._receive()
+                        if _ready([self._socket.fileno()], _READ_WAIT_S):
+                            self._receive()
                         self._serve_peer()
                         left = ticket.deadline - time.monotonic()
                 finally:
@@ -312,10 +307,10 @@ class Channel(Closing):
                 ticket.wake()
                 return
 
-    def _receive(self, flags: int = 0) -> None:
-        """Read once and handle the bytes. Needs the reader lock. Waits ``_RECV_TIMEOUT_S`` unless MSG_DONTWAIT."""
+    def _receive(self) -> None:
+        """Read once, without waiting, and handle the bytes. Needs the reader lock."""
         try:
-            count = self._socket.recv_into(self._buffer, 0, flags)
+            count = self._socket.recv_into(self._buffer)
             data: bytes | memoryview = self._view[:count]
             if self._tls is not None and count:
                 data = self._tls.decrypt(data)
@@ -448,15 +443,32 @@ def read_any(channels: Iterable[Channel], *, timeout_s: float) -> None:
 
     This delivers answers and handles requests from the peers. Does not raise if a connection is lost: the tickets do.
     """
-    poll = select.poll()
     open_channels: dict[int, Channel] = {}
     for channel in channels:
         descriptor = channel.fileno()
         if descriptor >= 0:
             open_channels[descriptor] = channel
-            poll.register(descriptor, select.POLLIN)
-    for descriptor, _ in poll.poll(max(timeout_s, 0.0) * 1000):
+    for descriptor in _ready(open_channels, timeout_s):
         open_channels[descriptor].read()
+
+
+def _ready(descriptors: Collection[int], timeout_s: float, *, to_write: bool = False) -> list[int]:
+    """Wait until one of the sockets can be read, or written, and return those that can."""
+    timeout_s = max(timeout_s, 0.0)
+    if sys.platform != "win32":
+        poll = select.poll()  # select() fails for descriptors above 1023
+        for descriptor in descriptors:
+            poll.register(descriptor, select.POLLOUT if to_write else select.POLLIN)
+        return [descriptor for descriptor, _ in poll.poll(timeout_s * 1000)]
+    if not descriptors:  # Windows refuses to wait for nothing
+        time.sleep(timeout_s)
+        return []
+    try:
+        if to_write:
+            return select.select([], descriptors, [], timeout_s)[1]
+        return select.select(descriptors, [], [], timeout_s)[0]
+    except OSError:  # another thread has closed one of them
+        return list(descriptors)
 
 
 def report_uncaught(error: Exception) -> None:

@@ -55,9 +55,10 @@ def run_without_unix(code: str, folder: Path) -> subprocess.CompletedProcess[str
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 
-def test_on_windows_commands_recommend_wsl(tmp_path: Path) -> None:
-    done = run_without_unix("from rmqkit.cli import main; sys.platform = 'win32'; sys.exit(main(['status']))", tmp_path)
-    assert "run it in WSL 2" in done.stderr
+def test_on_windows_a_python_with_a_coarse_clock_is_refused(tmp_path: Path) -> None:
+    code = "from rmqkit.cli import main; sys.platform = 'win32'; sys.version_info = (3, 12); sys.exit(main(['status']))"
+    done = run_without_unix(code, tmp_path)
+    assert "needs Python 3.13" in done.stderr
     assert done.returncode == EXIT_MACHINE
 
 

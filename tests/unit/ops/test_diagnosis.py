@@ -120,7 +120,7 @@ def test_facts_are_read_from_proc_and_a_missing_proc_is_reported(tmp_path: Path)
         "Max open files            1024                 524288               files\n"
     )
     (tmp_path / "docker.pid").write_text("42\n")
-    with pytest.raises(MachineError, match="no /proc"):
+    with pytest.raises(MachineError, match="needs Linux"):
         local_facts([], proc=tmp_path)
     (tmp_path / "meminfo").write_text("MemTotal:  8388608 kB\n")
     facts = local_facts([], proc=tmp_path, engine_pid=tmp_path / "docker.pid")

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from rmqkit.errors import WireError
 from rmqkit.protocol import bodies
-from rmqkit.protocol.bodies import parse_json, parse_json_tolerantly, parse_properties
+from rmqkit.protocol.bodies import parse_json, parse_json_tolerantly, parse_properties, property_entries
 
 PARSERS = [
     bodies.parse_cluster_info,
@@ -123,12 +123,6 @@ def test_endless_nesting_is_a_wire_error(opening: str) -> None:
         parse_json(opening * 100_000)
 
 
-@given(st.text(max_size=80))
-def test_any_text_gives_values_or_a_wire_error(anything: str) -> None:
-    with contextlib.suppress(WireError):
-        parse_properties(anything)
-
-
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -138,22 +132,20 @@ def test_any_text_gives_values_or_a_wire_error(anything: str) -> None:
         ("a b", {"a": "b"}),
         ("a", {"a": ""}),
         ("a==b", {"a": "=b"}),
-        ("a\\=b=c", {"a=b": "c"}),
+        ("a\\=b=c", {"a\\=b": "c"}),
         ("a=one\\\n   two", {"a": "onetwo"}),
-        ("a=end\\\\\nb=c", {"a": "end\\", "b": "c"}),
+        ("a=end\\\\\nb=c", {"a": "end\\\\", "b": "c"}),
         ("# comment\n! too\n\na=b", {"a": "b"}),
-        ("a=\\u4f60\\n\\t\\q", {"a": "你\n\tq"}),
         ("a=1\na=2", {"a": "2"}),
         ("a=b\r\nc=d\re=f", {"a": "b", "c": "d", "e": "f"}),
         ("a=x\\", {"a": "x"}),
         ("dLegerPeers=n0-h:1;n1-h:2", {"dLegerPeers": "n0-h:1;n1-h:2"}),
     ],
 )
-def test_properties_are_parsed_as_in_java(line: str, expected: dict[str, str]) -> None:
-    assert dict(parse_properties(line)) == expected
+def test_properties_are_split_as_in_java(line: str, expected: dict[str, str]) -> None:
+    assert dict(entry.groups() for _, entry in property_entries(line)) == expected
 
 
-@pytest.mark.parametrize("bad", ["a=\\u12", "a=\\u12zz", "\\uzzzz=1"])
-def test_a_malformed_escape_is_a_wire_error(bad: str) -> None:
-    with pytest.raises(WireError, match="malformed"):
-        parse_properties(bad)
+def test_the_configuration_of_a_windows_broker_keeps_its_backslashes() -> None:
+    config = {"storePathRootDir": "C:\\users\\tom\\", "brokerId": "0", "empty": "", "options": "a=b"}
+    assert parse_properties("".join(f"{key}={value}\n" for key, value in config.items())) == config

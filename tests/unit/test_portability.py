@@ -1,0 +1,55 @@
+"""What differs between systems. These tests need no broker, and also run on Windows and macOS."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from rmqkit.errors import RequestTimeoutError
+from rmqkit.history.table import connect, read_parquet_sql, write_parquet
+from rmqkit.protocol.frames import Command
+from rmqkit.transport.channel import Channel, read_any
+
+
+@pytest.mark.timeout(30)
+@pytest.mark.parametrize("size", [0, 15_000_000])
+def test_a_request_to_a_peer_that_does_not_read_ends_at_its_deadline(size: int) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        Channel(f"127.0.0.1:{listener.getsockname()[1]}") as channel,
+        pytest.raises(RequestTimeoutError),
+    ):
+        channel.begin([Command(code=10, body=bytes(size))], timeout_s=0.1)[0].answer()
+
+
+def test_reading_without_a_connection_waits() -> None:
+    started = time.monotonic()
+    read_any([], timeout_s=0.05)
+    assert time.monotonic() - started > 0.03
+
+
+def test_the_folder_of_a_history_is_not_taken_for_a_pattern(tmp_path: Path) -> None:
+    paths = [tmp_path / name / "rows.parquet" for name in ("订单[1]", "订单1")]
+    with connect() as db:
+        for number, path in enumerate(paths):
+            path.parent.mkdir()
+            write_parquet(db, f"SELECT {number} AS number", path)
+        assert db.execute(f"SELECT number FROM {read_parquet_sql(paths[0])}").fetchall() == [(0,)]
+
+
+def test_the_doctor_expands_patterns_and_prints_json_in_a_western_code_page(tmp_path: Path) -> None:
+    names = ["a.properties", "主.properties"]
+    for name in names:
+        (tmp_path / name).write_text("# 配置\nbrokerName=a\n", encoding="utf-8")
+    command = [sys.executable, "-m", "rmqkit", "doctor", "--json", "*.properties"]
+    environment = os.environ | {"PYTHONIOENCODING": "cp1252"}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, check=False)
+    assert done.stdout, done.stderr
+    assert json.loads(done.stdout)["files"] == names

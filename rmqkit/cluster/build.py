@@ -84,6 +84,8 @@ class BuildInfo:
 REPOSITORY = "rmqkit/rocketmq"
 KNOWN_VERSIONS = (DEFAULT_VERSION, "4.9.8", "5.3.2", "5.5.1")
 IMAGE_PREFIX: Final = "image:"
+_DEFAULT_RELEASE: Final = "4.5.1"
+_ROCKETMQ_URL: Final = "https://github.com/apache/rocketmq.git"
 _REF = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._/-]*$")
 
 
@@ -166,10 +168,20 @@ class BuildRequest:
         return args
 
     def sources(self) -> Sources:
-        """Ask the build's own script what it will use. The script decides, because Compose builds without Python."""
-        show = '. "$0"; printf "%s\\n" "$SOURCE" "$RELEASE" "$ROCKETMQ_URL" "$ROCKETMQ_REF" "$FALLBACK_RELEASE"'
-        command = ["/bin/sh", "-c", show, str(images_dir() / "rocketmq" / "build" / "choose-source.sh")]
-        return Sources(*subprocess.check_output(command, env=self.arguments(), text=True).splitlines())
+        """Return what the build uses. A test compares this with ``choose-source.sh``, which images are built with."""
+        is_default = self.version == DEFAULT_VERSION
+        release = self.release or (_DEFAULT_RELEASE if is_default else self.version)
+        kind = self.arguments().get("SOURCE", "auto")
+        fallback = ""
+        if kind == "auto":
+            kind = "git"
+            named = any((self.rocketmq_url, self.rocketmq_ref, self.dledger_url, self.dledger_ref))
+            if not named and re.fullmatch(r"\d+\.\d+\.\d+", self.version):
+                kind = "release"
+            elif not named and is_default and self.fallback:
+                fallback = release
+        ref = self.from_image or self.rocketmq_ref or self.version
+        return Sources(kind, release, self.rocketmq_url or _ROCKETMQ_URL, ref, fallback)
 
 
 def dockerfile_defaults() -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import subprocess
 import xml.dom.minidom
 from collections.abc import Iterator
 from functools import partial
@@ -12,13 +13,27 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from subprocess import CompletedProcess
 from threading import Thread
+from xml.etree.ElementTree import canonicalize
 
 import pytest
 from git_host import commit
 from script_machine import run
 
+from rmqkit.cluster.backends.logback import edit_log_configuration
+from rmqkit.cluster.build import BuildRequest
+
 IMAGE = Path(__file__).resolve().parents[2] / "images" / "rocketmq"
 BUILD, RUNTIME = IMAGE / "build", IMAGE / "runtime"
+
+
+@pytest.mark.parametrize("version", ["store_with_dledger", "4.9.8", "4.9", "4.9.8.1", "develop", "image:a/b:1"])
+def test_python_chooses_the_same_sources_as_the_script(version: str) -> None:
+    show = '. "$0"; printf "%s\\n" "$SOURCE" "$RELEASE" "$ROCKETMQ_URL" "$ROCKETMQ_REF" "$FALLBACK_RELEASE"'
+    named = [{name: "x"} for name in ("release", "rocketmq_url", "rocketmq_ref", "dledger_url", "dledger_ref")]
+    for options in ({}, {"fallback": False}, {"source": "git"}, {"source": "release"}, {"source": "auto"}, *named):
+        request = BuildRequest(version=version, **options)
+        shown = subprocess.check_output(["/bin/sh", "-c", show, BUILD / "choose-source.sh"], env=request.arguments())
+        assert list(request.sources()) == shown.decode().splitlines(), options
 
 
 # ---- choosing the DLedger version ---------------------------------------------
@@ -213,6 +228,16 @@ LOGBACK = """<configuration>
 def logback_after(tmp_path: Path, name: str, text: str = LOGBACK) -> CompletedProcess[str]:
     (tmp_path / name).write_text(text)
     return run("sh", str(BUILD / "logs-utc-stdout.sh"), str(tmp_path))
+
+
+@pytest.mark.parametrize("name", ["logback_broker.xml", "logback_tools.xml", "rmq.namesrv.logback.xml"])
+def test_python_edits_the_log_configuration_like_the_script(tmp_path: Path, name: str) -> None:
+    file = tmp_path / name
+    logback_after(tmp_path, name)
+    expected = canonicalize(from_file=file, strip_text=True)
+    file.write_text(LOGBACK)
+    edit_log_configuration(file)
+    assert canonicalize(from_file=file, strip_text=True) == expected
 
 
 def test_logs_are_in_utc_and_cluster_events_also_go_to_stdout(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 A distribution is a folder with ``rocketmq/`` (``lib`` and ``conf``), ``launcher.jar`` and ``BUILD-INFO.json``. The
 build runs the scripts of the image's build (``images/rocketmq/build``) with this machine's Maven and JDK, so both
-produce the same files.
+produce the same files. That needs Linux; published jars need only Java.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import shlex
 import shutil
 import ssl
 import subprocess
+import sys
 import tempfile
 import threading
 import urllib.error
@@ -35,6 +36,7 @@ from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree as ET
 
 from rmqkit.cluster.backends.java import LISTEN_ON, Java, JvmLocale, pick_java, required_java, without_jdk
+from rmqkit.cluster.backends.logback import edit_log_configuration
 from rmqkit.cluster.build import (
     DISK_FULL,
     NO_REPOSITORY,
@@ -77,7 +79,7 @@ class Cache:
             return cls(root)
         base = os.environ.get("XDG_CACHE_HOME", "")
         # The XDG specification says to ignore relative paths.
-        if base.startswith("/"):
+        if Path(base).is_absolute():
             return cls(Path(base) / "rmqkit")
         try:
             return cls(Path.home() / ".cache" / "rmqkit")
@@ -223,6 +225,11 @@ def build_distribution(
     _refuse_image_options(request)
     sources = request.sources()
     published, note = _release_from_jars(sources, javas)
+    if not published and not _builds_from_source():
+        raise DistributionError(
+            f"version {request.version} must be built from source, which needs Linux",
+            hint=f"use a version with published jars ({', '.join(without_jdk())}), or Docker (--backend docker)",
+        )
     required = required_java(request.version, published or (sources.release if sources.kind == "release" else ""))
     java = pick_java(javas, required, build=not published)
     maven = "" if published else _find_program("mvn", "apt-get install maven")
@@ -268,6 +275,10 @@ def _refuse_image_options(request: BuildRequest) -> None:
         raise UsageError(f"version {request.version} needs Docker", hint="use --backend docker")
 
 
+def _builds_from_source() -> bool:
+    return sys.platform == "linux"
+
+
 def _release_from_jars(sources: Sources, javas: Sequence[Java]) -> tuple[str, str]:
     """Return the release whose published jars are used instead of its sources, or "", and a note if it needs one.
 
@@ -275,11 +286,13 @@ def _release_from_jars(sources: Sources, javas: Sequence[Java]) -> tuple[str, st
     """
     release = sources.release if sources.kind == "release" else sources.fallback
     has_jdk = any(not required_java(release).unsupported_reason(java, build=True) for java in javas)
-    if not jar_list(release).is_file() or (has_jdk and shutil.which("mvn") and release not in NO_SOURCE_RELEASE):
+    can_build = _builds_from_source() and has_jdk and shutil.which("mvn") is not None
+    if not jar_list(release).is_file() or (can_build and release not in NO_SOURCE_RELEASE):
         return "", ""
     if not sources.fallback:
         return release, ""
-    return release, _jars_note(sources, "building it needs Maven and a suitable JDK")
+    needs = "Maven and a suitable JDK" if _builds_from_source() else "Linux"
+    return release, _jars_note(sources, f"building it needs {needs}")
 
 
 def _jars_note(sources: Sources, reason: str) -> str:
@@ -289,11 +302,11 @@ def _jars_note(sources: Sources, reason: str) -> str:
 def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, java: Java) -> Path:
     folder = cache.staging / "distribution"
     home = folder / "rocketmq"
+    JvmLocale.for_paths(cache.root, java.home)  # refuse unusable folders before the download
     facts = unpack_jars(release, home, request=request, downloads=cache.downloads)
     launcher = compile_launcher(home, downloads=cache.downloads, java=java, jar=folder / "launcher.jar")
-    # The script needs sed and awk, which may be missing in the PATH of a service or a test.
-    path = os.pathsep.join([os.environ.get("PATH", ""), os.defpath])
-    _run_script("logs-utc-stdout.sh", home / "conf", environment={"PATH": path})
+    for file in (home / "conf").iterdir():
+        edit_log_configuration(file)
     notes = "; ".join(filter(None, (note, facts.get("note"))))
     info = {"version": request.version, **facts, "launcher": launcher, "note": notes}
     (folder / INFO_FILE).write_text(json.dumps(info, indent=2), encoding="utf-8")
@@ -648,7 +661,9 @@ def unpack_jars(release: str, home: Path, *, request: BuildRequest, downloads: P
     (home / "conf").mkdir()
     for path in files:
         if path.endswith(".jar"):
-            os.link(downloads / path, home / "lib" / Path(path).name)
+            # Windows cannot remove any link to a file that a running broker has open.
+            place = shutil.copyfile if sys.platform == "win32" else os.link
+            place(downloads / path, home / "lib" / Path(path).name)
         for name, content in _log_configuration(downloads / path):
             (home / "conf" / name).write_bytes(content)
     versions = {artifact: version for *_, artifact, version, _ in (path.split("/") for path in files)}
@@ -730,7 +745,7 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
     if cache.listen_on.is_dir():
         return cache.listen_on
     if java.jdk:
-        compiler = [str(java.home / "bin" / "javac"), "-XDignore.symbol.file"]
+        compiler = [str(java.compiler), "-XDignore.symbol.file"]
     else:
         compiler = [str(java.executable), "-jar", str(fetch_compiler(cache))]
     cache.listen_on.parent.mkdir(exist_ok=True)

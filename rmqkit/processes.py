@@ -7,7 +7,6 @@ import importlib.util
 import json
 import logging
 import os
-import shlex
 import signal
 import subprocess
 import sys
@@ -16,10 +15,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
+from rmqkit import system
 from rmqkit.resources import Closing
-from rmqkit.signals import signals_deferred
+from rmqkit.signals import INTERRUPTS, signals_deferred
 
-GUARD: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("guard.py")))
+GUARD: Final = (system.PYTHON, "-I", "-S", str(Path(__file__).with_name("guard.py")))
 """The options make Python ignore the environment, which is meant for the guarded command."""
 
 logger = logging.getLogger(__name__)
@@ -32,17 +32,13 @@ def psutil_folder() -> str:
     return str(Path(str(spec.origin)).parent.parent)
 
 
-def shell_command(line: str) -> list[str]:
-    """Return the arguments that run a command line in the system's shell."""
-    return ["/bin/sh", "-c", line]
-
-
 def _report_failed_cleanup(answers: IO[bytes], cleanup: Sequence[str]) -> None:
-    os.set_blocking(answers.fileno(), False)  # the guard has exited, but a fork may keep the pipe open
+    if sys.platform != "win32":
+        os.set_blocking(answers.fileno(), False)  # the guard has exited, but a fork may keep the pipe open
     for line in answers:
         error = json.loads(line).get("cleanup_error")
         if error:
-            logger.warning("the clean-up failed (%s); run it again: %s", error, shlex.join(cleanup))
+            logger.warning("the clean-up failed (%s); run it again: %s", error, system.join_command(cleanup))
 
 
 class GuardedProcess(Closing):
@@ -52,6 +48,7 @@ class GuardedProcess(Closing):
     last. ``options`` are the streams, ``env`` and ``cwd`` of :class:`subprocess.Popen`. The command has a session of
     its own, so Ctrl-C does not reach it. Raises OSError if it cannot be started. If ``cleanup`` fails, ``close``
     logs a warning. The file descriptors in ``keep_open`` stay open until the command ends, even if this process dies.
+    On Windows, Ctrl-C takes the place of SIGTERM.
     """
 
     def __init__(
@@ -73,8 +70,9 @@ class GuardedProcess(Closing):
                 pipes.callback(os.close, answer_writer)
                 answers = undo.enter_context(os.fdopen(answer_reader, "rb"))
                 guard_options = {
-                    "requests": request_reader,
-                    "answers": answer_writer,
+                    "requests": system.handle_of(request_reader),
+                    "answers": system.handle_of(answer_writer),
+                    "interrupts": INTERRUPTS,
                     "owner": os.getpid(),
                     "grace_s": grace_s,
                     "cleanup": list(cleanup),
@@ -83,8 +81,7 @@ class GuardedProcess(Closing):
                 self._guard: subprocess.Popen[bytes] = subprocess.Popen(
                     [*GUARD, json.dumps(guard_options), *argv],
                     stdin=stdin,
-                    pass_fds=(request_reader, answer_writer, *keep_open),
-                    start_new_session=True,
+                    **system.detached([request_reader, answer_writer, *keep_open]),
                     **options,
                 )
                 undo.callback(_report_failed_cleanup, answers, cleanup)
@@ -104,11 +101,7 @@ class GuardedProcess(Closing):
     @property
     def has_exited(self) -> bool:
         """Whether the command itself has ended. The guard may still be cleaning up."""
-        try:
-            os.getpgid(self.pid)
-        except ProcessLookupError:
-            return True
-        return self.poll() is not None
+        return not system.exists(self.pid) or self.poll() is not None
 
     def poll(self) -> int | None:
         """Return the exit code, or None while a process runs. After a signal, it is 128 plus the signal's number."""
@@ -118,11 +111,9 @@ class GuardedProcess(Closing):
         """Wait until all processes have ended, and return the exit code. Raises subprocess.TimeoutExpired."""
         return self._guard.wait(timeout_s)
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal to the command alone, if it still runs."""
-        if self.poll() is None:
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, number)
+    def terminate(self) -> None:
+        """Send SIGTERM to the command alone, if it still runs. It may take any time to exit."""
+        self.end(0)
 
     def end(self, number: int = signal.SIGTERM) -> None:
         """Begin the grace period with this signal. Without a grace period, or during it, kill all processes."""
@@ -131,21 +122,18 @@ class GuardedProcess(Closing):
 
     def kill(self) -> None:
         """Kill all processes, without a grace period."""
-        self.end(signal.SIGKILL)
+        self.end(system.SIGKILL)
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
         """Stop the command's process group during the block."""
         try:
-            self._signal_group(signal.SIGSTOP)
+            if self.poll() is None:
+                system.suspend_group(self.pid)
             yield
         finally:
-            self._signal_group(signal.SIGCONT)
-
-    def _signal_group(self, number: int) -> None:
-        if self.poll() is None:
-            with suppress(ProcessLookupError, PermissionError):  # macOS raises the latter for zombies
-                os.killpg(self.pid, number)
+            if self.poll() is None:
+                system.resume_group(self.pid)
 
     def pids(self) -> set[int]:
         """Return the process ids of the command and its descendants."""

@@ -87,9 +87,16 @@ def this_process() -> str:
 def start_time(pid: int) -> str:
     """Return the start time of ``pid``; empty if the process is not running.
 
-    On Linux, the unit is clock ticks since boot (field 22 of /proc/PID/stat). psutil's ``create_time`` is not used,
-    because it changes when the clock is set. A running owner would then seem dead, and its cluster would be removed.
+    On Linux, the unit is clock ticks since boot (field 22 of /proc/PID/stat). psutil's ``create_time`` is not used
+    there: it changes when the clock is set. A running owner would then seem dead, and its cluster would be removed.
     """
+    if os.name == "nt":
+        import psutil  # noqa: PLC0415 - the plugin must load quickly
+
+        try:
+            return str(round(psutil.Process(pid).create_time() * 1000))
+        except psutil.Error:
+            return ""
     if sys.platform != "linux":
         result = subprocess.run(
             ["ps", "-o", "lstart=", "-p", str(pid)],
@@ -146,7 +153,7 @@ def replacing(path: Path, *, mode: int = 0o666) -> Iterator[Path]:
     unfinished.touch(mode, exist_ok=False)
     try:
         yield unfinished
-        unfinished.rename(path)
+        unfinished.replace(path)
     except BaseException:
         with suppress(OSError):
             unfinished.unlink()

@@ -11,8 +11,10 @@ from contextlib import AbstractContextManager, contextmanager
 from types import FrameType
 from typing import Any
 
-INTERRUPTS = tuple(number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP"))
-"""The signals that ask a process to end. SIGHUP arrives when its terminal is closed; Windows lacks it."""
+_HANGUP = signal.Signals["SIGHUP" if "SIGHUP" in signal.Signals.__members__ else "SIGBREAK"]
+"""Arrives when the terminal is closed. On Windows, SIGBREAK takes the place of SIGHUP throughout this module."""
+INTERRUPTS = (_HANGUP, signal.SIGINT, signal.SIGTERM)
+"""The signals that ask a process to end."""
 
 
 class Terminated(KeyboardInterrupt):
@@ -31,8 +33,8 @@ def signals_handled(*numbers: int, handler: Handler) -> Iterator[None]:
     SIGHUP stays ignored under ``nohup``. After :func:`ignore_repeated_hangup`, it does until the outermost block ends.
     Blocks may end in any order, as those of pytest fixtures do.
     """
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
-        numbers = tuple(number for number in numbers if number != signal.SIGHUP)
+    if signal.getsignal(_HANGUP) is signal.SIG_IGN:
+        numbers = tuple(number for number in numbers if number != _HANGUP)
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -43,7 +45,7 @@ def signals_handled(*numbers: int, handler: Handler) -> Iterator[None]:
     finally:
         later = list(_blocks.values())[list(_blocks).index(block) + 1 :]
         for number, previous in _blocks.pop(block).items():
-            hung_up = number == signal.SIGHUP and signal.getsignal(number) is signal.SIG_IGN
+            hung_up = number == _HANGUP and signal.getsignal(number) is signal.SIG_IGN
             if successor := next((before for before in later if number in before), None):
                 successor[number] = previous
             elif not (hung_up and any(number in before for before in _blocks.values())):
@@ -52,7 +54,7 @@ def signals_handled(*numbers: int, handler: Handler) -> Iterator[None]:
 
 def ignore_repeated_hangup(number: int) -> None:
     """Ignore SIGHUP from now on if ``number`` is SIGHUP: when a terminal closes, both shell and kernel send it."""
-    if number == signal.SIGHUP:
+    if number == _HANGUP:
         signal.signal(number, signal.SIG_IGN)
 
 
@@ -63,7 +65,7 @@ def sigterm_as_exception() -> AbstractContextManager[None]:
     a clean-up before it can defer signals.
     """
     ctrl_c = (signal.SIGINT,) if signal.getsignal(signal.SIGINT) is signal.default_int_handler else ()
-    return signals_handled(signal.SIGTERM, signal.SIGHUP, *ctrl_c, handler=_unwind)
+    return signals_handled(signal.SIGTERM, _HANGUP, *ctrl_c, handler=_unwind)
 
 
 _TOGETHER_S = 0.2

@@ -6,7 +6,6 @@ import hashlib
 import json
 import os
 import platform
-import shlex
 import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,6 +24,7 @@ from rmqkit.fields import read_fields
 from rmqkit.history import History, load_history, save_history
 from rmqkit.resources import refuse_links, replacing
 from rmqkit.spec.security import hide_secrets
+from rmqkit.system import join_command, quote
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _GAPS_SHOWN = 10
@@ -74,7 +74,7 @@ def _table_rows(verdict: Verdict, saved: SavedRun) -> Iterator[tuple[str, str]]:
     seed = saved.summary.get("seed")
     if seed is not None:
         yield "seed", str(seed)
-    yield "command", shlex.join(saved.command)
+    yield "command", join_command(saved.command)
     yield "recorded (UTC)", saved.written_at
 
 
@@ -268,7 +268,7 @@ def save(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None = Non
             except BaseException:
                 shutil.rmtree(folder, ignore_errors=True)
                 raise
-        unfinished.rename(folder / MANIFEST)
+        unfinished.replace(folder / MANIFEST)
     except FileExistsError as error:
         raise UsageError(
             f"{error.filename} exists: another run is writing there", hint="choose a new folder"
@@ -309,8 +309,8 @@ def refuse_service_results(path: Path) -> None:
         if is_about_service(folder):
             raise UsageError(
                 f"{folder} is a result of `rmqkit run` or `rmqkit audit`, without a history of its own",
-                hint=f"for the verdict, and how to repeat a failure: rmqkit check {shlex.quote(str(folder))}. "
-                f'To query an attempt of run: rmqkit sql {shlex.quote(str(folder / "none"))} "from client_events"',
+                hint=f"for the verdict, and how to repeat a failure: rmqkit check {quote(str(folder))}. "
+                f'To query an attempt of run: rmqkit sql {quote(str(folder / "none"))} "from client_events"',
             )
 
 

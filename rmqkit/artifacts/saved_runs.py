@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -26,6 +25,7 @@ from rmqkit.checks import (
 from rmqkit.errors import UsageError, error_summary
 from rmqkit.history import History, load_history
 from rmqkit.resources import refuse_links
+from rmqkit.system import quote
 
 
 def judge_run(history: History, thresholds: Thresholds, summary: Mapping[str, Any]) -> Verdict:
@@ -140,7 +140,7 @@ def _check_is_saved_run(path: Path) -> None:
         refuse_links(path, run_folder.HISTORY)
         raise UsageError(
             f"{path} has a history but no {run_folder.MANIFEST}: it is still being written, or the run was killed",
-            hint=f"to judge only the history: rmqkit check {shlex.quote(str(path / run_folder.HISTORY))}",
+            hint=f"to judge only the history: rmqkit check {quote(str(path / run_folder.HISTORY))}",
         )
     raise UsageError(
         f"{path} is not the folder of a run: it has no {run_folder.MANIFEST}",

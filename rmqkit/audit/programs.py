@@ -23,8 +23,9 @@ from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
-from rmqkit.processes import GuardedProcess, shell_command
+from rmqkit.processes import GuardedProcess
 from rmqkit.services.command import read_tail, start_command
+from rmqkit.system import shell_command
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
@@ -23,6 +22,7 @@ from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX, add_accepted, read_accepted
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
+from rmqkit.system import join_command
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ class AuditSession:
 
     def _repeat(self, party: Party, experiment: str) -> str:
         plan = replace(self._plan, only=(party.group or party.topic,), experiment=(experiment,), accept=False)
-        return shlex.join(self.words(plan))
+        return join_command(self.words(plan))
 
     def _assess(self) -> Assessment:
         """An unfinished audit cannot pass, but a failure that it has seen stays a failure."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import logging
 import os
-import signal
 import threading
 import time
 from contextlib import suppress
@@ -19,6 +18,7 @@ from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.signals import sigterm_as_exception
+from rmqkit.system import terminate_self
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +38,9 @@ def serve(
     ending = threading.Event()
     with sigterm_as_exception():
         if until_stdin_closes:
-            threading.Thread(target=_watch_stdin, args=(ending,), name="rmqkit-stdin", daemon=True).start()
+            threading.Thread(
+                target=_watch_stdin, args=(_take_stdin(), ending), name="rmqkit-stdin", daemon=True
+            ).start()
         with start_sandbox(plan) as sandbox, serve_api(sandbox, port=port) as api:
             with suppress(KeyboardInterrupt):
                 logger.info("ready; master address: %s", api.addresses.addressing)
@@ -50,10 +52,19 @@ def serve(
     return EXIT_OK
 
 
-def _watch_stdin(ending: threading.Event) -> None:
+def _take_stdin() -> int:
+    """Move standard input to a new descriptor. On Windows, a waiting read blocks all that touch it, such as imports."""
+    stdin = os.dup(0)
+    empty = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(empty, 0)
+    os.close(empty)
+    return stdin
+
+
+def _watch_stdin(stdin: int, ending: threading.Event) -> None:
     """Send SIGTERM to this process at the end of its input. A signal also interrupts a build or a start."""
     with suppress(OSError):
-        while os.read(0, 4096):
+        while os.read(stdin, 4096):
             pass
     if not ending.is_set():  # Ctrl-C also ends the parent
-        os.kill(os.getpid(), signal.SIGTERM)
+        terminate_self()

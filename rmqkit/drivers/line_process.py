@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import os
 import select
-import signal
 import subprocess
+import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
@@ -22,6 +23,7 @@ WRITE_TIMEOUT_S = 5.0
 """A process that reads nothing for this long is stuck."""
 _EXIT_TIMEOUT_S = 5.0  # enough for a killed process and its threads to end
 _LAST_LINES = 20
+_WRITE_BYTES = 4096 if sys.platform == "win32" else 1 << 20  # Windows writes nothing unless all fits into the pipe
 
 
 class NotWrittenError(DriverError):
@@ -77,7 +79,7 @@ class LineProcess:
 
     def terminate(self) -> None:
         """Kill the process, without waiting for its end."""
-        self._process.end(signal.SIGKILL)
+        self._process.kill()
 
     @property
     def pid(self) -> int:
@@ -191,19 +193,27 @@ class LineProcess:
             self._last_lines.append(line.decode(errors="replace").rstrip())
 
 
+def _wait_writable(pipe: int, deadline: Deadline) -> bool:
+    """Return whether the pipe is known to have room. Windows cannot wait for that."""
+    if sys.platform == "win32":
+        time.sleep(0.001)
+        return False
+    waiter = select.poll()
+    waiter.register(pipe, select.POLLOUT)
+    return bool(waiter.poll(deadline.left_s * 1000))
+
+
 def write_all(stream: Any, data: bytes) -> None:
     """Write all of ``data`` to a non-blocking pipe (``os.set_blocking``), without Python's buffers.
 
     Raises TimeoutError if the process reads nothing for :data:`WRITE_TIMEOUT_S`, and another OSError or a ValueError
     if the pipe is closed. Part of the data may then have been written.
     """
-    waiter = select.poll()
-    waiter.register(stream.fileno(), select.POLLOUT)
     deadline = Deadline.after(WRITE_TIMEOUT_S)
     while data:
         try:
-            data = data[os.write(stream.fileno(), data) :]
+            data = data[os.write(stream.fileno(), data[:_WRITE_BYTES]) :]
             deadline = Deadline.after(WRITE_TIMEOUT_S)
         except BlockingIOError:
-            if not waiter.poll(deadline.left_s * 1000) and deadline.passed:
+            if not _wait_writable(stream.fileno(), deadline) and deadline.passed:
                 raise TimeoutError(f"it read no input for {WRITE_TIMEOUT_S:g} s") from None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -30,6 +29,7 @@ from rmqkit.report.figures import (
 )
 from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons, rehearsal_lines
 from rmqkit.report.templating import COLOURS, escape_controls, sanitize_text, style, templates
+from rmqkit.system import join_command
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:
@@ -131,7 +131,7 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         tiles=list(key_figures(run)),
         facts=list(facts(saved, run)),
         build=saved.about_cluster("build"),
-        command=shlex.join(map(sanitize_text, saved.command)),
+        command=join_command(map(sanitize_text, saved.command)),
         notes=saved.notes,
         phases=phases_table(run),
         figures=drawings,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
 
 from rmqkit.errors import UsageError
 from rmqkit.spec.security import hide_secrets
+from rmqkit.system import join_command
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -119,7 +119,7 @@ def option_words(name: str, value: object) -> list[str]:
 def command_line(*words: object, **options: object) -> str:
     """Return an rmqkit command for a shell, without secrets."""
     arguments = (word for name, value in options.items() for word in option_words(name, value))
-    return shlex.join(["rmqkit", *map(str, words), *map(hide_secrets, arguments)])
+    return join_command(["rmqkit", *map(str, words), *map(hide_secrets, arguments)])
 
 
 def check_duration(option: str, seconds: float) -> float:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -32,6 +31,7 @@ from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.security import HIDDEN
 from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.spec.versions import release
+from rmqkit.system import join_command
 
 logger = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ def read_replay_plan(directory: Path, changes: Mapping[str, Any], *, trust: bool
             f"{directory} is from `{command}`, which cannot be replayed",
             hint="name the folder of a run of drill, chaos or rehearse",
         )
-    hint = f"the command that wrote it: {shlex.join(saved.command)}"
+    hint = f"the command that wrote it: {join_command(saved.command)}"
     for name in (SPEC, SCHEDULE):
         if not (directory / name).is_file():
             raise UsageError(f"{directory} has no {name}", hint=hint)

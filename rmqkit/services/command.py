@@ -27,6 +27,8 @@ _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 
 def is_shell_script(argv: Sequence[str], index: int) -> bool:
     """Return whether this argument is the script in a command such as ``bash -ec SCRIPT``."""
+    if argv[index - 1].lower() == "/c":
+        return re.search(r"\bcmd(\.exe)?$", argv[0].lower()) is not None
     is_shell = any(re.fullmatch(r"(.*/)?(|a|ba|da|fi|k|z)sh", word) for word in argv[:index])
     return is_shell and re.fullmatch(r"-[a-z]*c[a-z]*", argv[index - 1]) is not None
 

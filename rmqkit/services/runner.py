@@ -40,6 +40,7 @@ from rmqkit.services.supply import ClusterSupply
 from rmqkit.services.trials import Engine, under_faults
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
+from rmqkit.system import join_command
 
 logger = logging.getLogger(__name__)
 
@@ -97,7 +98,7 @@ def shown_command(argv: Sequence[str]) -> str:
     for index in range(2, len(argv)):
         if is_shell_script(argv, index):
             shown[index] = _script_without_secrets(argv[index])
-    return shlex.join(shown)
+    return join_command(shown)
 
 
 def _without_secrets(words: Sequence[str]) -> list[str]:

@@ -66,3 +66,8 @@ def test_on_windows_the_plugin_does_not_disturb_other_tests(tmp_path: Path) -> N
     (tmp_path / "test_other.py").write_text("def test_it(): pass", encoding="utf-8")
     done = run_without_unix("pytest.main(['-p', 'rmqkit.fixtures'])", tmp_path)
     assert "1 passed" in done.stdout, done.stderr
+
+
+def test_on_windows_the_command_line_starts(tmp_path: Path) -> None:
+    done = run_without_unix("from rmqkit.cli import main; sys.exit(main(['--version']))", tmp_path)
+    assert done.returncode == 0, done.stderr

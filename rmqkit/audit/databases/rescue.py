@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
 
+from rmqkit.system import detached
+
 # The calls are pickled twice, so that nothing is imported unless it is needed.
 _CALL_LAST: Final = """
 import pickle, sys
@@ -25,7 +27,7 @@ except (EOFError, pickle.UnpicklingError):
 def rescuer() -> Iterator[Callable[[Callable[[], None]], None]]:
     """Yield a function that sets what to call if this process dies in the block. Passwords pass only through a pipe."""
     argv = [sys.executable, "-I", "-c", _CALL_LAST, *sys.path]
-    process = Popen(argv, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True)
+    process = Popen(argv, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, **detached())
 
     def if_killed(call: Callable[[], None]) -> None:
         assert process.stdin is not None

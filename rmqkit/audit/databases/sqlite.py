@@ -19,6 +19,7 @@ from rmqkit.audit.databases.database import LEASE_S, LOCK_TIMEOUT_S
 from rmqkit.audit.databases.sql import Column, Layout, Reference, SqlDatabase
 from rmqkit.audit.state import Change, Table
 from rmqkit.errors import DatabaseError, LockBusyError
+from rmqkit.system import detached
 
 # No server would end the lock of a frozen rmqkit, so a process of its own holds it, for as long as it gets input.
 _HOLD_LOCK: Final = f"""
@@ -60,7 +61,8 @@ class Sqlite(SqlDatabase):
                 self._claim.enter_context(FileLock(lock, timeout=0, thread_local=False))
             except Timeout:
                 raise self.refusal("another audit is using it") from None
-            self._claim.callback(lock.unlink, missing_ok=True)
+            if sys.platform != "win32":  # there, an open file cannot be deleted, and filelock does it later
+                self._claim.callback(lock.unlink, missing_ok=True)
 
     def close(self) -> None:
         super().close()
@@ -153,7 +155,7 @@ class Sqlite(SqlDatabase):
     @contextmanager
     def blocked(self, table: str) -> Iterator[None]:
         argv = [sys.executable, "-I", "-S", "-c", _HOLD_LOCK, str(self._path)]
-        with Popen(argv, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, bufsize=0, start_new_session=True) as self._holder:
+        with Popen(argv, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, bufsize=0, **detached()) as self._holder:
             assert self._holder.stdout is not None
             if not self._holder.stdout.readline():
                 raise LockBusyError(f"cannot lock {table}: a transaction stays open")

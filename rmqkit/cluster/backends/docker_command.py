@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import os
-import signal
 import subprocess
 import tarfile
 import tempfile
@@ -30,6 +29,7 @@ from rmqkit.spec.layout import (
     LABEL_STARTED_FROM,
     LABEL_VERSION,
 )
+from rmqkit.system import detached, kill_group
 from rmqkit.waiting import Deadline
 
 LABEL_PROJECT: Final = "com.docker.compose.project"
@@ -109,15 +109,14 @@ class DockerCommand:
                 encoding="utf-8",
                 errors="replace",
                 env=self.environment() if environment is None else environment,
-                start_new_session=True,
+                **detached(),
             ) as process,
         ):
             try:
                 output, errors = _communicate(process, Deadline.after(timeout_s))
             except BaseException:
                 # Compose and ssh are children of docker.
-                with suppress(OSError):
-                    os.killpg(process.pid, signal.SIGKILL)
+                kill_group(process.pid)
                 raise
             return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
 

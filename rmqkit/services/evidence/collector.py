@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import fcntl
+import hashlib
 import os
 import re
 import shlex
 import shutil
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -16,6 +18,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from rmqkit.cluster.locks import try_file_lock
 from rmqkit.errors import UsageError, plural
 from rmqkit.services.command import Command, is_shell_script
 from rmqkit.services.evidence.cases import MARGIN_S, Case, Result, by_name, locate
@@ -29,7 +32,7 @@ _FOLDER_OPTIONS: Final = {
     **dict.fromkeys(("gradle", "gradlew"), ("-p", "--project-dir")),
 }
 _TEST_GOALS: Final = {"test", "verify", "check"}
-_RUNNER: Final = re.compile(r"(^|[ /])(mvn[wd]?|gradlew?|pytest|unittest|go test|gotestsum)( |$)")
+_RUNNER: Final = re.compile(r"(^|[ /\\])(mvn[wd]?|gradlew?|pytest|unittest|go test|gotestsum)(\.cmd|\.bat|\.exe)?( |$)")
 _SHELL_CODES: Final = 126
 """From this exit code on, a shell reports a missing program or a signal."""
 
@@ -50,9 +53,7 @@ def claim_project(argv: Sequence[str]) -> Iterator[None]:
     with ExitStack() as stack:
         for folder in (project, *project.parents):
             try:
-                descriptor = os.open(folder, os.O_RDONLY)
-                stack.callback(os.close, descriptor)
-                fcntl.flock(descriptor, fcntl.LOCK_NB | (fcntl.LOCK_EX if folder == project else fcntl.LOCK_SH))
+                _lock_folder(folder, stack, exclusive=folder == project)
             except BlockingIOError:
                 raise UsageError(
                     f"another rmqkit run is working in or below {folder}, and their test reports would get mixed up",
@@ -61,6 +62,19 @@ def claim_project(argv: Sequence[str]) -> Iterator[None]:
             except OSError:
                 continue  # the folder is not readable, or its file system has no locks
         yield
+
+
+def _lock_folder(folder: Path, stack: ExitStack, *, exclusive: bool) -> None:
+    """Raises BlockingIOError. Windows cannot lock folders, so it only notices a run in the very same one."""
+    if sys.platform != "win32":
+        import fcntl  # noqa: PLC0415
+
+        descriptor = os.open(folder, os.O_RDONLY)
+        stack.callback(os.close, descriptor)
+        fcntl.flock(descriptor, fcntl.LOCK_NB | (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH))
+    elif exclusive:
+        digest = hashlib.sha256(bytes(folder)).hexdigest()[:16]
+        stack.enter_context(try_file_lock(Path(tempfile.gettempdir(), f"rmqkit-project-{digest}.lock")))
 
 
 class Evidence:
@@ -126,7 +140,7 @@ class Evidence:
     def _keep_pytest_report(self) -> None:
         """A script may start pytest again, which would overwrite the file."""
         kept = self._next_pytest_report.with_stem(f"pytest-{len(self._pytest_reports) + 1}")
-        with suppress(FileNotFoundError):
+        with suppress(FileNotFoundError, PermissionError):  # Windows refuses until pytest has closed it
             self._pytest_reports.append(self._next_pytest_report.rename(kept))
 
     def _read_reports(self) -> tuple[list[Case], list[str]]:
@@ -158,7 +172,7 @@ class Evidence:
 
     def _count(self, cases: Sequence[Case]) -> int | None:
         """Return how many tests have passed or failed; None for a plain script."""
-        program = Path(self._argv[0]).name
+        program = _program_name(self._argv)
         is_runner = program in (*_FOLDER_OPTIONS, "go") and not _TEST_GOALS.isdisjoint(self._argv)
         counted = self._summaries.python_tests
         if counted is None and not (cases or is_runner or self._junit):
@@ -179,8 +193,12 @@ class Evidence:
                 yield name, (int(period_s[0] * 1e9), int(period_s[1] * 1e9))
 
 
+def _program_name(argv: Sequence[str]) -> str:
+    return re.sub(r"\.(cmd|bat|exe)$", "", Path(argv[0]).name)
+
+
 def _project_folder(argv: Sequence[str]) -> Path:
-    options = _FOLDER_OPTIONS.get(Path(argv[0]).name, ())
+    options = _FOLDER_OPTIONS.get(_program_name(argv), ())
     words = [part for word in argv for part in word.split("=", 1)]
     for option, value in pairwise(words):
         if option in options:

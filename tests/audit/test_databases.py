@@ -762,3 +762,22 @@ def test_a_variable_can_hold_the_password(kind, variable, request, monkeypatch, 
         Databases([url], allow_writes=False, folder=tmp_path)
     monkeypatch.setenv(variable, account.password)
     Databases([url], allow_writes=False, folder=tmp_path).close()
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_a_write_during_a_watch_is_kept_and_is_no_work_of_the_next_run(kind, db, tmp_path):
+    writes = [insert(kind, "visitor")]
+
+    @contextmanager
+    def suspended():
+        yield
+        while writes:
+            db.run(writes.pop())
+
+    with recorded(db, tmp_path, insert(kind, "own"), suspended=suspended) as (databases, before):
+        databases.restore(before)
+        db.run(insert(kind, "own"), insert(kind, "own"))
+        restored = databases.restore(before)
+        assert not writes
+        assert diff(restored, databases.snapshot()) == []
+    assert "visitor" in entries(kind, db)

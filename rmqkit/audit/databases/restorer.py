@@ -84,8 +84,11 @@ class Restorer:
 
     def _attempt(self, target: State) -> State:
         now = self._catalog.snapshot()
+        watches = self._watches.total()
         self._review(now)
         self._checkpoint = 0.0  # no step runs between two attempts
+        if self._watches.total() > watches and diff(now, self._catalog.snapshot()):
+            return self._attempt(target)  # a write during the watch would count as work of the next run
         withheld = self._withheld(cautious=True)
         for changes in self._catalog.by_database(self._changes(now, target)):
             with signals_deferred():

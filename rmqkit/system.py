@@ -240,6 +240,19 @@ def descriptor_of(handle: int) -> int:
     return handle
 
 
+def lock_file(descriptor: int, *, shared: bool) -> None:
+    """Lock an open file until it is closed. Raises BlockingIOError if another lock is in the way."""
+    if sys.platform == "win32":
+        flags = 1 if shared else 3  # LOCKFILE_FAIL_IMMEDIATELY, and LOCKFILE_EXCLUSIVE_LOCK
+        from_start = (ctypes.c_int64 * 4)()  # OVERLAPPED
+        if not _KERNEL.LockFileEx(wintypes.HANDLE(handle_of(descriptor)), flags, 0, 1, 0, from_start):
+            raise BlockingIOError(ctypes.FormatError(ctypes.get_last_error()))
+    else:
+        import fcntl  # noqa: PLC0415
+
+        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+
+
 def kill_group(pid: int) -> None:
     """Kill a group, if it still exists."""
     _control_group(pid, "SIGKILL", "kill")

@@ -31,10 +31,14 @@ def try_lock(name: str) -> socket.socket:
     abstract Unix sockets. Elsewhere it is a TCP port.
     """
     digest = hashlib.sha256(name.encode()).hexdigest()[:32]
-    linux = sys.platform == "linux"
-    lock = socket.socket(socket.AF_UNIX if linux else socket.AF_INET)
+    if sys.platform == "linux":
+        lock = socket.socket(socket.AF_UNIX)
+        address = f"\0rmqkit-{digest}"
+    else:
+        lock = socket.socket()
+        address = (LOOPBACK, _LOCK_PORTS[int(digest, 16) % len(_LOCK_PORTS)])
     try:
-        lock.bind(f"\0rmqkit-{digest}" if linux else (LOOPBACK, _LOCK_PORTS[int(digest, 16) % len(_LOCK_PORTS)]))
+        lock.bind(address)
     except OSError:
         lock.close()
         raise

@@ -7,8 +7,8 @@ every container, network and volume name the cluster, its owner and the machine.
 from __future__ import annotations
 
 import os
-import pwd
 import socket
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,10 +72,15 @@ class Owner:
 
 def started_from() -> str:
     """Return the current user and folder as ``user@host:/folder``."""
-    user = str(os.getuid())
+    if sys.platform == "win32":
+        user = os.environ.get("USERNAME", "?")
+    else:
+        import pwd  # noqa: PLC0415
+
+        user = str(os.getuid())
+        with suppress(KeyError):  # a container may run as a user without an entry in /etc/passwd
+            user = pwd.getpwuid(os.getuid()).pw_name
     folder = "?"
-    with suppress(KeyError):  # a container may run as a user without an entry in /etc/passwd
-        user = pwd.getpwuid(os.getuid()).pw_name
     with suppress(FileNotFoundError):  # the folder may have been removed
         folder = str(Path.cwd())
     return f"{user}@{socket.gethostname()}:{folder}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import random
 import socket
+import sys
 from collections.abc import Iterable, Iterator, Sequence, Set
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from rmqkit.spec.spec import ClusterSpec
 from rmqkit.spec.versions import open_port_risk
 
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - nothing listens here
+_LIST_LISTENERS = {"win32": "netstat -ano", "darwin": "lsof -nP -iTCP -sTCP:LISTEN"}.get(sys.platform)
 FIRST_PORT = 20_000
 LAST_PORT = 30_900
 """Linux uses ports from 32768 up for outgoing connections, so a listener below that never collides with one. The ports
@@ -32,23 +34,30 @@ class PortBlock:
 
 def ports_in_use(ports: Iterable[int], *, host: str = LOOPBACK) -> list[int]:
     """Return the ``ports`` that are already in use."""
-    taken = []
-    for port in ports:
-        with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+    # Other systems let a socket on one address take the port of a server that listens on all.
+    hosts = {host} if sys.platform == "linux" else {host, ANY_ADDRESS}
+    return [port for port in ports if any(_is_taken(each, port) for each in hosts)]
+
+
+def _is_taken(host: str, port: int) -> bool:
+    refusals = {errno.EADDRINUSE}  # another error may mean that this machine lacks the address
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+        if sys.platform == "win32":
+            refusals.add(errno.EACCES)  # in exclusive use, or reserved by Hyper-V
+        else:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                if error.errno == errno.EADDRINUSE:  # another error may mean that this machine lacks the address
-                    taken.append(port)
-    return taken
+        try:
+            probe.bind((host, port))
+        except OSError as error:
+            return error.errno in refusals
+    return False
 
 
 def check_ports(ports: tuple[int, ...], hosts: Iterable[str]) -> None:
     """Raise PortInUseError if something else listens on one of ``ports`` at one of these addresses."""
     for host in dict.fromkeys(hosts):
         if taken := ports_in_use(ports, host=host):
-            raise port_in_use(taken, host, f"ss -ltnp 'sport = :{taken[0]}'")
+            raise port_in_use(taken, host, _LIST_LISTENERS or f"ss -ltnp 'sport = :{taken[0]}'")
 
 
 def port_in_use(taken: Sequence[int], host: str, command: str) -> PortInUseError:
@@ -86,9 +95,10 @@ def reserve_block(size: int, *, seed: int | None = None, taken: Set[int] = froze
                 continue
             yield PortBlock(base, size)
             return
+    command = _LIST_LISTENERS or "ss -ltn"
     raise PortInUseError(
         f"no {size} consecutive free ports between {FIRST_PORT} and {LAST_PORT}",
-        hint="look for leftovers with `rmqkit down --stale`, or list the listeners with `ss -ltn`",
+        hint=f"look for leftovers with `rmqkit down --stale`, or list the listeners with `{command}`",
     )
 
 

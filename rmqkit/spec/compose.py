@@ -160,7 +160,7 @@ def local_compose_file(
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",
         }
         own_labels = {**cluster_labels, layout.LABEL_ROLE: role, layout.LABEL_PEER: name, **own_labels}
-        has_volume = not spec.store.startswith("/")
+        has_volume = spec.store.startswith(("volume", "limited:"))
         store = volume_name(name) if has_volume else f"{spec.store}/{name}"
         services[name] = {
             **defaults,

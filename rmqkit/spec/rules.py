@@ -197,7 +197,7 @@ def check_store(field: str, value: str) -> None:
             raise SpecError(
                 f"{field}={value!r} has no size", field=field, hint="write it as limited:256m or limited:2g"
             )
-    elif not re.fullmatch(r"volume|/[^:\r\n\0]+", value):
+    elif not re.fullmatch(r"volume|(/|[A-Za-z]:[/\\])[^:\r\n\0]+", value):
         raise SpecError(
             f"{field}={value!r} is neither 'volume' nor 'limited:SIZE' nor an absolute path",
             field=field,

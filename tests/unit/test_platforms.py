@@ -34,7 +34,7 @@ def test_the_start_time_of_a_process_is_known_without_proc(monkeypatch: pytest.M
 
 
 def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The process backend is not available on macOS."""
+    """Plain processes need published jars there, which this version lacks."""
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.delenv("DOCKER_HOST")
 

@@ -8,17 +8,17 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rmqkit.cluster.backends import docker_command, features, java, process
 from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Builder, Launcher, RunningCluster
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.distribution import Cache, jar_list
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.errors import BackendError, EngineError, MachineError
-from rmqkit.settings import BUILD_NEVER, Settings
+from rmqkit.settings import BUILD_NEVER, DEFAULT_VERSION, SERVICE_VERSION, Settings
 from rmqkit.signals import sigterm_as_exception
 
 if TYPE_CHECKING:
@@ -102,15 +102,25 @@ def backend_of_cluster(settings: Settings, cluster_name: str) -> Launcher:
 def connect_backend(settings: Settings, version: str) -> Launcher:
     """Return the backend for a new cluster of ``version``. Close it with ``with``.
 
-    ``auto`` is Docker if its engine answers, otherwise plain processes if a suitable Java is installed. Raises
-    EngineError (docker), JavaError (process) or BackendError (auto, if neither is available).
+    ``auto`` is Docker if its engine answers, otherwise plain processes if a suitable Java is installed. On Windows and
+    macOS, plain processes come first, for the versions that have published jars.
+    Raises EngineError (docker), JavaError (process) or BackendError (auto, if neither is available).
     """
     if settings.backend == PROCESS:
         return _processes_for(settings, version)
     if settings.backend != AUTO:
         return _KINDS[settings.backend].connect(settings)
-    # Do not fall back to processes if the user chose an engine, or if this system cannot run them.
-    if os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT") or sys.platform != "linux":
+    if sys.platform != "linux":
+        if not jar_list(version).is_file():
+            return _docker_for_sources(version)
+        with suppress(MachineError):
+            return _processes_for(settings, version)
+    return _docker_first(settings, version)
+
+
+def _docker_first(settings: Settings, version: str) -> Launcher:
+    # Do not fall back to processes if the user chose an engine.
+    if os.environ.get("DOCKER_HOST") or os.environ.get("DOCKER_CONTEXT"):
         return docker_backend()
     try:
         docker = docker_backend()
@@ -122,8 +132,18 @@ def connect_backend(settings: Settings, version: str) -> Launcher:
     return _fall_back(settings, version, docker_command.missing_command())
 
 
+def _docker_for_sources(version: str) -> DockerBackend:
+    try:
+        return docker_backend()
+    except EngineError as error:
+        raise EngineError(
+            f"version {version} needs Linux or Docker",
+            details=[error.what],
+            hint=f"use version {DEFAULT_VERSION} or {SERVICE_VERSION}, or {error.hint}",
+        ) from error
+
+
 def _processes_for(settings: Settings, version: str, *, suggest_docker: bool = True) -> ProcessBackend:
-    process.check_linux()
     processes = process_backend(settings)
     java.pick_java(processes.javas, java.required_java(version), suggest_docker=suggest_docker)
     return processes
@@ -133,7 +153,9 @@ def _fall_back(settings: Settings, version: str, no_engine: EngineError) -> Proc
     try:
         return _processes_for(settings, version, suggest_docker=False)
     except MachineError as no_java:
-        maven = "" if shutil.which("mvn") else "; most versions also need Maven (apt-get install maven)"
+        maven = ""
+        if sys.platform == "linux" and not shutil.which("mvn"):
+            maven = "; most versions also need Maven (apt-get install maven)"
         raise BackendError(
             f"this machine cannot run a cluster of version {version}: it has neither Docker nor a suitable Java",
             details=[f"Docker: {no_engine.what}", f"processes: {no_java.what}", *no_java.details],

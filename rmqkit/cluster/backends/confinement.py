@@ -7,6 +7,7 @@ import re
 import secrets
 import shutil
 import stat
+import sys
 import tempfile
 from collections.abc import Container
 from contextlib import suppress
@@ -58,7 +59,8 @@ def choose_public_folder(preferred: Path, cluster_name: str) -> Path:
     parents = _public_parents(preferred)
     for parent in parents:
         with suppress(OSError):
-            if others_can_enter(parent) and os.access(parent, os.W_OK) and not os.statvfs(parent).f_flag & os.ST_NOEXEC:
+            runs_programs = sys.platform == "linux" and not os.statvfs(parent).f_flag & os.ST_NOEXEC
+            if runs_programs and others_can_enter(parent) and os.access(parent, os.W_OK):
                 return parent / f"{cluster_name}-{secrets.token_hex(4)}"
     raise MachineError(
         "brokers do not run as root, but there is no folder from which other users can run them",

@@ -54,7 +54,7 @@ from rmqkit.cluster.build import (
 )
 from rmqkit.cluster.locks import try_file_lock, wait_for_lock
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
-from rmqkit.resources import images_dir, replacing, temp_prefix
+from rmqkit.resources import images_dir, program, replacing, temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.versions import NO_SOURCE_RELEASE
@@ -734,6 +734,8 @@ def fetch_compiler(cache: Cache) -> Path:
 
 
 def _listen_on_source() -> bytes:
+    if sys.platform != "linux":
+        return program(f"{LISTEN_ON}.java").encode()
     return (images_dir() / "rocketmq" / f"{LISTEN_ON}.java").read_bytes()
 
 

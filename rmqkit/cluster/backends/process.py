@@ -9,15 +9,18 @@ import shutil
 import socket
 import subprocess
 import sys
+import tempfile
+import threading
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
-from rmqkit.cluster.backends import features, supervisor
+from rmqkit import system
+from rmqkit.cluster.backends import features, packing, supervisor
 from rmqkit.cluster.backends.backend import (
     PROCESS,
     PROXY_PURPOSE,
@@ -129,25 +132,31 @@ def find_cluster(cache: Cache, cluster_name: str) -> ClusterRecord:
 
 def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
     """Start a supervisor for the plan; return when it is ready. Raises EngineError with its last output."""
-    with (folder / "supervisor.log").open("ab") as log:
+    # Windows could not remove a folder with an open log.
+    with tempfile.TemporaryFile() if sys.platform == "win32" else (folder / "supervisor.log").open("a+b") as log:
         process = subprocess.Popen(
             [*supervisor.PYTHON, supervisor.__file__, "serve", str(folder)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=log,
             # Ctrl-C in a terminal must only reach rmqkit, which then removes the cluster in order.
-            start_new_session=True,
+            **system.detached(),
         )
-    with process:
         assert process.stdin is not None
         assert process.stdout is not None
-        with suppress(BrokenPipeError), process.stdin:
+        with suppress(OSError), process.stdin:  # it has ended
             process.stdin.write(json.dumps({**plan, "psutil": psutil_folder()}).encode())
-        line = process.stdout.readline()
+        with process.stdout:
+            line = process.stdout.readline()
+        if sys.platform == "win32":
+            threading.Thread(target=process.wait, daemon=True).start()
+        else:
+            process.wait()  # it has forked
+        log.seek(0)
+        lines = log.read().decode(errors="replace").splitlines()[-5:]
     answer = json.loads(line) if line else {}
     if "ready" not in answer:
         reason = answer.get("error", "it ended")
-        lines = (folder / "supervisor.log").read_text(encoding="utf-8", errors="replace").splitlines()[-5:]
         hint = "check for a full disk or a port that is now in use, then try again"
         if answer.get("locked"):
             hint = "stop the cluster that uses this store: rmqkit status --list"
@@ -175,16 +184,20 @@ def request_supervisor(folder: Path, do: str, **more: Any) -> Any:
 
 @contextmanager
 def _connect(folder: Path) -> Iterator[Any]:
-    # Connect through the folder's descriptor, because a socket's path is limited to 107 bytes.
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as peer:
+    with ExitStack() as stack:
+        if sys.platform == "linux":
+            # Connect through the folder's descriptor, because a socket's path is limited to 107 bytes.
+            descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            stack.callback(os.close, descriptor)
+            peer = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
             peer.settimeout(SUPERVISOR_TIMEOUT_S)
             peer.connect(f"/proc/self/fd/{descriptor}/{supervisor.SOCKET}")
-            with peer.makefile("rwb") as stream:
-                yield stream
-    finally:
-        os.close(descriptor)
+        else:
+            port, token = (folder / supervisor.SOCKET).read_bytes().split()
+            peer = stack.enter_context(socket.create_connection((LOOPBACK, int(port)), SUPERVISOR_TIMEOUT_S))
+            peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            peer.sendall(token)
+        yield stack.enter_context(peer.makefile("rwb"))
 
 
 def supervisor_answers(folder: Path) -> bool:
@@ -192,7 +205,7 @@ def supervisor_answers(folder: Path) -> bool:
     try:
         with _connect(folder):
             return True
-    except (FileNotFoundError, ConnectionRefusedError):
+    except (FileNotFoundError, ConnectionRefusedError, ValueError):
         return False
     except OSError:
         return True
@@ -220,7 +233,7 @@ PERMISSION_CHECK = (*supervisor.PYTHON, supervisor.__file__, "try")
 
 
 def is_root() -> bool:
-    return os.geteuid() == 0
+    return sys.platform == "linux" and os.geteuid() == 0
 
 
 def _refusal(what: str) -> str:
@@ -248,6 +261,8 @@ def _refusal(what: str) -> str:
 
 def users_unsupported_reason() -> str:
     """Return why a cluster's processes cannot run as users of their own; "" if they can."""
+    if not supervisor.LINUX:
+        return "only Linux can isolate plain processes"
     if not is_root():
         return "its owner is not root"
     reason = _refusal("users")
@@ -308,8 +323,8 @@ def service_folders(spec: ClusterSpec, folder: Path) -> dict[str, str]:
     names = [*(server.name for server in spec.nameservers), *spec.brokers()]
     if spec.proxy_port is not None:
         names.append(PROXY_SERVICE)
-    parent = spec.store if spec.store.startswith("/") else folder / "data"
-    return {name: f"{parent}/{name}" for name in names}
+    parent = spec.store if Path(spec.store).is_absolute() else folder / "data"
+    return {name: f"{parent}{os.sep}{name}" for name in names}
 
 
 def plan_processes(
@@ -350,9 +365,9 @@ def plan_processes(
     for name, role, values, uid in roles:
         data = Path(folders[name])
         created = _create_folders(data, uid if public else None)
-        if not spec.store.startswith("/"):
+        if not Path(spec.store).is_absolute():
             data.chmod(0o700)  # every user can enter a public folder
-        elif public is not None:
+        elif sys.platform == "linux" and public is not None:
             for path in created:  # now: after a failed start, the next one would refuse folders that root owns
                 os.chown(path, uid, uid, follow_symlinks=False)
         locks.append({"path": str(data / STORE_LOCK), "shared": False, "what": f"the store {data}"})
@@ -403,6 +418,7 @@ def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, loca
     """Return the part of a process's plan that depends on its version."""
     java, home, listen_on, launcher = programs
     java_opts = proxy_java_opts(spec.java_opts) if role == "proxy" else spec.java_opts
+    address = LOOPBACK if spec.advertise == LOOPBACK else ANY_ADDRESS
     argv = jvm_command(
         role,
         java=java,
@@ -412,7 +428,8 @@ def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, loca
         conf=_conf_file(role, data),
         more=java_opts.split(),
         launcher=launcher if role == "broker" else None,
-        listen_on=(listen_on, LOOPBACK) if spec.advertise == LOOPBACK else None,
+        # On other systems, the class also ends the JVM.
+        listen_on=None if supervisor.LINUX and address == ANY_ADDRESS else (listen_on, address),
         heartbeat_ms=spec.heartbeat_ms,
     )
     return {"argv": argv, "env": _environment(home, java, data) | locale.environment, "limits": _limits(argv)}
@@ -472,17 +489,21 @@ def _needs_read_capability(store: Path, *, isolated: bool) -> bool:
 def _adapt_config(values: Mapping[str, str], data: str) -> dict[str, str]:
     """Replace the container's paths in a broker's configuration, and ``auto`` as the image's entrypoint does."""
     threads = values.get("sendMessageThreadPoolNums", "16")
+    if sys.platform == "linux":
+        processors = len(os.sched_getaffinity(0))
+    else:
+        processors = os.cpu_count() or 1
     return {
         **values,
-        "storePathRootDir": f"{data}/store",
-        "storePathCommitLog": f"{data}/store/commitlog",
-        "sendMessageThreadPoolNums": str(len(os.sched_getaffinity(0))) if threads == "auto" else threads,
+        "storePathRootDir": f"{data}{os.sep}store",
+        "storePathCommitLog": f"{data}{os.sep}store{os.sep}commitlog",
+        "sendMessageThreadPoolNums": str(processors) if threads == "auto" else threads,
     }
 
 
 def _environment(home: Path, java: Java, data: Path) -> dict[str, str]:
     """Return a minimal environment, without the user's options for other Java programs (JAVA_TOOL_OPTIONS)."""
-    kept = {name: os.environ[name] for name in ("PATH", "TMPDIR") if name in os.environ}
+    kept = {name: os.environ[name] for name in ("PATH", "TMPDIR", "TEMP", "SYSTEMROOT") if name in os.environ}
     return {**kept, "HOME": str(data), "JAVA_HOME": str(java.home), "ROCKETMQ_HOME": str(home)}
 
 
@@ -505,6 +526,8 @@ class ProcessBackend(Launcher, Sidecars):
     def unsupported_reason(self, feature: Feature[Backend], cluster_name: str = "", *process_ids: str) -> str:
         if reason := super().unsupported_reason(feature, cluster_name, *process_ids):
             return reason
+        if not supervisor.LINUX and (feature.tool or feature in (features.NETWORK, features.DISKS)):
+            return "it needs Linux, or Docker (--backend docker, --rmq-backend docker)"
         if feature.tool and not shutil.which(feature.tool):
             package = {"tc": "iproute2"}.get(feature.tool, feature.tool)
             return f"this machine has no {feature.tool}; install it (Debian and Ubuntu: {package})"
@@ -680,6 +703,12 @@ class ProcessBackend(Launcher, Sidecars):
         request_supervisor(folder, "stop-disks", services=services, flush_config=flush_config)
 
     def pack_store(self, process_id: str, script: str, *, output: IO[bytes]) -> list[str] | None:
+        if not supervisor.LINUX:
+            try:
+                packing.pack_store(self.data_of(process_id) / "store", output)
+            except OSError as error:
+                return [str(error)]
+            return None
         # A broker's own disk is mounted only in the supervisor's mount namespace.
         root = f"/proc/{self._request(process_id, 'state')['supervisor']}/root"
         command = ["sh", "-c", script, "sh", f"{root}{self.data_of(process_id)}/store"]
@@ -703,7 +732,15 @@ class ProcessBackend(Launcher, Sidecars):
         allowed = {LOOPBACK, "::1"}
         found = []
         for service in record.services:
-            own = listeners(self.pid(f"{cluster_name}/{service}"), ports=spec.ports())
+            pid = self.pid(f"{cluster_name}/{service}")
+            if not pid:
+                continue
+            own = listeners(pid, ports=spec.ports())
+            if not own and not supervisor.LINUX:  # there, ListenOn does not see every socket
+                raise MachineError(
+                    f"the cluster was stopped, because this system does not show where {service} listens",
+                    hint="use Docker (--backend docker)",
+                )
             found += [f"{service} listens on {host}, port {port}" for host, port in own if host not in allowed]
         if found:
             raise MachineError(
@@ -732,7 +769,6 @@ class ProcessBackend(Launcher, Sidecars):
 
         Raises DistributionError (not built), JavaError, PortInUseError or UsageError before anything is started.
         """
-        check_linux()
         check_spec(spec)
         distribution = find_distribution(self.cache, spec.version)
         java = self.java_for(distribution)
@@ -863,12 +899,3 @@ def record_build_info(record: ClusterRecord) -> BuildInfo:
 
 def _with_java(info: BuildInfo, java_version: str) -> BuildInfo:
     return replace(info, facts={**info.facts, "runtime_jdk": java_version})
-
-
-def check_linux() -> None:
-    """Raise MachineError if this is not Linux, where the kernel can kill processes together with their owner."""
-    if not sys.platform.startswith("linux"):
-        raise MachineError(
-            f"clusters of processes need Linux; this is {sys.platform}",
-            hint="use Docker (--backend docker): only Linux can stop a process when its owner is killed",
-        )

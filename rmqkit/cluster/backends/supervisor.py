@@ -1,11 +1,12 @@
 """The parent of a cluster's plain processes. It starts, limits and signals them, and kills them when their owner exits.
 
-The supervisor is a separate program. It imports nothing of rmqkit, so it starts quickly and does not copy the
+The supervisor is a separate program. It imports only ``rmqkit.system``, so it starts quickly and does not copy the
 memory of a test suite. Unlike ``guard.py``, it serves several processes of rmqkit, and can keep a cluster for them.
 
 No process outlives its owner. Four times a second the supervisor checks whether the owner still runs, by process id and
 start time. If the supervisor itself is killed, the kernel kills its children (PR_SET_PDEATHSIG, prctl(2)). The kernel
 sends that signal when the *thread* that started the child exits, so the supervisor has no threads.
+:class:`PortableChild` says how this works on Windows and macOS. Users, networks, disks and limits need Linux.
 
 If root starts the supervisor, each child runs as its own user. If the plan asks for isolation, the supervisor first
 moves to a new network namespace. The port proxy forwards the machine's ports into that namespace. Brokers
@@ -21,10 +22,9 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import fcntl
+import hmac
 import json
 import os
-import resource
 import select
 import shutil
 import signal
@@ -40,15 +40,28 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
-PYTHON = (sys.executable, "-I", "-S", "-X", f"utf8={int(sys.getfilesystemencoding() == 'utf-8')}")
+if not __package__:
+    sys.path.append(str(Path(__file__).parents[3]))
+if sys.platform == "linux":
+    import fcntl
+    import resource
+
+    _LIBC = ctypes.CDLL(None, use_errno=True)
+
+from rmqkit import system
+
+LINUX = sys.platform == "linux"
+PYTHON = (system.PYTHON, "-I", "-S", "-X", f"utf8={int(sys.getfilesystemencoding() == 'utf-8')}")
 """The command that runs this file. The options keep out the user's environment variables and site packages, and make it
 encode paths as this process does."""
 NOT_ALLOWED = 77
 """The exit code of ``try`` if the kernel refuses (EX_NOPERM). Python exits with 1 if it crashes."""
 SOCKET = "supervisor.sock"
+"""A Unix socket on Linux. Elsewhere, a file with a port on loopback and the token that precedes each request."""
 PORT_PROXY = "port proxy"
 POLL_INTERVAL_S = 0.25
 """How often the supervisor checks whether the owner still runs."""
+SIGNAL_TIMEOUT_S = 20.0
 REQUEST_TIMEOUT_S = 5.0
 """A client has to send its request within this time."""
 _PR_SET_PDEATHSIG = 1
@@ -68,7 +81,6 @@ _DROP_JOURNAL = 2
 _LOOP_MAJOR = 7
 _SIOCSIFFLAGS = 0x8914
 _IFF_UP = 1
-_LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def watch_process(pid: int) -> Callable[[], bool]:
@@ -89,11 +101,6 @@ def watch_process(pid: int) -> Callable[[], bool]:
     return is_running
 
 
-def _is_paused(child: int) -> bool:
-    status = os.waitid(os.P_PID, child, os.WEXITED | os.WSTOPPED | os.WNOWAIT | os.WNOHANG)
-    return status is not None and status.si_code == os.CLD_STOPPED
-
-
 def bound_to_parent(
     parent: int,
     limits: Mapping[str, int],
@@ -111,6 +118,8 @@ def bound_to_parent(
     """
 
     def prepare() -> None:
+        if sys.platform != "linux":
+            raise NotImplementedError
         if network is not None and _LIBC.setns(network, _CLONE_NEWNET) != 0:
             raise OSError(ctypes.get_errno(), "setns")
         if uid is not None:
@@ -137,6 +146,8 @@ def _switch_user(uid: int, *, reads_all: bool = False) -> None:
 
     ``reads_all`` keeps CAP_DAC_READ_SEARCH, for a store in a folder that the user could not enter otherwise.
     """
+    if sys.platform != "linux":
+        raise NotImplementedError
     if _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_NO_NEW_PRIVS)")
     if reads_all and _LIBC.prctl(_PR_SET_SECUREBITS, _KEEP_ON_SETUID, 0, 0, 0) != 0:
@@ -155,10 +166,15 @@ def _switch_user(uid: int, *, reads_all: bool = False) -> None:
 
 def _open_no_follow(path: str, flags: int) -> IO[bytes]:
     """Open a file for writing. This process runs as root, so it must not follow a link that a broker has placed."""
-    return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, 0o644), "wb")  # noqa: PTH123
+    if sys.platform != "win32":
+        flags |= os.O_NOFOLLOW
+    # On Windows, a child does not inherit O_APPEND, but only the position that this mode sets.
+    return open(os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o644), "ab")  # noqa: PTH123
 
 
 def _chown(uid: int, folder: str) -> None:
+    if sys.platform != "linux":
+        raise NotImplementedError
     for path, folders, files in os.walk(folder):
         for name in (".", *folders, *files):
             os.chown(os.path.join(path, name), uid, uid, follow_symlinks=False)  # noqa: PTH118 - thousands of files
@@ -170,6 +186,8 @@ def enter_own_network(host: str, ports: Sequence[int]) -> list[socket.socket]:
     Returns sockets that listen on ``ports`` in the machine's namespace, for the port proxy. Raises OSError if a port is
     in use or the user may not create namespaces.
     """
+    if sys.platform != "linux":
+        raise NotImplementedError
     listeners = []
     for port in ports:
         try:
@@ -185,6 +203,8 @@ def enter_own_network(host: str, ports: Sequence[int]) -> list[socket.socket]:
 
 def enter_own_mounts() -> None:
     """Move this process to a new mount namespace, whose mounts nobody else sees."""
+    if sys.platform != "linux":
+        raise NotImplementedError
     if _LIBC.unshare(_CLONE_NEWNS) != 0 or _LIBC.mount(b"none", b"/", None, _MS_REC | _MS_PRIVATE, None) != 0:
         raise OSError(ctypes.get_errno(), "could not create a mount namespace")
 
@@ -217,6 +237,8 @@ class Disk:
 
     def stop(self, *, flush_config: bool) -> None:
         """Stop the file system. Unflushed data is lost."""
+        if sys.platform != "linux":
+            raise NotImplementedError
         opened = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
             # The request stops the whole file system that the folder is on. It must be the one on our file.
@@ -235,6 +257,8 @@ class Disk:
 
     def repair(self) -> None:
         """Remount the disk if it was stopped. The process that used it must have exited."""
+        if sys.platform != "linux":
+            raise NotImplementedError
         if self.stopped:
             if Path(self.folder).is_mount():  # not if an earlier attempt failed halfway
                 self.unmount()
@@ -272,22 +296,23 @@ class Child:
                 self.plan["argv"],
                 env=self.plan["env"],
                 cwd=self.plan["cwd"],
-                stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
-                start_new_session=True,
-                pass_fds=self.plan.get("descriptors", ()),
-                preexec_fn=bound_to_parent(  # noqa: PLW1509 - it has no threads
-                    os.getpid(),
-                    self.plan["limits"],
-                    timer_slack_ns=self.plan.get("timer_slack_ns", 0),
-                    uid=uid,
-                    reads_all=self.plan.get("reads_all", False),
-                    network=self.plan.get("network"),
-                ),
+                **self._options(),
             )
         self.started_at = _now()
         self.finished_at = ""
+
+    def _options(self) -> dict[str, Any]:
+        prepare = bound_to_parent(
+            os.getpid(),
+            self.plan["limits"],
+            timer_slack_ns=self.plan.get("timer_slack_ns", 0),
+            uid=self.plan.get("uid"),
+            reads_all=self.plan.get("reads_all", False),
+            network=self.plan.get("network"),
+        )
+        return {"stdin": subprocess.DEVNULL, "preexec_fn": prepare, **system.detached(self.plan.get("descriptors", ()))}
 
     @property
     def running(self) -> bool:
@@ -299,17 +324,34 @@ class Child:
         self.finished_at = self.finished_at or _now()
         return False
 
+    def apply(self, signal_name: str) -> None:
+        """Send a signal, and wait for its effect."""
+        number = signal.Signals[signal_name]
+        self.signal(number)
+        self.wait_for_effect(number)
+
+    def _is_paused(self) -> bool:
+        if sys.platform != "linux":
+            raise NotImplementedError
+        assert self.process is not None
+        status = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT | os.WNOHANG)
+        return status is not None and status.si_code == os.CLD_STOPPED
+
     def signal(self, number: int) -> None:
         """Send a signal to the process and its children: it leads its own process group."""
+        if sys.platform != "linux":
+            raise NotImplementedError
         if not self.running or self.process is None:
             raise ProcessLookupError("the process is not running")
         os.killpg(self.process.pid, number)
 
-    def wait_for_effect(self, number: int, *, timeout_s: float = 20.0) -> None:
+    def wait_for_effect(self, number: int, *, timeout_s: float = SIGNAL_TIMEOUT_S) -> None:
         """Wait until the process has exited after SIGKILL, or has stopped after SIGSTOP.
 
         Raises TimeoutError if it does not, because the supervisor answers no other request in the meantime.
         """
+        if sys.platform != "linux":
+            raise NotImplementedError
         if self.process is None or number not in (signal.SIGKILL, signal.SIGSTOP):
             return
         states = os.WEXITED | (os.WSTOPPED if number == signal.SIGSTOP else 0)
@@ -326,12 +368,56 @@ class Child:
         pid = self.process.pid if self.process is not None else 0
         return {
             "running": running,
-            "paused": running and _is_paused(pid),
+            "paused": running and self._is_paused(),
             "exit_code": 128 - code if code < 0 else code,
             "pid": pid if running else 0,
             "started_at": self.started_at,
             "finished_at": self.finished_at,
         }
+
+
+class PortableChild(Child):
+    """A JVM on Windows or macOS, whose main class is ``programs/ListenOn.java``.
+
+    If the supervisor is killed, Windows kills the members of its job. On macOS, the JVM halts at the end of its input.
+    A paused one does too, because the kernel continues a process group that has lost its parent in the same session.
+    """
+
+    paused = False
+
+    def _options(self) -> dict[str, Any]:
+        return {"stdin": subprocess.PIPE, "bufsize": 0, "process_group": 0}
+
+    def start(self) -> None:
+        if not self.running:
+            self.paused = False
+        super().start()
+
+    def _is_paused(self) -> bool:
+        return self.paused
+
+    def apply(self, signal_name: str) -> None:
+        if not self.running or self.process is None:
+            raise ProcessLookupError("the process is not running")
+        if signal_name == "SIGKILL":
+            system.kill_group(self.process.pid)
+            self.process.wait(SIGNAL_TIMEOUT_S)
+        elif signal_name == "SIGTERM":
+            assert self.process.stdin is not None
+            self.process.stdin.write(b"\n")
+        elif signal_name == "SIGSTOP":
+            if not self.paused:
+                system.suspend_group(self.process.pid)
+            self.paused = True
+        elif signal_name == "SIGCONT":
+            system.resume_group(self.process.pid)
+            self.paused = False
+        else:
+            raise OSError(f"{signal_name} needs Linux")
+
+
+def _new_child(plan: Mapping[str, Any]) -> Child:
+    return Child(plan) if LINUX else PortableChild(plan)
 
 
 def _now() -> str:
@@ -346,12 +432,26 @@ class Supervisor:
         self.disks = disks
         self.owner_is_running = watch_process(plan["owner"])
         self.kept = False
-        self.children = {name: Child(service) for name, service in plan["services"].items()}
+        self.children = {name: _new_child(service) for name, service in plan["services"].items()}
         self.held = list(held)
         """The descriptors of locks and of the machine's ports."""
         self.machine_network: int | None = None
         """The descriptor of the machine's network namespace, if the supervisor has left it."""
         self.finished = False
+        self.token = b""
+
+    def listen(self, folder: Path) -> socket.socket:
+        """Return the socket for requests. They can run any command, so only users who can enter ``folder`` get in."""
+        if sys.platform == "linux":
+            listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            # A relative name, because a socket's path is limited to 107 bytes.
+            listener.bind(SOCKET)
+            listener.listen(16)
+        else:
+            listener = socket.create_server(("127.0.0.1", 0))
+            self.token = os.urandom(16).hex().encode()
+            (folder / SOCKET).write_bytes(b"%d %s" % (listener.getsockname()[1], self.token))
+        return listener
 
     def serve(self, listener: socket.socket) -> None:
         """Answer requests one after the other; check the owner and the children in between."""
@@ -371,10 +471,15 @@ class Supervisor:
             self.end()
 
     def _serve_one(self, listener: socket.socket) -> None:
-        peer, _ = listener.accept()
+        try:
+            peer, _ = listener.accept()
+        except ConnectionError:  # the client has disconnected already
+            return
         with peer, contextlib.suppress(OSError, ValueError):
             peer.settimeout(REQUEST_TIMEOUT_S)
             with peer.makefile("rwb") as stream:
+                if not hmac.compare_digest(stream.read(len(self.token)), self.token):
+                    return
                 request = json.loads(stream.readline())
                 try:
                     answer = {"ok": self._handle(request)}
@@ -392,7 +497,7 @@ class Supervisor:
             return True
         if verb == "add":  # a sidecar, which is not part of the cluster and may exit
             network = self.machine_network if request["plan"].get("in_machine_network") else None
-            self.children[request["service"]] = Child({**request["plan"], "network": network})
+            self.children[request["service"]] = _new_child({**request["plan"], "network": network})
         if verb == "stop-disks":
             self._stop_disks(request["services"], flush_config=request["flush_config"])
             return True
@@ -402,9 +507,7 @@ class Supervisor:
                 self.disks[request["service"]].repair()
             child.start()
         elif verb == "signal":
-            number = signal.Signals[request["signal"]]
-            child.signal(number)
-            child.wait_for_effect(number)
+            child.apply(request["signal"])
         elif verb == "change":  # takes effect at the next start
             self.held += take_locks(request["locks"])
             child.plan = {**child.plan, **request["plan"]}
@@ -414,6 +517,8 @@ class Supervisor:
 
     def _stop_disks(self, services: Sequence[str], *, flush_config: bool) -> None:
         """Freeze all the processes before the first disk is stopped, so that none flushes or answers any more."""
+        if sys.platform != "linux":
+            raise NotImplementedError
         for service in services:
             self.children[service].signal(signal.SIGSTOP)
         for service in services:
@@ -430,17 +535,22 @@ class Supervisor:
         for disk in self.disks.values():
             with contextlib.suppress(OSError):  # an interrupted call may have unmounted it
                 disk.unmount()
+        if sys.platform == "win32":  # it cannot remove open files
+            self._release()
         for folder in self.folders:
             shutil.rmtree(folder, ignore_errors=True)
+        self._release()
+        self.finished = True
+
+    def _release(self) -> None:
         while self.held:
             os.close(self.held.pop())
-        self.finished = True
 
     @staticmethod
     def _kill_all(children: Collection[Child]) -> None:
         for child in children:
-            with contextlib.suppress(OSError):
-                child.signal(signal.SIGKILL)
+            if child.running and child.process is not None:
+                system.kill_group(child.process.pid)
         for child in children:
             if child.process is not None:
                 child.process.wait()
@@ -449,13 +559,12 @@ class Supervisor:
 def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
     """Lock files and yield their descriptors, which hold the locks. Raises BlockingIOError if one is in use.
 
-    filelock has no shared locks on files. Its exclusive ones also use flock(2), so they respect these.
+    filelock has no shared locks on files. Its exclusive ones use the same mechanism, so they respect these.
     """
     for lock in locks:
-        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        kind = fcntl.LOCK_SH if lock["shared"] else fcntl.LOCK_EX
+        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+            system.lock_file(descriptor, shared=lock["shared"])
         except BlockingIOError as error:
             raise BlockingIOError(f"{lock['what']} is locked by another cluster") from error
         yield descriptor
@@ -466,7 +575,9 @@ def serve(folder: Path) -> int:
 
     Forks first, so that init adopts the supervisor and no other process has to reap it.
     """
-    if os.fork():
+    if sys.platform == "win32":
+        system.Job()
+    elif os.fork():
         os._exit(0)
     plan = json.load(sys.stdin)
     sys.path.append(plan["psutil"])
@@ -477,7 +588,7 @@ def serve(folder: Path) -> int:
             for path, text in service.get("files", {}).items():
                 with _open_no_follow(path, os.O_TRUNC) as file:
                     file.write(text.encode("ascii"))
-        os.chdir(folder)
+        os.chdir(folder if LINUX else folder.parent)  # Windows cannot remove the current folder
         if plan.get("disks"):
             enter_own_mounts()
         disks = {service: Disk(disk) for service, disk in plan.get("disks", {}).items()}
@@ -487,15 +598,13 @@ def serve(folder: Path) -> int:
             proxy = start_port_proxy(folder, network["host"], network["ports"])
             supervisor.children[PORT_PROXY] = proxy
             supervisor.held += proxy.plan["descriptors"]
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        # A relative name, because a socket's path is limited to 107 bytes.
-        listener.bind(SOCKET)
-        listener.listen(16)
+        listener = supervisor.listen(folder)
     except OSError as error:
         print(json.dumps({"error": str(error), "locked": isinstance(error, BlockingIOError)}), flush=True)  # noqa: T201
         return 1
-    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
-        signal.signal(number, signal.SIG_IGN)
+    if sys.platform != "win32":
+        for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
+            signal.signal(number, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, _exit_on_sigterm)
     with listener:
         print(json.dumps({"ready": os.getpid()}), flush=True)  # noqa: T201
@@ -529,6 +638,8 @@ def _exit_on_sigterm(_number: int, _frame: object) -> None:
 
 def check_permission(what: str) -> int:
     """Try to switch ``users`` or to create a ``network``, in a process that then exits. Returns 0 if it is allowed."""
+    if sys.platform != "linux":
+        raise NotImplementedError
     with tempfile.TemporaryFile() as file:
         try:
             if what == "network":
@@ -553,6 +664,8 @@ _LINGER_ZERO = struct.pack("ii", 1, 0)
 
 def forward_ports(host: str, listeners: Sequence[str]) -> None:
     """Forward the connections of inherited sockets, each given as DESCRIPTOR:PORT."""
+    if sys.platform != "linux":
+        raise NotImplementedError
     max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     free = threading.Semaphore(max(1, (max_fds - len(listeners) - _SPARE_FDS) // 2))
     for descriptor, port in (listener.split(":") for listener in listeners):

@@ -66,6 +66,15 @@ def test_auto_uses_processes_when_no_engine_answers(name: str, java_17: Path, tm
         assert [java.home for java in ground.javas] == [java_17]
 
 
+def test_macos_prefers_processes_for_published_jars(monkeypatch: pytest.MonkeyPatch, java_17: Path) -> None:
+    monkeypatch.setattr(docker, "DockerBackend", AnEngine)
+    monkeypatch.setattr("sys.platform", "darwin")
+    with connect_backend(Settings(java=java_17), "5.5.1") as backend:
+        assert isinstance(backend, ProcessBackend)
+    with connect_backend(Settings(java=java_17), "4.9.8") as backend:
+        assert backend == "the engine"
+
+
 def test_an_engine_named_by_the_user_must_answer(monkeypatch: pytest.MonkeyPatch, java_17: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", "unix:///dead.sock")
     with (

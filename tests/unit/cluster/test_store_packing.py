@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.cluster.backends.packing import pack_store
 from rmqkit.cluster.sidecar import unpack
 from rmqkit.resources import program
 
@@ -75,3 +76,22 @@ def test_unpacking_writes_nothing_outside_its_folder(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "store.tar") as archive, pytest.raises(tarfile.TarError, match="outside"):
         unpack(archive, tmp_path / "copy")
     assert [str(path.relative_to(tmp_path)) for path in tmp_path.rglob("file")] == ["copy/link/file"]
+
+
+def test_without_gnu_tar_the_same_files_are_packed_without_their_holes(store: Path) -> None:
+    for name in ("dledger-n0/index/0", "commitlog/0", "consumequeue/t/0/0", "config/a.json", "index/left-out"):
+        (store / name).parent.mkdir(parents=True)
+        with (store / name).open("wb") as file:
+            file.seek(1_000_000)
+            file.write(name.encode())
+            file.truncate(4 << 20)
+    (store / "abort").touch()
+
+    def files(data: bytes) -> list[tuple[str, bytes]]:
+        with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+            return [(each.name, archive.extractfile(each).read()) for each in archive if each.isfile()]
+
+    output = io.BytesIO()
+    pack_store(store, output)
+    assert files(output.getvalue()) == files(packed(store).stdout)
+    assert output.tell() < 1 << 20

@@ -24,6 +24,7 @@ from rmqkit.cluster.consumer_groups import Inspector
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Step, create_fault
 from rmqkit.faults.registry import fault_schemas, registered_faults
+from rmqkit.interceptor.exposure import View, resolve_host
 from rmqkit.services.sandbox import WAIT_S
 
 _STATUS = {
@@ -50,6 +51,14 @@ class Body(BaseModel, extra="forbid", strict=True):
         except UnicodeEncodeError:
             raise ValueError("a string has half of a surrogate pair, which UTF-8 cannot encode") from None
         return fields
+
+
+Port = Annotated[int, Field(ge=1, le=65535, strict=False)]  # the keys of a JSON object are strings
+
+
+class Advertisement(Body):
+    host: str = Field(description="the machine that has the mapped ports")
+    ports: dict[Port, Port] = Field(default={}, description="the mapped port for each port of the container")
 
 
 class NewTopic(Body):
@@ -123,9 +132,19 @@ router = APIRouter(
 
 
 @router.get("/addresses")
-def get_addresses(session: CurrentSession) -> Addresses:
-    """Return the addresses for clients."""
-    return session.addresses
+def get_addresses(session: CurrentSession, request: Request) -> Addresses:
+    """Return the addresses for clients that run where the caller does."""
+    return session.addresses_for(request.scope["client"][0], request.scope["server"][0])
+
+
+@router.post("/advertise")
+def advertise(session: CurrentSession, mapped: Advertisement) -> Addresses:
+    """Name the mapped ports of rmqkit's container, before clients connect. Returns the addresses for those clients."""
+    exposure = session.sandbox.interceptor.exposure
+    if exposure is None:
+        raise NotSupportedError("mapped ports cannot reach this sandbox", hint="use rmqkit serve --listen-all")
+    exposure.advertised = View(resolve_host(mapped.host), mapped.ports)
+    return session.addresses.seen_in(exposure.advertised)
 
 
 @router.post("/topics")

@@ -1,4 +1,4 @@
-"""Serve the HTTP API on loopback, in a thread."""
+"""Serve the HTTP API in a thread, by default on loopback."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from rmqkit.api.session import Addresses, Session
 from rmqkit.errors import PortInUseError
+from rmqkit.interceptor.exposure import ALL_ADDRESSES
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
@@ -31,21 +32,22 @@ class ApiServer:
 
 
 @contextmanager
-def serve_api(sandbox: Sandbox, *, port: int = 0) -> Iterator[ApiServer]:
+def serve_api(sandbox: Sandbox, *, port: int = 0, listen_all: bool = False, token: str = "") -> Iterator[ApiServer]:
     """Serve the API during the block, by default on a free port. Then undo the faults that were injected through it.
 
-    Raises PortInUseError.
+    Without a ``token``, it gets a random one. Raises PortInUseError.
     """
     import uvicorn  # noqa: PLC0415 - both are slow to import
 
     from rmqkit.api.routes import create_app  # noqa: PLC0415
 
-    token = secrets.token_hex(24)
-    with closing(Session(sandbox)) as session, _listen(port) as listener:
+    token = token or secrets.token_hex(24)
+    with closing(Session(sandbox)) as session, _listen(ALL_ADDRESSES if listen_all else _HOST, port) as listener:
         config = uvicorn.Config(
             create_app(session, token),
             loop="asyncio",
             ws="none",
+            proxy_headers=False,
             lifespan="off",
             log_config=None,
             log_level="critical",  # errors go to the client
@@ -68,9 +70,9 @@ def serve_api(sandbox: Sandbox, *, port: int = 0) -> Iterator[ApiServer]:
             thread.join(timeout=5)
 
 
-def _listen(port: int) -> socket.socket:
+def _listen(host: str, port: int) -> socket.socket:
     try:
-        listener = socket.create_server((_HOST, port))
+        listener = socket.create_server((host, port))
     except OSError as error:
         what = f"the HTTP API cannot listen on port {port}: {error.strerror}"
         raise PortInUseError(what, hint="choose another --port, or leave it out to get a free one") from error

@@ -12,6 +12,7 @@ from rmqkit.checks import Verdict, judge_clients
 from rmqkit.errors import FaultError, NotFoundError
 from rmqkit.faults import Injection, Step
 from rmqkit.history.history import NO_EFFECT
+from rmqkit.interceptor.exposure import View
 from rmqkit.services.sandbox import Sandbox
 
 _JAVA_PROPERTIES = ("rocketmq.namesrv.addr", "rocketmq.name-server", "spring.cloud.stream.rocketmq.binder.name-server")
@@ -26,6 +27,16 @@ class Addresses:
     addressing: str
     environment: dict[str, str]
     java_properties: dict[str, str]
+
+    def seen_in(self, view: View) -> Addresses:
+        """Return the addresses for a client outside of this machine or container."""
+        return Addresses(
+            view.translate(self.namesrv_addr),
+            view.translate(self.grpc_endpoint),
+            self.addressing,
+            {name: view.translate(value) for name, value in self.environment.items()},
+            {name: view.translate(value) for name, value in self.java_properties.items()},
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +67,13 @@ class Session:
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
+
+    def addresses_for(self, client_host: str, own_host: str) -> Addresses:
+        """Return the addresses for a client, given both ends of its connection."""
+        exposure = self.sandbox.interceptor.exposure
+        if exposure is None:
+            return self.addresses
+        return self.addresses.seen_in(exposure.view_of(client_host, own_host))
 
     def inject(self, step: Step) -> FaultStatus:
         """Inject the fault of a step until it is undone. Raises the errors of :func:`~rmqkit.faults.inject`."""

@@ -21,6 +21,7 @@ from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
+from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import proxy_config
@@ -48,6 +49,7 @@ def intercept(
     grpc_port: int | None = None,
     auto_create: bool = False,
     shortcuts: bool = True,
+    exposure: Exposure | None = None,
 ) -> Iterator[Interceptor]:
     """Run an interceptor in front of a cluster during the block. Tests of a service use ``open_sandbox``.
 
@@ -59,10 +61,11 @@ def intercept(
         if cluster.security.tunnel is not None:
             hint += "; without them, your client can use TLS from a Job inside the cluster"
         raise NotSupportedError("the interceptor cannot read TLS", hint=hint)
-    if not check_advertise(advertise).is_loopback:
+    listen_on = ALL_ADDRESSES if exposure else advertise
+    if not check_advertise(advertise).is_loopback or exposure:
         info = cluster.build_info()
-        logger.warning(exposure_warning({advertise}, info.rocketmq_version if info else "unknown"))
-    fixed_ports = check_fixed_ports(namesrv_port, grpc_port, host=advertise)
+        logger.warning(exposure_warning({listen_on}, info.rocketmq_version if info else "unknown"))
+    fixed_ports = check_fixed_ports(namesrv_port, grpc_port, host=listen_on)
     servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
     for group in cluster.peer_set.groups:
         addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
@@ -76,6 +79,9 @@ def intercept(
             )
             for number, (addresses, group) in enumerate(servers)
         ]
+        if exposure:
+            for number, index in enumerate(range(len(cluster.nameservers), len(endpoints))):
+                endpoints[index] = replace(endpoints[index], port=exposure.broker_port + _PORTS_PER_SERVER * number)
         if namesrv_port:
             endpoints[0] = replace(endpoints[0], port=namesrv_port)
         has_proxy = grpc or grpc_port is not None
@@ -92,6 +98,7 @@ def intercept(
                 shortcuts=shortcuts,
                 broker_config=cluster.spec.config if cluster.spec else None,
                 ensure_topic=topics.ensure if creates_topics else None,
+                exposure=exposure,
             )
         )
         if has_failovers and (stable_address or creates_topics):
@@ -105,7 +112,7 @@ def intercept(
                 start,
                 spec=cluster.spec,
                 namesrv_addr=interceptor.namesrv_addr,
-                host=advertise,
+                host=listen_on,
                 port=grpc_port,
                 timeout_s=cluster.timeout_s,
             )
@@ -159,7 +166,7 @@ def run_proxy(
 
     with reserve_block(2, taken=set(spec.ports())) as ports, ExitStack() as stack:
         port = port or ports.base
-        endpoint = f"{host}:{port}"
+        endpoint = f"{LOOPBACK if host == ALL_ADDRESSES else host}:{port}"
         config = proxy_config(spec.replace(proxy_port=ports.base)) | {"namesrvAddr": namesrv_addr}
         config["grpcServerPort"] = str(port)
         config["transactionHeartbeatPeriodSecond"] = "1"  # a producer gets no check-back before its first heartbeat

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import re
 from collections.abc import Sequence
@@ -66,7 +67,9 @@ class ClusterQuery(Exchange):
     """A request for all brokers."""
 
     def reply(self, answer: Frame) -> None:
-        super().reply(with_own_routes(answer, self.shared.endpoints))
+        view = self.connection.endpoint.view
+        endpoints = [dataclasses.replace(endpoint, view=view) for endpoint in self.shared.endpoints]
+        super().reply(with_own_routes(answer, endpoints))
 
 
 class MessageQuery(Exchange):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from ipaddress import IPv4Address
 from itertools import count
@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from rmqkit.errors import WireError
 from rmqkit.history import NO_ANSWER
+from rmqkit.interceptor.exposure import View
 from rmqkit.protocol.codes import ResponseCode
 from rmqkit.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like, sender_header
 
@@ -86,15 +87,22 @@ class Endpoint:
     servers: tuple[str, ...]
     group: str = ""
     is_stable: bool = False
+    view: View | None = field(default=None, compare=False)
+    """How one client reaches the endpoint, if not at ``host`` and ``port``."""
 
-    @property
+    def _locate(self) -> tuple[str, int]:
+        return (self.view or View(self.host)).locate(self.port)
+
+    @cached_property
     def address(self) -> str:
-        return f"{self.host}:{self.port}"
+        host, port = self._locate()
+        return f"{host}:{port}"
 
     @cached_property
     def packed(self) -> bytes:
         """The address as stored messages and their ids have it."""
-        return IPv4Address(self.host).packed + self.port.to_bytes(4)
+        host, port = self._locate()
+        return IPv4Address(host).packed + port.to_bytes(4)
 
 
 class Connection:

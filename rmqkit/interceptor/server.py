@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -20,6 +21,7 @@ from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoin
 from rmqkit.interceptor.consumers import COMMIT_TIMEOUT_S
 from rmqkit.interceptor.dispatcher import Dispatcher
 from rmqkit.interceptor.exchange import Queue
+from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure
 from rmqkit.interceptor.producers import Send, message_fields
 from rmqkit.interceptor.triggers import Trigger
 from rmqkit.protocol.messages import StoredMessage
@@ -60,11 +62,13 @@ class Interceptor(Closing):
         shortcuts: bool = True,
         broker_config: Mapping[str, str] | None = None,
         ensure_topic: Callable[[str], None] | None = None,
+        exposure: Exposure | None = None,
     ) -> None:
         self.namesrv_addr = ";".join(endpoint.address for endpoint in endpoints if not endpoint.group)
         """The address to give to clients, in place of the NameServers'."""
         self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
         self.grpc_endpoint = ""
+        self.exposure = exposure
         # The default loop of Windows stops listening if a client resets its connection while it is being accepted.
         self._loop = asyncio.SelectorEventLoop()
         # Tunnels to a dead server must not delay the others.
@@ -79,7 +83,7 @@ class Interceptor(Closing):
         """Creates a topic unless it exists; None if topics are not created on first use."""
         if ensure_topic is not None:
             self._shared.create_topic = partial(self._in_background, ensure_topic)
-        self._listeners = [_Listener(endpoint, self._dispatcher, tunnel) for endpoint in endpoints]
+        self._listeners = [_Listener(endpoint, self._dispatcher, tunnel, exposure) for endpoint in endpoints]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rmqkit-interceptor", daemon=True)
         self._thread.start()
         try:
@@ -356,8 +360,11 @@ class _Socket(asyncio.BufferedProtocol):
 class _Listener:
     """Accepts the clients of one endpoint, and gives each its own connection to the server."""
 
-    def __init__(self, endpoint: Endpoint, dispatcher: Dispatcher, tunnel: Tunnel | None) -> None:
+    def __init__(
+        self, endpoint: Endpoint, dispatcher: Dispatcher, tunnel: Tunnel | None, exposure: Exposure | None
+    ) -> None:
         self.endpoint = endpoint
+        self._exposure = exposure
         self._tunnel = tunnel
         self._dispatcher = dispatcher
         self._warnings: set[str] = set()
@@ -396,7 +403,7 @@ class _Listener:
 
     async def _open_ports(self) -> None:
         accept = partial(_Socket, lambda client: self._start(self._serve(client)))
-        host = self.endpoint.host
+        host = ALL_ADDRESSES if self._exposure else self.endpoint.host
         port = self.endpoint.port
         numbers = [port]
         if self.endpoint.group:
@@ -455,9 +462,16 @@ class _Listener:
             raise
         return (await loop.create_connection(_Socket, sock=stream))[1]
 
+    def _endpoint_for(self, client: _Socket) -> Endpoint:
+        if self._exposure is None:
+            return self.endpoint
+        client_host, _ = client.transport.get_extra_info("peername")
+        own_host, _ = client.transport.get_extra_info("sockname")
+        return replace(self.endpoint, view=self._exposure.view_of(client_host, own_host))
+
     async def _serve(self, client: _Socket) -> None:
         dispatcher = self._dispatcher
-        connection = dispatcher.connect(self.endpoint, client.write)
+        connection = dispatcher.connect(self._endpoint_for(client), client.write)
         from_client = partial(self._feed, dispatcher.from_client, connection, client)
         try:
             while not client.closed.done():

@@ -22,6 +22,7 @@ from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
 from rmqkit.history import Cause, History
+from rmqkit.interceptor.exposure import Exposure
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
 from rmqkit.runs.options import (
@@ -217,6 +218,7 @@ def open_sandbox(
     grpc_port: int | None = None,
     auto_create: bool = True,
     shortcuts: bool = True,
+    exposure: Exposure | None = None,
 ) -> Iterator[Sandbox]:
     """Put a sandbox around a running cluster during the block.
 
@@ -224,7 +226,8 @@ def open_sandbox(
     timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients, and so does a
     ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
     its first use, but only on a test cluster of rmqkit. Without ``shortcuts``, retries, check-backs and failovers take
-    as long as on a direct connection, and no address is stable (docs/shortcuts.md).
+    as long as on a direct connection, and no address is stable (docs/shortcuts.md). With an ``exposure``, the sandbox
+    listens on all addresses (docs/container.md).
 
     Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """
@@ -242,6 +245,7 @@ def open_sandbox(
         grpc_port=grpc_port,
         auto_create=auto_create,
         shortcuts=shortcuts,
+        exposure=exposure,
     ) as interceptor:
         yield Sandbox(cluster, interceptor)
 
@@ -253,7 +257,9 @@ def _has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
     return cluster.timing == FAST
 
 
-def open_configured_sandbox(cluster: Cluster, settings: Settings, *, advertise: str) -> AbstractContextManager[Sandbox]:
+def open_configured_sandbox(
+    cluster: Cluster, settings: Settings, *, advertise: str, exposure: Exposure | None = None
+) -> AbstractContextManager[Sandbox]:
     """Call :func:`open_sandbox` with the settings of a command or of pytest."""
     return open_sandbox(
         cluster,
@@ -264,6 +270,7 @@ def open_configured_sandbox(cluster: Cluster, settings: Settings, *, advertise: 
         grpc_port=settings.grpc_port,
         auto_create=settings.auto_create,
         shortcuts=settings.shortcuts,
+        exposure=exposure,
     )
 
 
@@ -388,9 +395,11 @@ class SandboxPlan(NamespaceFaultOptions):
 
 
 @contextmanager
-def start_sandbox(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[Sandbox]:
+def start_sandbox(
+    plan: SandboxPlan, fault: Fault | None = None, *, exposure: Exposure | None = None
+) -> Iterator[Sandbox]:
     """Run the cluster of a plan in a sandbox during the block."""
-    with sandbox_cluster(plan, fault) as cluster, sandbox_around(cluster, plan) as sandbox:
+    with sandbox_cluster(plan, fault) as cluster, sandbox_around(cluster, plan, exposure) as sandbox:
         yield sandbox
 
 
@@ -422,6 +431,8 @@ def sandbox_cluster(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[C
         yield cluster
 
 
-def sandbox_around(cluster: Cluster, plan: SandboxPlan) -> AbstractContextManager[Sandbox]:
+def sandbox_around(
+    cluster: Cluster, plan: SandboxPlan, exposure: Exposure | None = None
+) -> AbstractContextManager[Sandbox]:
     """Put the sandbox of a plan around its cluster during a block. Raises the errors of :func:`open_sandbox`."""
-    return open_configured_sandbox(cluster, plan.settings(), advertise=plan.advertise)
+    return open_configured_sandbox(cluster, plan.settings(), advertise=plan.advertise, exposure=exposure)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import socket
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -49,7 +50,7 @@ def test_the_file_sets_the_options_of_run_and_serve() -> None:
     assert parsed["sandbox_plan"] == expected
     with patch("rmqkit.cli.serve.start_sandbox", Mock(side_effect=UsageError("parsed"))) as start:
         main(["serve"])
-    start.assert_called_once_with(expected)
+    assert replace(start.call_args.args[0], namesrv_port=None) == expected
 
 
 def test_the_command_line_and_variables_win(monkeypatch: pytest.MonkeyPatch) -> None:

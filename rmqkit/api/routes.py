@@ -6,9 +6,10 @@ import json
 import secrets
 import traceback
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Depends, FastAPI, Query, Request
+from fastapi import APIRouter, Depends, FastAPI, Path, Query, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
 from fastapi.security import HTTPBearer
@@ -17,6 +18,7 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from rmqkit import __version__
+from rmqkit.api.live import Overview
 from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import traces
 from rmqkit.cluster import topics
@@ -124,6 +126,7 @@ def _session(request: Request) -> Any:
 
 
 CurrentSession = Annotated[Session, Depends(_session)]
+MessageId = Annotated[str, Path(alias="id", description="the `id` in GET /messages/newest")]
 router = APIRouter(
     dependencies=[Depends(HTTPBearer())],  # for the description; _require_token checks the token
     responses={"default": {"model": Error, "description": "The request failed."}},
@@ -193,6 +196,12 @@ def inject_fault(session: CurrentSession, step: NewFault) -> FaultStatus:
     return session.inject(Step(fault, failover=step.failover, allow_quorum_loss=step.allow_quorum_loss))
 
 
+@router.post("/leader/kill")
+def kill_leader(session: CurrentSession) -> FaultStatus:
+    """Kill the leader, or the only broker. Undoing the fault starts it again, with its messages."""
+    return session.kill_leader()
+
+
 @router.get("/faults")
 def list_faults(session: CurrentSession) -> dict[str, list[FaultStatus]]:
     """Return all `faults` that were injected through the API."""
@@ -215,7 +224,7 @@ def undo_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
 @router.post("/messages")
 def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]:
     """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
-    outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
+    outcome = session.live.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
     return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}
 
 
@@ -230,9 +239,50 @@ def trace_messages(
     session: CurrentSession, key: str | None = None, topic: str | None = None, limit: Annotated[int, Query(ge=1)] = 100
 ) -> dict[str, Any]:
     """Return the `messages` whose id, keys or body have the key, with their events since the reset, also as `text`."""
-    found = traces(session.sandbox.history, key=key, topic=topic, limit=limit)
+    found = traces(session.live.history(), key=key, topic=topic, limit=limit)
     text = "\n".join(line for trace in found for line in trace.lines()) or "no client sent or received such a message"
-    return {"messages": [trace.as_dict() for trace in found], "text": text}
+    dropped = session.live.dropped_from_history
+    if dropped.events:
+        text += f"\nolder events are missing: {dropped.text}"
+    return {"messages": [trace.as_dict() for trace in found], "text": text, "dropped": dropped}
+
+
+@router.get("/messages/newest")
+def list_newest_messages(
+    session: CurrentSession,
+    key: str | None = None,
+    topic: str | None = None,
+    limit: Annotated[int, Query(ge=1, le=1000)] = 50,
+) -> dict[str, Any]:
+    """Return the `messages` that were sent or delivered last, including those of the API, and what was `dropped`."""
+    found = session.live.messages(key=key, topic=topic, limit=limit)
+    return {"messages": [message.as_dict() for message in found], "dropped": session.live.dropped}
+
+
+@router.get("/messages/{id}")
+def get_message(session: CurrentSession, message: MessageId) -> dict[str, Any]:
+    """Return a message with its `events`, its `properties` and up to 64 KiB of its `body`."""
+    return session.live.message(message).as_dict() | asdict(session.live.content(message))
+
+
+@router.post("/messages/{id}/redeliver")
+def redeliver_message(session: CurrentSession, message: MessageId) -> dict[str, Any]:
+    """Store a message in its queue again, with the same message id. Every group of its topic receives it."""
+    session.live.redeliver(message)
+    return {}
+
+
+@router.post("/messages/{id}/due")
+def make_message_due(session: CurrentSession, message: MessageId) -> dict[str, Any]:
+    """Deliver one delayed message now instead of later."""
+    session.live.make_due(message)
+    return {}
+
+
+@router.get("/overview")
+def get_overview(session: CurrentSession) -> Overview:
+    """Return who sends and receives what, the consumer groups, the findings, and what was dropped."""
+    return session.live.overview()
 
 
 @router.get("/verdict")

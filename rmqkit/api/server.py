@@ -32,9 +32,12 @@ class ApiServer:
 
 
 @contextmanager
-def serve_api(sandbox: Sandbox, *, port: int = 0, listen_all: bool = False, token: str = "") -> Iterator[ApiServer]:
+def serve_api(
+    sandbox: Sandbox, *, port: int = 0, listen_all: bool = False, token: str = "", bounded: bool = False
+) -> Iterator[ApiServer]:
     """Serve the API during the block, by default on a free port. Then undo the faults that were injected through it.
 
+    If it is ``bounded``, only the newest events of clients are kept, and none in the sandbox's histories.
     Without a ``token``, it gets a random one. Raises PortInUseError.
     """
     import uvicorn  # noqa: PLC0415 - both are slow to import
@@ -42,7 +45,10 @@ def serve_api(sandbox: Sandbox, *, port: int = 0, listen_all: bool = False, toke
     from rmqkit.api.routes import create_app  # noqa: PLC0415
 
     token = token or secrets.token_hex(24)
-    with closing(Session(sandbox)) as session, _listen(ALL_ADDRESSES if listen_all else _HOST, port) as listener:
+    with (
+        closing(Session(sandbox, bounded=bounded)) as session,
+        _listen(ALL_ADDRESSES if listen_all else _HOST, port) as listener,
+    ):
         config = uvicorn.Config(
             create_app(session, token),
             loop="asyncio",

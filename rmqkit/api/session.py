@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
-from contextlib import ExitStack
-from copy import copy
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
-from rmqkit.checks import Verdict, judge_clients
+from rmqkit.api.live import Live
+from rmqkit.checks import Verdict
 from rmqkit.errors import FaultError, NotFoundError
-from rmqkit.faults import Injection, Step
+from rmqkit.faults import Injection, Kill, Step
+from rmqkit.history import History
 from rmqkit.history.history import NO_EFFECT
 from rmqkit.interceptor.exposure import View
 from rmqkit.services.sandbox import Sandbox
@@ -54,7 +55,7 @@ class FaultStatus:
 class Session:
     """Injects and undoes faults in a sandbox, for any number of threads."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, *, bounded: bool = False) -> None:
         self.sandbox = sandbox
         self.addresses = Addresses(
             sandbox.namesrv_addr,
@@ -63,10 +64,12 @@ class Session:
             sandbox.environment(),
             dict.fromkeys(_JAVA_PROPERTIES, sandbox.namesrv_addr),
         )
-        self._injections: dict[int, Injection] = {}
+        self._injections: dict[int, Injection | FaultStatus] = {}
+        """Of a fault that was undone, only the status stays: its trigger may hold messages."""
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
+        self.live = Live(sandbox, bounded=bounded)
 
     def addresses_for(self, client_host: str, own_host: str) -> Addresses:
         """Return the addresses for a client, given both ends of its connection."""
@@ -91,11 +94,18 @@ class Session:
             self._active[fault_id] = stack.pop_all()
         return self.fault(fault_id)
 
+    def kill_leader(self) -> FaultStatus:
+        """Kill the leader until the fault is undone, even in a mode in which no other broker can take over."""
+        has_no_elections = bool(self.sandbox.cluster.peer_set.replication.no_election_reason)
+        return self.inject(Step(Kill("leader"), allow_quorum_loss=has_no_elections))
+
     def fault(self, fault_id: int) -> FaultStatus:
         """Return the status of a fault. Raises NotFoundError."""
         injection = self._injections.get(fault_id)
         if injection is None:
             raise NotFoundError(f"there is no fault with the id {fault_id}", hint="GET /faults lists the faults")
+        if isinstance(injection, FaultStatus):
+            return injection
         fault = injection.fault
         return FaultStatus(fault_id, fault.kind, str(fault), injection.target, fault_id in self._active, injection.hits)
 
@@ -108,10 +118,14 @@ class Session:
         with self._lock, ExitStack() as stack:
             was_broken = self._has_cluster_fault()
             for fault_id in sorted(self._active.keys() & ids):
+                stack.callback(self._keep_status, fault_id)
                 stack.push(self._active.pop(fault_id))
             recovers = was_broken and not self._has_cluster_fault()
         if wait and recovers:
             self.sandbox.cluster.wait_recovered()
+
+    def _keep_status(self, fault_id: int) -> None:
+        self._injections[fault_id] = self.fault(fault_id)
 
     def _has_cluster_fault(self) -> bool:
         return any(self._injections[fault_id].hits is None for fault_id in self._active)
@@ -119,19 +133,20 @@ class Session:
     def reset(self) -> None:
         """Undo all faults of this session, and begin a new test."""
         self.undo(self._active)
+        self.live.reset()
         self.sandbox.begin_test()
 
     def verdict(self) -> Verdict:
         """Judge the clients of the present test, as if its faults ended now."""
-        history = copy(self.sandbox.history)
-        history.parent = None
-        history.fault_events = list(history.fault_events)
+        history = History()
+        history.fault_events = list(self.sandbox.history.fault_events)
         for fault in self.faults():
             if fault.active and fault.hits == 0:
                 history.add_fault_event(fault.fault, NO_EFFECT, target=fault.target)
-        return judge_clients(history)
+        return self.live.verdict(history.fault_events)
 
     def close(self) -> None:
         """Undo all faults, including one that is being injected, and refuse further ones."""
         self._closed = True
-        self.undo(self._active, wait=False)
+        with closing(self.live):
+            self.undo(self._active, wait=False)

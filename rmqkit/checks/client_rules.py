@@ -1,6 +1,7 @@
 """The rules for the clients that the interceptor recorded. ``rules.py`` describes the form of a rule.
 
 The wire does not show what a service did with a message. So whatever a correct service may also do is only a note.
+``serve`` drops old events. If a rule concludes something from the absence of an earlier event, see ``api/window.py``.
 """
 
 from __future__ import annotations
@@ -167,7 +168,7 @@ _DELAY_RULES = (
     ),
 )
 
-_TRANSACTION_RULES = (
+TRANSACTION_RULES = (
     Rule(
         "check-back-guessed",
         VIOLATION,
@@ -337,7 +338,7 @@ CLIENT_RULES = (
     ),
     *_ORDER_RULES,
     *_DELAY_RULES,
-    *_TRANSACTION_RULES,
+    *TRANSACTION_RULES,
     *_INVISIBLE_TIME_RULES,
     Rule(
         "connection-rejected",

@@ -57,6 +57,7 @@ ADVICE = {
 } | {
     "outage": "compare it with the fault's timeline; if the failover was faster, check the client's timeouts and route",
     "outage-not-over": "keep sending until every client is served again (SteadyTraffic.wait_all_served)",
+    "events-dropped": "reset before each test, or use `rmqkit run`, which keeps everything",
     "incomplete": "repeat the run, and let it finish",
 }
 """Advice for each kind of finding."""
@@ -162,7 +163,7 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     findings[VIOLATION] += _outage_violations(ack_gaps, bound_s)
     findings[DOUBT] += _open_outage_doubts(ack_gaps, bound_s)
     driver = min((record.client for record in history.workloads if record.client), default="")
-    return replace(_conclude(history, findings, counts, ack_gaps), workloads=workloads, driver=driver)
+    return replace(conclude(history, findings, counts, ack_gaps), workloads=workloads, driver=driver)
 
 
 def judge_clients(history: History) -> Verdict:
@@ -174,12 +175,13 @@ def judge_clients(history: History) -> Verdict:
         pool.wait()
         events = {row[0]: row[1] for row in execute(db, "SELECT kind, count(*) FROM client_events GROUP BY kind")}
     counts = {"sent": events.get("send", 0), "received": events.get("deliver", 0), "hits": events.get("hit", 0)}
-    return _conclude(history, _findings(rules, results, thresholds, counts), counts)
+    return conclude(history, _findings(rules, results, thresholds, counts), counts)
 
 
-def _conclude(
+def conclude(
     history: History, findings: dict[Severity, list[Finding]], counts: dict[str, int], ack_gaps: tuple[AckGap, ...] = ()
 ) -> Verdict:
+    """Return the verdict that follows from findings."""
     violations = findings[VIOLATION]
     doubts = findings[DOUBT]
     notes = findings[NOTE]
@@ -260,10 +262,15 @@ def _findings(
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
     for rule, result in zip(rules, results, strict=True):
         for about, count, examples in result.result():
-            text = _PluralFormatter().format(rule.text, about=about, count=count, **values)
+            text = describe_finding(rule, about=about, count=count, **values)
             severity = NOTE if rule.only_note(thresholds) else rule.severity
             findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ()), str(about or "")))
     return findings
+
+
+def describe_finding(rule: Rule, **values: object) -> str:
+    """Return the text of a rule with its values, such as ``about`` and ``count``."""
+    return _PluralFormatter().format(rule.text, **values)
 
 
 def _inputs(sql: str, tasks: _Inputs) -> _Inputs:

@@ -67,7 +67,7 @@ def serve(
             ).start()
         with (
             start_sandbox(plan, exposure=exposure) as sandbox,
-            serve_api(sandbox, port=port, listen_all=listen_all, token=token) as api,
+            serve_api(sandbox, port=port, listen_all=listen_all, token=token, bounded=True) as api,
         ):
             with suppress(KeyboardInterrupt):
                 logger.info("ready; master address: %s", api.addresses.addressing)

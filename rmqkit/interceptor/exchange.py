@@ -66,6 +66,8 @@ class Shared:
         self.endpoints = endpoints
         self.clock = clock
         self.history = history
+        self.keeps_history = True
+        self.watcher: Callable[[ClientEvent], None] | None = None
         self.connections: list[Connection] = []
         self.triggers: list[Trigger] = []
         self.holding = Holding(clock.time)
@@ -101,7 +103,13 @@ class Shared:
             at = self.clock.time()
         endpoint = connection.endpoint
         known = {"client": connection.client_id, "address": endpoint.address, "broker_group": endpoint.group}
-        self.history.add_client_event(ClientEvent(int(at * 1e9), kind, connection.number, **(known | fields)))
+        self.add_event(ClientEvent(int(at * 1e9), kind, connection.number, **(known | fields)))
+
+    def add_event(self, event: ClientEvent) -> None:
+        if self.keeps_history:
+            self.history.add_client_event(event)
+        if self.watcher is not None:
+            self.watcher(event)
 
 
 class Exchange:

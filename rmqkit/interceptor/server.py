@@ -15,6 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
+from cachetools import LRUCache
+
 from rmqkit.errors import ConnectFailedError, MachineError, UsageError, WaitTimeoutError, WireError, printable
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
@@ -128,6 +130,28 @@ class Interceptor(Closing):
         """Record in another history from now on. It begins with the present members of consumer groups."""
         self.call(lambda: self._dispatcher.record_to(history))
 
+    def watch(self, watcher: Callable[[ClientEvent], None] | None, *, keep_history: bool = True) -> None:
+        """Pass the events in the history, and each further one, to a function in the interceptor's thread."""
+
+        def begin() -> None:
+            self._shared.watcher = watcher
+            self._shared.keeps_history = keep_history
+            if watcher is not None:
+                for event in self.history.client_events():
+                    watcher(event)
+
+        self.call(begin)
+
+    def limit_deliveries(self, count: int) -> None:
+        """Remember only so many deliveries. The send-back of an older one is recorded without its message."""
+
+        def limit() -> None:
+            earlier = self._groups.delivered
+            self._groups.delivered = LRUCache(count)
+            self._groups.delivered.update(earlier)
+
+        self.call(limit)
+
     def set_master(self, group: str, address: str) -> None:
         """Let the stable address of a broker group stand for the broker at ``address``."""
         for listener in self._listeners:
@@ -141,7 +165,7 @@ class Interceptor(Closing):
         def note() -> None:
             self._shared.made_due.add((message.topic, message.unique_key, message.born_ms))
             self._shared.note_end(queue, end)
-            self.history.add_client_event(ClientEvent(time.monotonic_ns(), EventKind.MADE_DUE, 0, **fields))
+            self._shared.add_event(ClientEvent(time.monotonic_ns(), EventKind.MADE_DUE, 0, **fields))
 
         self.call(note)
 

@@ -28,10 +28,11 @@ from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.messages import TEMPLATE_TOPIC, StoredMessage, encode_properties
 from rmqkit.settings import parse_duration
 
-_LEVEL_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"
-_TIMER_TOPIC: Final = "rmq_sys_wheel_timer"
+LEVEL_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"
+TIMER_TOPIC: Final = "rmq_sys_wheel_timer"
 _RECALLS: Final = "TIMER_DEL_UNIQKEY"
 """The property of a timer message that cancels another: its id, or topic+id (TimerMessageStore.buildDeleteKey)."""
+_TRANSACTION_FLAGS: Final = 0xC  # MessageSysFlag
 _MARGIN_S: Final = 1.0
 """A message that is due within this time is left to the broker, which may already be delivering it."""
 
@@ -55,10 +56,11 @@ class DelayedMessages:
         with self._lock:
             for leader in wait_leaders(self._cluster, self._cluster.peer_set.groups):
                 master = self._cluster.broker(leader)
-                for due_s, message in sorted(self._read(master), key=lambda pair: pair[0]):
+                matching = (pair for pair in self._read(master) if _matches(pair[1], topic, key))
+                for due_s, message in sorted(matching, key=lambda pair: pair[0]):
                     position = (leader.group, message.physical_offset)
                     is_waiting = due_s > time.time() and position not in self._done
-                    if is_waiting and message.store_ms >= since_ms and _matches(message, topic, key):
+                    if is_waiting and message.store_ms >= since_ms:
                         if due_s > time.time() + _MARGIN_S:
                             self._store(message, master, leader.group)
                         self._done.add(position)
@@ -68,46 +70,51 @@ class DelayedMessages:
     def _read(self, master: BrokerClient) -> Iterator[tuple[float, StoredMessage]]:
         """Yield each delayed message that was not recalled, with the Unix time at which it is due."""
         topics = master.topic_configs()
-        if _LEVEL_TOPIC not in topics:
+        if LEVEL_TOPIC not in topics:
             what = "cannot make messages due: this version of RocketMQ does not let clients read delayed messages"
             raise NotSupportedError(what, hint="use 4.9.7 or later")
         levels = master.config()["messageDelayLevel"].split()
-        for message in read_topic_from(self._cluster.pool, master.address, _LEVEL_TOPIC):
+        for message in read_topic_from(self._cluster.pool, master.address, LEVEL_TOPIC):
             yield message.store_ms / 1000 + parse_duration(levels[message.queue_id]), _in_real_queue(message)
-        if _TIMER_TOPIC not in topics:
+        if TIMER_TOPIC not in topics:
             return
-        timers = list(read_topic_from(self._cluster.pool, master.address, _TIMER_TOPIC))
+        timers = read_topic_from(self._cluster.pool, master.address, TIMER_TOPIC)
         recalled = {timer.properties[_RECALLS].rpartition("+")[2] for timer in timers if _RECALLS in timer.properties}
-        for timer in timers:
+        for timer in read_topic_from(self._cluster.pool, master.address, TIMER_TOPIC):  # a list could fill the memory
             is_bookkeeping = _RECALLS in timer.properties or "TIMER_ROLL_TIMES" in timer.properties
             if not is_bookkeeping and timer.unique_key not in recalled:
                 yield int(timer.properties["TIMER_OUT_MS"]) / 1000, _in_real_queue(timer)
 
     def _store(self, message: StoredMessage, master: BrokerClient, group: str) -> None:
-        # A timer's properties can stay: with TIMER_OUT_MS, it counts as expired (HookUtils.checkIfTimerMessage).
-        properties = {**message.properties, MADE_DUE: str(message.born_ms)}
-        properties.pop("DELAY", None)
-        ext = {
-            "producerGroup": "rmqkit_producer",
-            "topic": message.topic,
-            "defaultTopic": TEMPLATE_TOPIC,
-            "defaultTopicQueueNums": 1,
-            "queueId": message.queue_id,
-            "sysFlag": message.sys_flag,
-            "bornTimestamp": message.born_ms,
-            "flag": message.flag,
-            "properties": encode_properties(properties),
-        }
         queue = Queue(group, message.topic, message.queue_id)
         self._interceptor.note_made_due(message, queue, end=master.max_offset(message.topic, message.queue_id) + 1)
-        send_request(
-            self._cluster.pool,
-            master.address,
-            RequestCode.SEND_MESSAGE,
-            ext=ext,
-            body=message.stored_body,
-            timeout_s=self._cluster.timeout_s,
-        )
+        store_copy(self._cluster, master, message, **{MADE_DUE: str(message.born_ms)})
+
+
+def store_copy(cluster: Cluster, master: BrokerClient, message: StoredMessage, **added: str) -> int:
+    """Store a message in its queue, with ``added`` properties and no delay or transaction. Return its offset."""
+    # A timer's properties can stay: with TIMER_OUT_MS, it counts as expired (HookUtils.checkIfTimerMessage).
+    properties = {name: value for name, value in message.properties.items() if name not in ("DELAY", "TRAN_MSG")}
+    ext = {
+        "producerGroup": "rmqkit_producer",
+        "topic": message.topic,
+        "defaultTopic": TEMPLATE_TOPIC,
+        "defaultTopicQueueNums": 1,
+        "queueId": message.queue_id,
+        "sysFlag": message.sys_flag & ~_TRANSACTION_FLAGS,
+        "bornTimestamp": message.born_ms,
+        "flag": message.flag,
+        "properties": encode_properties(properties | added),
+    }
+    answer = send_request(
+        cluster.pool,
+        master.address,
+        RequestCode.SEND_MESSAGE,
+        ext=ext,
+        body=message.stored_body,
+        timeout_s=cluster.timeout_s,
+    )
+    return int(answer.ext["queueOffset"])
 
 
 def _in_real_queue(message: StoredMessage) -> StoredMessage:

@@ -1,0 +1,424 @@
+"""What the live page shows, and what it does to single messages. Reading is cheap enough to repeat every second."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass
+from itertools import islice
+from operator import attrgetter
+from typing import Any, Final
+
+from rmqkit.api.window import API_SENDER, KEPT_EVENTS, Dropped, Window
+from rmqkit.checks import Role, Trace, Verdict, judge_clients
+from rmqkit.checks.client_rules import CLIENT_RULES
+from rmqkit.checks.verdict import ADVICE
+from rmqkit.client.broker import BrokerClient
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.pull import pull_once
+from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, TransportError, WaitTimeoutError
+from rmqkit.history import ClientEvent, Delay, EventKind, History
+from rmqkit.history.history import Event
+from rmqkit.interceptor.delays import schedule_of
+from rmqkit.interceptor.deliveries import fields_of, identity_of
+from rmqkit.interceptor.producers import BODY_CHARACTERS, message_fields
+from rmqkit.protocol.messages import KEYS, UNIQUE_KEY, StoredMessage
+from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC, store_copy
+from rmqkit.services.sandbox import Sandbox
+
+logger = logging.getLogger(__name__)
+
+_MAX_BODY_BYTES: Final = 64 << 10
+_TRIM_INTERVAL_S: Final = 0.1
+_TIMEOUT_S: Final = 1.0
+_PAUSE_FACTOR: Final = 10
+"""The findings are reused for this multiple of the time that they took."""
+_ROLES: Final = {EventKind.SEND: Role.SENDER, EventKind.DELIVER: Role.HANDLER}
+_NOT_ON_PATHS: Final = frozenset(
+    {EventKind.HIT, EventKind.ROUTE, EventKind.SUBSCRIBE, EventKind.LEAVE, EventKind.START, EventKind.REJECTED}
+)
+_SHOWN_RULES: Final = {rule.kind: rule for rule in CLIENT_RULES}
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Flow:
+    """A sender or a handler of a topic, and its number of sends or deliveries."""
+
+    topic: str
+    role: Role
+    group: str
+    messages: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupStatus:
+    """A consumer group. ``lag`` is None for a broadcast, and while a master does not answer."""
+
+    name: str
+    members: int
+    lag: int | None
+    retries: int
+    dead_letters: int
+
+
+@dataclass(frozen=True, slots=True)
+class LiveFinding:
+    """A finding from the traffic. ``severity`` is violation, doubt or note."""
+
+    severity: str
+    kind: str
+    text: str
+    examples: tuple[str, ...]
+    advice: str
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """The traffic since the reset. Counts and findings include the events that were dropped."""
+
+    flows: list[Flow]
+    consumer_groups: list[GroupStatus]
+    findings: list[LiveFinding]
+    dropped: Dropped
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Message:
+    """A message with its path. ``id`` is for requests, because message ids can be missing or shared.
+
+    ``time`` is the Unix time of its first event. ``is_delayed``: it has a delay, and was not delivered or made due.
+    """
+
+    id: str
+    time: float
+    tags: str
+    deliveries: int
+    is_delayed: bool
+    can_redeliver: bool
+    trace: Trace
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain values for JSON."""
+        names = ("id", "time", "tags", "deliveries", "is_delayed", "can_redeliver")
+        return {name: getattr(self, name) for name in names} | self.trace.as_dict()
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """Up to 64 KiB of a body. If no broker returns the message, this has only the recorded beginning."""
+
+    body: str
+    is_complete: bool
+    properties: dict[str, str]
+
+
+class Live:
+    """Follows the traffic of a sandbox until it is closed. Any thread may use it.
+
+    If it is ``bounded``, the sandbox's histories get no events of clients meanwhile.
+    """
+
+    def __init__(self, sandbox: Sandbox, *, bounded: bool) -> None:
+        self._sandbox = sandbox
+        self._interceptor = sandbox.interceptor
+        self._bounded = bounded
+        self._window = Window()
+        self._findings: list[LiveFinding] = []
+        self._judged_events = 0
+        self._judge_at = 0.0
+        self._judging = threading.Lock()
+        self._closing = threading.Event()
+        self._interceptor.watch(self._add, keep_history=not bounded)
+        if bounded:
+            self._interceptor.limit_deliveries(KEPT_EVENTS)
+        self._thread = threading.Thread(target=self._keep_trimming, name="rmqkit-window", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join()
+        self._interceptor.watch(None)
+
+    def reset(self) -> None:
+        """Forget all events and findings."""
+        with self._judging:
+            self._window = Window()
+            self._findings = []
+            self._judged_events = 0
+            self._judge_at = 0.0
+
+    def _add(self, event: ClientEvent) -> None:
+        self._window.add(event)
+
+    def _keep_trimming(self) -> None:
+        pause_s = _TRIM_INTERVAL_S
+        while not self._closing.wait(pause_s):
+            try:
+                self._window.trim(keep_findings=self._bounded)
+                pause_s = _TRIM_INTERVAL_S
+            except RmqkitError as error:
+                logger.warning("warning: old events cannot be dropped: %s", error)
+                pause_s = 10.0
+
+    # -- The whole traffic
+
+    @property
+    def dropped_from_history(self) -> Dropped:
+        return self._window.dropped if self._bounded else Dropped()
+
+    @property
+    def dropped(self) -> Dropped:
+        return self._window.dropped
+
+    def history(self) -> History:
+        """Return a history with the events of clients since the reset, as far as they were kept."""
+        if not self._bounded:
+            return self._sandbox.history
+        history = self._window.history()
+        history.start_ns = self._sandbox.history.start_ns
+        return history
+
+    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
+        """Judge the clients since the reset."""
+        if self._bounded:
+            return self._window.verdict(fault_events)
+        history = copy(self._sandbox.history)
+        history.fault_events = list(fault_events)
+        return judge_clients(history)
+
+    def overview(self) -> Overview:
+        """Return who sends and receives what, the consumer groups, and the findings, which may be seconds old."""
+        totals = self._interceptor.call(self._window.totals.copy)
+        flows = sorted(
+            Flow(topic, _ROLES[kind], group, count)
+            for (kind, group, topic), count in totals.items()
+            if kind in _ROLES and not topic.startswith(RETRY_PREFIX)
+        )
+        return Overview(flows, self._consumer_groups(flows), self._recent_findings(), self.dropped)
+
+    def _consumer_groups(self, flows: Iterable[Flow]) -> list[GroupStatus]:
+        def members_and_broadcasts() -> tuple[Counter[str], set[str]]:
+            groups = self._interceptor.dispatcher.groups
+            members = Counter(group.name for group in groups for _ in group.client_ids)
+            return members, {group.name for group in groups if group.is_broadcast}
+
+        members, broadcasts = self._interceptor.call(members_and_broadcasts)
+        handlers = [flow for flow in flows if flow.role is Role.HANDLER]
+        lags: Mapping[str, int] = {}
+        with suppress(RmqkitError):
+            lags = self._lags([flow for flow in handlers if flow.group not in broadcasts])
+        window = self._window
+        return [
+            GroupStatus(name, members[name], lags.get(name), window.retries[name], window.dead_letters[name])
+            for name in sorted({*members, *(flow.group for flow in handlers)})
+        ]
+
+    def _lags(self, handlers: Sequence[Flow]) -> Counter[str]:
+        lags: Counter[str] = Counter()
+        for group in self._sandbox.cluster.peer_set.groups:
+            master = self._master(group)
+            for handler in handlers:
+                for end, committed in master.consume_stats(handler.group, topic=handler.topic).values():
+                    lags[handler.group] += max(0, end - committed)
+        return lags
+
+    def _master(self, group: str) -> BrokerClient:
+        cluster = self._sandbox.cluster
+        for address in cluster.nameservers:
+            with suppress(TransportError):
+                broker = NameServerClient(cluster.pool, address, timeout_s=_TIMEOUT_S).cluster_info().brokers.get(group)
+                if broker and broker.master:
+                    return BrokerClient(cluster.pool, broker.master, timeout_s=_TIMEOUT_S)
+        raise FaultError(f"{group} has no master", hint="undo the fault, or wait for the failover")
+
+    def _recent_findings(self) -> list[LiveFinding]:
+        with self._judging:
+            began = time.monotonic()
+            added = self._window.added
+            if added != self._judged_events and began >= self._judge_at:
+                self._findings = _findings_of(self.verdict())
+                self._judged_events = added
+                self._judge_at = began + _PAUSE_FACTOR * (time.monotonic() - began)
+            return self._findings
+
+    # -- Single messages
+
+    def messages(self, *, key: str | None = None, topic: str | None = None, limit: int = 50) -> list[Message]:
+        """Return the newest messages of ``topic`` that have ``key`` in their id, keys or first 200 characters."""
+
+        def matches(event: ClientEvent) -> bool:
+            if topic and event.topic != topic:
+                return False
+            return not key or key in event.message_id or key in event.keys or key in event.body
+
+        return self._find(matches, limit)
+
+    def message(self, message: str) -> Message:
+        """Return the message with this :attr:`Message.id`. Raises NotFoundError."""
+        for found in self._find(lambda event: _id_of(event) == message, 1):
+            return found
+        hint = "it may have been dropped; GET /messages/newest lists the messages"
+        raise NotFoundError(f"there is no message with the id {message}", hint=hint)
+
+    def content(self, message: str) -> Content:
+        """Read a message from its broker. Raises NotFoundError for an unknown id."""
+        trace = self.message(message).trace
+        try:
+            _, stored = self._read(event for event in trace.events if event.kind in _ROLES and event.offset >= 0)
+            body = stored.body
+        except RmqkitError:
+            return Content(trace.body, is_complete=len(trace.body) < BODY_CHARACTERS, properties={})
+        text = body[:_MAX_BODY_BYTES].decode(errors="replace")
+        return Content(text, is_complete=len(body) <= _MAX_BODY_BYTES, properties=dict(stored.properties))
+
+    def send(self, topic: str, body: bytes, **fields: Any) -> Acknowledged:
+        """Call :meth:`Sandbox.send`, and list the message."""
+        at_ns = time.monotonic_ns()
+        receipt = self._sandbox.send(topic, body, **fields)
+        if self._sandbox.intercepts_test_sends:
+            return receipt
+        groups = {peer.address: peer.group for peer in self._sandbox.cluster.peers}
+        properties = {
+            **fields.get("properties", {}),
+            UNIQUE_KEY: receipt.message_id,
+            KEYS: " ".join(fields.get("keys", ())),
+            "TAGS": fields.get("tags", ""),
+            "DELAY": str(fields.get("delay_level", 0)),
+        }
+        schedule = schedule_of(properties, born_ms=str(time.time_ns() // 1_000_000), is_batch=False, broker_version=0)
+        self._add_send(
+            at_ns,
+            broker_group=groups.get(receipt.address, ""),
+            topic=topic,
+            queue=receipt.queue_id,
+            offset=receipt.queue_offset,
+            **schedule._asdict(),
+            **message_fields(body, properties, 0),
+        )
+        return receipt
+
+    def redeliver(self, message: str) -> None:
+        """Store a message in its queue again, with its id. Raises NotFoundError, FaultError and NotSupportedError."""
+        cluster = self._sandbox.cluster
+        if not cluster.is_disposable:
+            what = "cannot deliver a message again: this is not a test cluster, and its other consumers would get it"
+            raise NotSupportedError(what, hint="use a cluster that rmqkit starts")
+        group, stored = self._read(filter(_is_in_topic, self.message(message).trace.events))
+        at_ns = time.monotonic_ns()
+        offset = store_copy(cluster, self._master(group), stored)
+        self._add_send(at_ns, broker_group=group, **(fields_of(stored) | {"offset": offset}))
+
+    def make_due(self, message: str) -> None:
+        """Deliver a delayed message now. Raises NotFoundError, FaultError and NotSupportedError."""
+        trace = self.message(message).trace
+        if not trace.message_id:
+            raise FaultError("the message has no message id", hint="use POST /messages/due with one of its keys")
+        try:
+            self._sandbox.make_due(trace.topic, key=trace.message_id, timeout_s=_TIMEOUT_S)
+        except WaitTimeoutError as error:
+            raise FaultError(f"the message cannot be made due: {error.last_seen}", hint="is it due already?") from error
+
+    def _add_send(self, at_ns: int, **fields: Any) -> None:
+        event = ClientEvent(at_ns, EventKind.SEND, client_group=API_SENDER, **fields)
+        self._interceptor.call(lambda: self._add(event))
+
+    def _read(self, events: Iterable[ClientEvent]) -> tuple[str, StoredMessage]:
+        """Return the broker group and the stored message of one of the first sends or deliveries."""
+        for event in islice(events, 3):
+            topic, queue = _queue_of(event)
+            found = pull_once(
+                self._sandbox.cluster.pool,
+                self._master(event.broker_group).address,
+                topic=topic,
+                queue_id=queue,
+                offset=event.offset,
+                max_messages=1,
+                timeout_s=_TIMEOUT_S,
+            )
+            for stored in found.messages:
+                if identity_of(fields_of(stored)) == (event.message_id, event.checksum):
+                    return event.broker_group, stored
+        raise FaultError("the message is not in its topic", hint="it may be delayed, uncommitted, refused or deleted")
+
+    def _find(self, matches: Callable[[ClientEvent], bool], limit: int) -> list[Message]:
+        history = self._sandbox.history
+        messages = []
+        for events in _newest_paths(self._window.events(), matches, limit):
+            first = events[0]
+            kinds = Counter(event.kind for event in events)
+            is_due = EventKind.DELIVER in kinds or EventKind.MADE_DUE in kinds
+            message = Message(
+                id=_id_of(first),
+                time=history.wall_start + (first.at_ns - history.start_ns) / 1e9,
+                tags=first.tags,
+                deliveries=kinds[EventKind.DELIVER],
+                is_delayed=not is_due and any(event.delay.holds_back and event.offset >= 0 for event in events),
+                can_redeliver=any(map(_is_in_topic, events)),
+                trace=Trace(first.message_id, first.topic, first.keys, first.body, tuple(events), first.at_ns),
+            )
+            messages.append(message)
+        return messages
+
+
+def _newest_paths(
+    events: Sequence[ClientEvent], matches: Callable[[ClientEvent], bool], limit: int
+) -> list[list[ClientEvent]]:
+    """Return the events of the messages that were sent or delivered last. ``traces`` is too slow for polling."""
+    paths: dict[tuple[str, int], list[ClientEvent]] = {}
+    for event in reversed(events):
+        if len(paths) == limit:
+            break
+        if event.kind in _ROLES and matches(event):
+            paths[event.message_id, event.checksum] = []
+    uncommitted: dict[tuple[str, str, str, int], list[ClientEvent]] = {}
+    for event in events:
+        queue = event.client_group, event.broker_group, event.topic, event.queue
+        if event.kind is EventKind.COMMIT:
+            deliveries = uncommitted.get(queue, [])
+            for identity in {(item.message_id, item.checksum) for item in deliveries if item.offset < event.offset}:
+                paths[identity].append(event)
+            uncommitted[queue] = [item for item in deliveries if item.offset >= event.offset]
+        elif (event.message_id, event.checksum) in paths and event.kind not in _NOT_ON_PATHS:
+            paths[event.message_id, event.checksum].append(event)
+            if event.kind is EventKind.DELIVER and not event.is_copy:
+                uncommitted.setdefault(queue, []).append(event)
+    return [sorted(path, key=attrgetter("at_ns")) for path in paths.values()]
+
+
+def _id_of(event: ClientEvent) -> str:
+    return hashlib.sha256(f"{event.message_id} {event.checksum}".encode(errors="replace")).hexdigest()[:16]
+
+
+def _is_in_topic(event: ClientEvent) -> bool:
+    """Return whether an event has the position of its message in the topic that consumers subscribe to."""
+    if event.kind not in _ROLES or event.offset < 0:
+        return False
+    return not (event.is_half or event.delay.holds_back or event.attempt > 1)
+
+
+def _queue_of(event: ClientEvent) -> tuple[str, int]:
+    """Return the topic and the queue to which the offset of a send or a delivery refers."""
+    if event.is_half:
+        return "RMQ_SYS_TRANS_HALF_TOPIC", 0
+    if event.delay is Delay.LEVEL:
+        return LEVEL_TOPIC, event.delay_level - 1
+    if event.delay is Delay.TIMER:
+        return TIMER_TOPIC, 0
+    return event.topic, event.queue
+
+
+def _findings_of(verdict: Verdict) -> list[LiveFinding]:
+    findings = []
+    for item in (*verdict.violations, *verdict.doubts, *verdict.notes):
+        if item.kind in _SHOWN_RULES:
+            severity = _SHOWN_RULES[item.kind].severity.name.lower()
+            findings.append(LiveFinding(severity, item.kind, item.text, item.examples, ADVICE.get(item.kind, "")))
+    return findings

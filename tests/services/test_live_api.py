@@ -1,0 +1,126 @@
+"""The requests behind the live page, on real brokers."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import requests
+from official_clients import CPP, GO, JAVA, SEND_OK, Client
+
+from rmqkit.api import ApiServer, serve_api
+from rmqkit.api.window import KEPT_EVENTS
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.producer import Producer
+from rmqkit.services.sandbox import Sandbox
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def topic() -> str:
+    return f"live-{secrets.token_hex(4)}"
+
+
+@pytest.fixture
+def api(rmq_sandbox: Sandbox) -> Iterator[ApiServer]:
+    with serve_api(rmq_sandbox, bounded=True) as server:
+        yield server
+
+
+def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> Any:
+    method, path = request.split()
+    headers = {"Authorization": f"Bearer {api.token}"}
+    answer = requests.request(method, api.url + path, json=body or None, headers=headers, timeout=120)
+    assert answer.status_code == status, answer.text
+    return answer.json()
+
+
+def find(api: ApiServer, key: str) -> Any:
+    (message,) = call(api, f"GET /messages/newest?key={key}")["messages"]
+    return message
+
+
+def wait_for_group(api: ApiServer, name: str, **expected: object) -> None:
+    def probe() -> bool | Pending:
+        (group,) = [each for each in call(api, "GET /overview")["consumer_groups"] if each["name"] == name]
+        return group.items() >= expected.items() or Pending(str(group))
+
+    wait_until(probe, label=f"{name} has {expected}", timeout_s=30)
+
+
+def test_a_message_that_nobody_received_has_its_whole_body(api: ApiServer, topic: str) -> None:
+    body = "订单" * 5000
+    call(api, "POST /messages", topic=topic, body=body, keys=["order-1"], properties={"shop": "7"}, delay_level=16)
+    call(api, "POST /messages", topic=topic, body="other")
+    assert [each["body"] for each in call(api, "GET /messages/newest")["messages"]] == ["other", body[:200]]
+    path = f"/messages/{find(api, 'order-1')['id']}"
+    wait_until(
+        lambda: call(api, f"GET {path}")["body"] == body or Pending("only its beginning"),
+        label="the body is readable",
+        timeout_s=30,
+    )
+    assert call(api, f"GET {path}")["properties"]["shop"] == "7"
+    call(api, f"POST {path}/redeliver", 409)
+    assert call(api, "GET /verdict")["status"] == "INCONCLUSIVE"
+    call(api, "POST /reset")
+    call(api, f"GET {path}", 404)
+
+
+@pytest.mark.parametrize("language", [GO, *(pytest.param(name, marks=pytest.mark.long) for name in (JAVA, CPP))])
+def test_an_official_client_gets_a_message_early_and_again(
+    api: ApiServer, rmq_sandbox: Sandbox, rmq_version: str, topic: str, language: str
+) -> None:
+    with Client(language, rmq_sandbox.namesrv_addr, topic, version=rmq_version) as client:
+        client.consume()
+        rmq_sandbox.wait_consuming(topic)
+        assert client.produce("fail-1") == SEND_OK
+        assert client.produce("committed", mode="sync" if language != JAVA else "transaction") == SEND_OK
+        for body in ("early", "late"):
+            call(api, "POST /messages", topic=topic, body=body, delay_level=16)
+        call(api, f"POST /messages/{find(api, 'early')['id']}/due")
+        client.wait_handled("early", "committed")
+        for body in ("early", "committed"):
+            call(api, f"POST /messages/{find(api, body)['id']}/redeliver")
+        client.wait_handled("early", "early", "committed", "committed", "fail-1", "fail-1")
+        wait_for_group(api, topic, members=1, lag=0, retries=1, dead_letters=0)
+
+    assert find(api, "late")["is_delayed"]
+    assert find(api, "early").items() >= {"deliveries": 2, "is_delayed": False}.items()
+    assert {event["kind"] for event in find(api, "early")["events"]} == {"send", "made-due", "deliver", "commit"}
+    assert {"topic": topic, "role": "handler", "group": topic, "messages": 5} in call(api, "GET /overview")["flows"]
+    wait_for_group(api, topic, members=0)
+    call(api, "POST /messages", topic=topic, body="unread")
+    wait_for_group(api, topic, lag=1)
+
+
+@pytest.mark.parametrize("bounded", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_only_serve_drops_events_and_says_so(rmq_sandbox: Sandbox, topic: str, bounded: bool) -> None:
+    rmq_sandbox.use_topic(topic)
+    producer = Producer(rmq_sandbox.cluster.pool, rmq_sandbox.namesrv_addr.split(";"), timeout_s=60)
+    with serve_api(rmq_sandbox, bounded=bounded) as api:
+        recorded = rmq_sandbox.whole_history.client_event_count
+        producer.send(topic, b"first", properties={"__STARTDELIVERTIME": "1"})
+        for _ in range(2 * KEPT_EVENTS // 100):
+            producer.send_batch([OutgoingMessage(topic, b"x") for _ in range(100)])
+        assert call(api, "GET /verdict")["status"] == ("INCONCLUSIVE" if bounded else "PASSED")
+        assert "delay-ignored" in [finding["kind"] for finding in call(api, "GET /overview")["findings"]]
+        assert ("dropped the oldest" in call(api, "GET /messages?key=first")["text"]) is bounded
+        assert (rmq_sandbox.whole_history.client_event_count == recorded) is bounded
+
+
+@pytest.mark.long
+def test_the_api_answers_while_the_leader_is_dead(api: ApiServer, rmq_sandbox: Sandbox, topic: str) -> None:
+    leader = rmq_sandbox.cluster.leader()
+    call(api, "POST /topics", name=topic)
+    call(api, "POST /messages", topic=topic, body="kept")
+    path = f"/messages/{find(api, 'kept')['id']}"
+    fault = call(api, "POST /leader/kill")
+    assert not rmq_sandbox.cluster.state(leader).running
+    assert call(api, "GET /overview")["flows"]
+    assert call(api, f"GET {path}")["body"] == "kept"
+    call(api, f"DELETE /faults/{fault['id']}")
+    call(api, f"POST {path}/redeliver")

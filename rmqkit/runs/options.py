@@ -33,7 +33,7 @@ class Option:
     in_file: bool = True
 
 
-BACKEND: Final = Option("docker, process (plain Java), or auto (default): Docker if it is running")
+BACKEND: Final = Option("docker, process (plain Java), or auto (default): on Linux, Docker if it runs")
 CONFIG: Final = Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
 GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
 MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15s")

@@ -111,6 +111,15 @@ def test_a_process_that_listens_on_another_address_is_refused(
     assert any(line.startswith("n1 listens on 127.0.0.2, port ") for line in raised.value.details)
 
 
+def test_other_systems_refuse_a_process_whose_sockets_are_unknown(
+    machine: ProcessBackend, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with machine.launch(spec, cluster_name="r"):
+        monkeypatch.setattr("rmqkit.cluster.backends.supervisor.LINUX", False)
+        with pytest.raises(MachineError, match="does not show where namesrv0 listens"):
+            machine.check_listeners("r")
+
+
 @pytest.mark.parametrize("variables", [{}, {"LANG": "zh_XX.UTF-8"}, {"LC_ALL": "C"}, {"LC_ALL": "zh_CN.GBK"}])
 def test_a_jvm_gets_a_locale_that_can_encode_its_folders(
     tmp_path: Path, spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]

@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -105,6 +106,32 @@ def test_a_store_in_use_by_another_run_is_refused(folder: Path, tmp_path: Path) 
         third.mkdir()
         start_supervisor(third, plan(third, locks=[lock]))
         end_cluster(third)
+
+
+AS_MACOS = """
+import ctypes, psutil, runpy, subprocess, sys, shutil, tempfile
+sys.platform = "darwin"
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+def test_on_macos_a_request_needs_the_token(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "PYTHON", (sys.executable, "-c", AS_MACOS))
+    monkeypatch.setattr(sys, "platform", "darwin")
+    start_supervisor(folder, plan(folder))
+    address = folder / supervisor.SOCKET
+    right = address.read_bytes()
+    try:
+        address.write_bytes(right[:-1] + b"x")
+        with pytest.raises(EngineError):
+            request_supervisor(folder, "start", service="a")
+        address.write_bytes(right)
+        assert pid_of(folder) == 0
+        assert request_supervisor(folder, "start", service="a")["running"]
+    finally:
+        address.write_bytes(right)
+        end_cluster(folder)
 
 
 # Only root can make a network. Here the machine's ports are on 127.0.0.1, and the cluster's on 127.0.0.2.

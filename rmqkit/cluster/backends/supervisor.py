@@ -38,11 +38,11 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 if not __package__:
     sys.path.append(str(Path(__file__).parents[3]))
-if sys.platform == "linux":
+if TYPE_CHECKING or sys.platform == "linux":
     import fcntl
     import resource
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import secrets
 import traceback
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -14,10 +13,13 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
 from fastapi.security import HTTPBearer
 from pydantic import BaseModel, Field, model_validator
+from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from rmqkit import __version__
+from rmqkit.api import page
+from rmqkit.api.access import foreign_site_error, has_token
 from rmqkit.api.live import Overview
 from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import traces
@@ -128,7 +130,7 @@ def _session(request: Request) -> Any:
 CurrentSession = Annotated[Session, Depends(_session)]
 MessageId = Annotated[str, Path(alias="id", description="the `id` in GET /messages/newest")]
 router = APIRouter(
-    dependencies=[Depends(HTTPBearer())],  # for the description; _require_token checks the token
+    dependencies=[Depends(HTTPBearer())],  # for the description; _check_access checks the token
     responses={"default": {"model": Error, "description": "The request failed."}},
     generate_unique_id_function=lambda route: route.name,
 )
@@ -308,20 +310,26 @@ def create_app(session: Session, token: str) -> ASGIApp:
     app = FastAPI(title="rmqkit", version=__version__, docs_url=None, redoc_url=None)
     app.state.session = session
     app.include_router(router)
+    app.include_router(page.router)
     for kind in (RmqkitError, RequestValidationError, HTTPException, Exception):
         app.add_exception_handler(kind, _explain)
-    return _require_token(app, token)
+    return _check_access(app, token)
 
 
-def _require_token(app: ASGIApp, token: str) -> ASGIApp:
-    """Refuse requests without the token. A dependency would run only after FastAPI has read the whole body."""
+def _check_access(app: ASGIApp, token: str) -> ASGIApp:
+    """Check the host, origin and token. A dependency would run only after FastAPI has read the whole body."""
     error = UsageError("the token is missing or wrong", hint="send `Authorization: Bearer $RMQKIT_API_TOKEN`")
     refusal = _answer(401, error, {"WWW-Authenticate": "Bearer"})
 
     async def checked(scope: Scope, receive: Receive, send: Send) -> None:
-        scheme, _, given = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")
-        allowed = scheme.lower() == b"bearer" and secrets.compare_digest(given, token.encode())
-        await (app if allowed else refusal)(scope, receive, send)
+        headers = Headers(scope=scope)
+        foreign = foreign_site_error(headers)
+        if foreign:
+            await _answer(403, foreign)(scope, receive, send)
+        elif scope["path"] in page.PUBLIC_PATHS or has_token(headers, token):
+            await app(scope, receive, send)
+        else:
+            await refusal(scope, receive, send)
 
     return checked
 

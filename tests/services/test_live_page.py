@@ -1,0 +1,159 @@
+"""The live page in a real browser, with a real broker and the official Java client."""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+from collections.abc import Iterator
+
+import pytest
+from official_clients import JAVA, SEND_OK, Client
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from rmqkit.api import ApiServer, serve_api
+from rmqkit.services.sandbox import Sandbox
+
+pytestmark = pytest.mark.cluster
+TIMEOUT_MS = 60_000
+MARKUP = "\"'></pre><img/src=x/onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    program = shutil.which("chromium") or shutil.which("google-chrome")
+    assert program, "these tests need chromium or google-chrome in the PATH"
+    expect.set_options(timeout=TIMEOUT_MS)
+    names = "--host-resolver-rules=MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(
+            executable_path=program, args=[names, "--no-proxy-server", "--disable-gpu", "--disable-quic"]
+        )
+        yield browser
+        browser.close()
+
+
+@pytest.fixture
+def page(browser: Browser) -> Iterator[Page]:
+    errors: list[Exception] = []
+    with browser.new_context() as context:
+        context.set_default_timeout(TIMEOUT_MS)
+        context.on("weberror", lambda event: errors.append(event.error))
+        yield context.new_page()
+    assert not errors
+
+
+@pytest.fixture
+def api(rmq_sandbox: Sandbox, page: Page) -> Iterator[ApiServer]:
+    with serve_api(rmq_sandbox, bounded=True) as server:
+        page.goto(f"{server.url}/#token={server.token}")
+        yield server
+
+
+@pytest.fixture
+def client(api: ApiServer, rmq_sandbox: Sandbox) -> Iterator[Client]:
+    name = f"page-{secrets.token_hex(4)}"
+    rmq_sandbox.create_topic(name, queues=1)
+    with Client(JAVA, rmq_sandbox.namesrv_addr, name, version=rmq_sandbox.cluster.spec.version) as client:
+        client.consume(max_retries=1)
+        rmq_sandbox.wait_consuming(name)
+        yield client
+
+
+def click(page: Page, button: str) -> None:
+    page.get_by_role("button", name=button, exact=True).click()
+
+
+def send(page: Page, **fields: str) -> None:
+    click(page, "Send a message")
+    for name, value in fields.items():
+        page.locator(f"#new-message [name={name}]").fill(value)
+    click(page, "Send")
+    expect(page.locator("#new-message")).to_be_hidden()
+
+
+def test_a_message_is_sent_found_and_delivered_again(page: Page, client: Client) -> None:
+    rows = page.locator("#messages .row")
+    expect(page.get_by_text("No messages yet")).to_be_visible()
+    send(page, topic=client.name, keys="订单-1", body="paid")
+    send(page, topic=client.name, keys="订单-2", body="other")
+    client.wait_handled("paid", "other")
+    expect(rows).to_have_count(2)
+
+    page.get_by_role("searchbox").fill("订单-1")
+    expect(rows).to_have_count(1)
+    rows.click()
+    click(page, "Deliver again")
+
+    client.wait_handled("paid", "paid")
+    expect(page.locator(".path").get_by_text(f"delivered to {client.name}")).to_have_count(2)
+    first, second = (call.message_id for call in client.handled if call.body == "paid")
+    assert first == second
+    expect(page.locator("#message")).to_contain_text(first)
+    expect(page.locator("#traffic")).to_contain_text(f"to {client.name} 3")
+
+
+def test_markup_is_shown_as_text_and_could_not_run(page: Page, api: ApiServer) -> None:
+    send(page, topic="page-markup", keys=MARKUP, tags=MARKUP, body=f"已支付\n{MARKUP}")
+    page.locator("#messages .row").click()
+    assert page.locator("#message pre").text_content() == f"已支付\n{MARKUP}\n"
+    assert page.locator("img").count() == 0
+    page.evaluate("document.body.setAttribute('onclick', 'document.title = 1'); document.body.click()")
+    assert page.title() == "rmqkit"
+    assert api.token not in page.url
+
+
+def test_the_page_needs_its_host_its_token_and_its_server(page: Page, rmq_sandbox: Sandbox) -> None:
+    with serve_api(rmq_sandbox) as api:
+        assert page.goto(api.url.replace("127.0.0.1", "rebound.example")).status == 403
+        page.goto(f"{api.url}/#token=wrong")
+        page.get_by_label("Token").fill(api.token)
+        click(page, "Open")
+        expect(page.get_by_text("No messages yet")).to_be_visible()
+        expect(page.get_by_role("alert")).to_be_hidden()
+    expect(page.get_by_role("alert")).to_contain_text("rmqkit cannot be reached")
+
+
+@pytest.mark.long
+def test_new_traffic_does_not_disturb_the_reader(page: Page, client: Client) -> None:
+    rows = page.locator("#messages .row")
+    assert client.produce("order-1") == SEND_OK
+    rows.click()
+    page.get_by_role("searchbox").fill("ord")
+    assert client.produce("order-2") == SEND_OK
+    expect(rows).to_have_count(2)
+    page.keyboard.type("er")
+    expect(page.get_by_role("searchbox")).to_have_value("order")
+
+    page.locator("#message pre").select_text()
+    expect(page.locator("#message")).to_have_class("held")
+    assert client.produce("order-3") == SEND_OK
+    expect(rows).to_have_count(3)
+    assert page.evaluate("getSelection().toString()").strip() == "order-1"
+
+
+@pytest.mark.long
+def test_delays_faults_dead_letters_and_a_kill(page: Page, client: Client) -> None:
+    send(page, topic=client.name, body="late", delay_level="18")
+    page.locator("#messages .row").click()
+    click(page, "Make due now")
+    client.wait_handled("late")
+
+    assert client.produce("fail-9") == SEND_OK
+    expect(page.locator("#traffic")).to_contain_text("dead letters 1")
+    expect(page.locator("#messages")).to_contain_text("dead letter")
+
+    click(page, "Add a fault")
+    page.get_by_text("duplicate-send", exact=True).click()
+    click(page, "Switch on")
+    expect(page.locator("#faults")).to_contain_text("0 hits")
+    assert client.produce("twice") == SEND_OK
+    client.wait_handled("twice", "twice")
+    click(page, "Undo")
+    expect(page.get_by_text("No fault is on.")).to_be_visible()
+
+    click(page, "Kill the leader")
+    expect(page.locator("#notice")).to_contain_text("was killed")
+    assert client.produce("refused") != SEND_OK
+    click(page, "Undo")
+    expect(page.locator("#notice")).to_contain_text("was undone")
+    client.produce_until_acknowledged("back")

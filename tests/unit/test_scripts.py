@@ -200,6 +200,8 @@ def test_the_default_stages_need_no_docker_and_name_the_stages_left_out(
 
 
 def test_all_runs_every_stage_and_every_folder_of_tests(machine: Machine) -> None:
+    wine = f'#!/bin/sh\n[ "$1" = --version ] || exec "{machine.venv}/bin/python" "$@"\n'
+    machine.program(machine.root / "scripts/wine", wine)
     for server in ("mysqld", "initdb", "redis-server"):
         machine.program(machine.stubs / server, "#!/bin/sh\n")
     machine.program(machine.stubs / "id", "#!/bin/sh\necho 0\n")

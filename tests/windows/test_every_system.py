@@ -1,0 +1,175 @@
+"""What must work on every system. The stage ``windows`` runs this under Wine, the workflows on Windows and macOS.
+
+The fixtures use the version of ``--rmq-version``, and the commands their own defaults.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+import pytest
+import requests
+
+from rmqkit import system
+from rmqkit.cluster.backends.distribution import Cache, fetch_compiler, find_distribution
+from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
+from rmqkit.settings import SERVICE_VERSION
+from rmqkit.waiting import Pending, wait_until
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+RMQKIT = (sys.executable, "-m", "rmqkit")
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = tmp_path / "my project"
+    folder.mkdir()
+    monkeypatch.chdir(folder)
+    monkeypatch.setenv("RMQKIT_BACKEND", "process")
+    monkeypatch.setenv("RMQKIT_TIMEOUT", "180")
+
+
+def run(*command: str | Path, code: int = 0) -> str:
+    done = subprocess.run(command, input="", capture_output=True, encoding="utf-8", errors="replace", check=False)
+    print(done.stdout, done.stderr)
+    assert done.returncode == code
+    assert "Traceback" not in done.stderr
+    return done.stdout
+
+
+@contextmanager
+def serving(*options: str) -> Iterator[tuple[subprocess.Popen, dict]]:
+    """Yield a running ``serve`` and its addresses. Afterwards, check that all its descendants end."""
+    command = [*RMQKIT, "serve", "--until-stdin-closes", *options]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        addresses = json.loads(process.stdout.readline())
+        started = started_since(process)
+        assert sum(each.name().startswith("java") for each in started) >= 2
+        yield process, addresses
+    wait_until(lambda: have_ended(started), label="the end of all processes", timeout_s=60)
+
+
+def started_since(serve: subprocess.Popen) -> list[psutil.Process]:
+    """Return the descendants of ``serve``, and its supervisor with the JVMs, which may have another parent."""
+    owner = psutil.Process(serve.pid)
+    found = set(owner.children(recursive=True))
+    for process in psutil.process_iter(["cmdline", "create_time"]):
+        if "ListenOn" in (process.info["cmdline"] or ()) and process.info["create_time"] >= owner.create_time():
+            found |= {process, process.parent()}
+    return list(found)
+
+
+def have_ended(processes: list[psutil.Process]) -> bool | Pending:
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            if process.is_running() and process.status() != psutil.STATUS_ZOMBIE:
+                return Pending(f"{process} is running")
+    return True
+
+
+def test_the_plugin_does_not_disturb_an_unrelated_test() -> None:
+    Path("test_other.py").write_text("def test_other(): pass")
+    output = run(sys.executable, "-m", "pytest")
+    assert "rmqkit" in next(line for line in output.splitlines() if line.startswith("plugins:"))
+    assert "1 passed" in output
+
+
+@pytest.mark.cluster
+def test_run_finds_that_a_java_program_fails_if_the_broker_is_busy(rmq_settings) -> None:
+    run(*RMQKIT, "build", SERVICE_VERSION)
+    cache = Cache.at(rmq_settings.cache)
+    java = pick_java(find_javas(), required_java(SERVICE_VERSION)).executable
+    lib = find_distribution(cache, SERVICE_VERSION).home / "lib"
+    jars = os.pathsep.join(map(str, lib.glob("rocketmq-*.jar")))
+    run(java, "-jar", fetch_compiler(cache), "-8", "-proc:none", "-cp", jars, "-d", ".", HERE / "PlaceOrder.java")
+    command = [str(java), "-Duser.home=.", "-cp", f".{os.pathsep}{lib / '*'}", "PlaceOrder"]
+    if sys.platform == "win32":  # like mvn, which is mvn.cmd
+        Path("order.cmd").write_text(system.join_command(command))
+        command = ["order"]
+    result = json.loads(run(*RMQKIT, "run", "--json", "--faults=busy", "--report=report", "--", *command, code=1))
+    assert [finding["faults"] for finding in result["findings"]] == [["busy"]]
+    assert "order-desk" in Path("report/index.html").read_text(encoding="utf-8")
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    ("options", "groups"),
+    [
+        pytest.param(["--experiment=copy"], ["billing"], marks=pytest.mark.short, id="copy"),
+        pytest.param(["--allow-writes"], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
+    ],
+)
+def test_the_audit_finds_the_mistakes_of_the_sqlite_shop(options, groups, monkeypatch) -> None:
+    for script in (ROOT / "examples" / "audit-sqlite").glob("*.py"):
+        shutil.copy(script, ".")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        monkeypatch.setenv("SHOP_PORT", str(listener.getsockname()[1]))
+    shop = ["--service", system.join_command([sys.executable, "shop.py"]), "--db", "sqlite:///shop.db"]
+    result = json.loads(run(*RMQKIT, "audit", "--json", *shop, *options, "--", sys.executable, "order.py", code=1))
+    assert sorted(finding["parties"][0]["group"] for finding in result["findings"]) == groups
+
+
+@pytest.mark.cluster
+def test_nothing_is_left_after_a_kill(rmq_settings) -> None:
+    clusters = Cache.at(rmq_settings.cache).clusters
+    before = set(clusters.glob("*/"))
+    with serving() as (process, _):
+        (folder,) = set(clusters.glob("*/")) - before
+        process.kill()
+    assert not folder.exists(), list(folder.rglob("*"))
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_serve_answers_status_and_ends_with_its_input() -> None:
+    with serving() as (process, addresses):
+        headers = {"Authorization": f"Bearer {addresses['token']}"}
+        for path in ("/", "/addresses"):
+            requests.get(addresses["url"] + path, headers=headers, timeout=60).raise_for_status()
+        assert "broker" in run(*RMQKIT, "status", "--namesrv", addresses["namesrv_addr"])
+    assert process.returncode == 0
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_a_drill_passes() -> None:
+    assert "PASSED" in run(*RMQKIT, "drill", "--rate=10", "--threads=1", "--acked=20", "--report=report")
+
+
+@pytest.mark.long
+def test_the_doctor_finds_a_mistake() -> None:
+    Path("配置.conf").write_bytes("# 配置\r\nbrokerName=a\r\nlistenPort=99999\r\n".encode())
+    assert "port-invalid" in run(*RMQKIT, "doctor", "配置.conf", code=1)
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_a_cache_with_a_chinese_name_works_or_is_refused_clearly(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "张三"))
+    done = subprocess.run([*RMQKIT, "build", "4.9.7"], input=b"", capture_output=True, check=False)
+    if sys.platform == "win32" and not "张三".encode("mbcs", "ignore"):
+        assert done.returncode == 4
+        assert b"RMQKIT_CACHE" in done.stderr
+    else:
+        assert find_distribution(Cache(tmp_path / "张三"), "4.9.7").launcher.is_file()
+
+
+# This comes last, because its cluster runs until the end of the session.
+@pytest.mark.cluster
+def test_messages_survive_a_killed_leader(rmq_admin, rmq_topic, rmq_producer, rmq_consumer, rmq_kill_leader) -> None:
+    rmq_admin.wait_topic_everywhere(rmq_topic)
+    before = rmq_producer.send_acked(rmq_topic, b"before", retries=5)
+    with rmq_kill_leader() as failover:
+        assert failover.successor != failover.victim
+        after = rmq_producer.send_acked(rmq_topic, b"after", retries=5)
+        rmq_consumer.assert_received([before, after], timeout_s=90)

@@ -169,7 +169,7 @@ class BuildRequest:
 
     def sources(self) -> Sources:
         """Return what the build uses. A test compares this with ``choose-source.sh``, which images are built with."""
-        is_default = self.version == DEFAULT_VERSION
+        is_default = self.version == "store_with_dledger"
         release = self.release or (_DEFAULT_RELEASE if is_default else self.version)
         kind = self.arguments().get("SOURCE", "auto")
         fallback = ""

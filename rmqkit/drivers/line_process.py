@@ -8,10 +8,9 @@ import select
 import subprocess
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from typing import Any
 
@@ -23,7 +22,6 @@ WRITE_TIMEOUT_S = 5.0
 """A process that reads nothing for this long is stuck."""
 _EXIT_TIMEOUT_S = 5.0  # enough for a killed process and its threads to end
 _LAST_LINES = 20
-_WRITE_BYTES = 4096 if sys.platform == "win32" else 1 << 20  # Windows writes nothing unless all fits into the pipe
 
 
 class NotWrittenError(DriverError):
@@ -51,7 +49,8 @@ class LineProcess:
         )
         assert self._process.stdin is not None
         self._stdin = self._process.stdin
-        os.set_blocking(self._stdin.fileno(), False)
+        if sys.platform != "win32":
+            os.set_blocking(self._stdin.fileno(), False)
         self._lock = threading.Lock()
         self._writing = threading.Lock()  # a separate lock, so that reading does not wait for writing
         self._number = 0
@@ -193,27 +192,27 @@ class LineProcess:
             self._last_lines.append(line.decode(errors="replace").rstrip())
 
 
-def _wait_writable(pipe: int, deadline: Deadline) -> bool:
-    """Return whether the pipe is known to have room. Windows cannot wait for that."""
-    if sys.platform == "win32":
-        time.sleep(0.001)
-        return False
-    waiter = select.poll()
-    waiter.register(pipe, select.POLLOUT)
-    return bool(waiter.poll(deadline.left_s * 1000))
-
-
 def write_all(stream: Any, data: bytes) -> None:
     """Write all of ``data`` to a non-blocking pipe (``os.set_blocking``), without Python's buffers.
 
     Raises TimeoutError if the process reads nothing for :data:`WRITE_TIMEOUT_S`, and another OSError or a ValueError
     if the pipe is closed. Part of the data may then have been written.
     """
+    if sys.platform == "win32":  # it cannot wait for a pipe, so the pipe blocks a thread until the process is killed
+        writer = ThreadPoolExecutor(1)
+        writing = writer.submit(os.write, stream.fileno(), data)
+        writer.shutdown(wait=False)
+        if not wait([writing], WRITE_TIMEOUT_S).done:
+            raise TimeoutError(f"it did not read its input within {WRITE_TIMEOUT_S:g} s")
+        writing.result()
+        return
+    waiter = select.poll()
+    waiter.register(stream.fileno(), select.POLLOUT)
     deadline = Deadline.after(WRITE_TIMEOUT_S)
     while data:
         try:
-            data = data[os.write(stream.fileno(), data[:_WRITE_BYTES]) :]
+            data = data[os.write(stream.fileno(), data) :]
             deadline = Deadline.after(WRITE_TIMEOUT_S)
         except BlockingIOError:
-            if not _wait_writable(stream.fileno(), deadline) and deadline.passed:
+            if not waiter.poll(deadline.left_s * 1000) and deadline.passed:
                 raise TimeoutError(f"it read no input for {WRITE_TIMEOUT_S:g} s") from None

@@ -41,6 +41,7 @@ _TRIM_INTERVAL_S: Final = 0.1
 _TIMEOUT_S: Final = 1.0
 _PAUSE_FACTOR: Final = 10
 """The findings are reused for this multiple of the time that they took."""
+_MAX_PAUSE_S: Final = 10.0
 _ROLES: Final = {EventKind.SEND: Role.SENDER, EventKind.DELIVER: Role.HANDLER}
 _NOT_ON_PATHS: Final = frozenset(
     {EventKind.HIT, EventKind.ROUTE, EventKind.SUBSCRIBE, EventKind.LEAVE, EventKind.START, EventKind.REJECTED}
@@ -246,7 +247,8 @@ class Live:
             if added != self._judged_events and began >= self._judge_at:
                 self._findings = _findings_of(self.verdict())
                 self._judged_events = added
-                self._judge_at = began + _PAUSE_FACTOR * (time.monotonic() - began)
+                ended = time.monotonic()
+                self._judge_at = ended + min(_PAUSE_FACTOR * (ended - began), _MAX_PAUSE_S)
             return self._findings
 
     # -- Single messages

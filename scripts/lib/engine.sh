@@ -26,11 +26,15 @@ _engine_die() {
     exit 4
 }
 
-_engine_is_up() { timeout 20 docker info >/dev/null 2>&1; }
+HAVE_TIMEOUT=$(command -v timeout || true) # macOS lacks it
+
+_engine_is_up() { ${HAVE_TIMEOUT:+timeout 20} docker info >/dev/null 2>&1; }
 
 # _engine_may_install NAME: succeeds if this run may install NAME. Otherwise prints advice and fails.
 _engine_may_install() {
-    if [ "${INSTALL_ENGINE:-}" != 1 ] && [ "${CI:-}" != true ]; then
+    if [ "${SYSTEM:-}" = Darwin ]; then
+        echo "install $1, for example with Homebrew"
+    elif [ "${INSTALL_ENGINE:-}" != 1 ] && [ "${CI:-}" != true ]; then
         echo "install $1, or run again with --install-engine (root, on Debian or Ubuntu) to install it"
     elif [ "$(id -u)" != 0 ]; then
         echo "run as root to have $1 installed, or install it yourself"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Finds what the tests leave behind on the machine. Needs $VENV, $WORK (a temporary folder) and $HAVE_DOCKER.
+# Finds what the tests leave behind on the machine. Needs $SYSTEM, $VENV, $WORK (a temporary folder) and $HAVE_DOCKER.
 
 # The cache folder of the process backend (rmqkit/cluster/backends/distribution.py).
 processes_cache() {
@@ -19,8 +19,12 @@ list_resources() {
         docker volume ls --filter "$filter" --format 'volume {{.Name}}' || return
     done
     find /run/netns -maxdepth 1 -name 'rmqkit-*' -printf 'namespace %p\n' 2>/dev/null || true
-    find "${TMPDIR:-/tmp}" -maxdepth 1 -name 'rmqkit-*' ! -name 'rmqkit-engine.*' -printf 'folder %p\n'
-    find "$(processes_cache)/v1/runs" -mindepth 1 -maxdepth 1 -printf 'run %p\n' 2>/dev/null || true
+    find "${TMPDIR:-/tmp}" -maxdepth 1 -name 'rmqkit-*' ! -name 'rmqkit-engine.*' | sed 's/^/folder /'
+    find "$(processes_cache)/v1/runs" -mindepth 1 -maxdepth 1 2>/dev/null | sed 's/^/run /' || true
+    if [ "$SYSTEM" != Linux ]; then
+        pgrep -lf "$(processes_cache)/v1/runs" | sed 's/^/process /' || true
+        return
+    fi
     awk '$2 ~ /rmqkit/ { print "mount", $2 }' /proc/self/mounts
     # The namespaces and mounts of scripts/kubernetes have no names on the host. They last as long as these processes.
     find /sys/fs/cgroup -maxdepth 2 -name 'rmqkit-*' -printf 'cgroup %p\n' 2>/dev/null || true
@@ -30,13 +34,16 @@ list_resources() {
     done
 }
 
+is_running() { [ -d "/proc/$1" ] || kill -0 "$1" 2>/dev/null; }
+
 # Drops resources whose owner is still running (the name contains the owner's pid). Our tests have exited by now, so these
 # belong to another run on this machine. The exception is the Kubernetes that this script owns.
 drop_other_runs() {
     local line
     while IFS= read -r line; do
-        [[ $line != *rmqkit-kubernetes-$$-* && $line =~ rmqkit-([a-z]+-)?([0-9]+)[@-] && -d /proc/${BASH_REMATCH[2]} ]] ||
-            printf '%s\n' "$line"
+        [[ $line != *rmqkit-kubernetes-$$-* && $line =~ rmqkit-([a-z]+-)?([0-9]+)[@-] ]] &&
+            is_running "${BASH_REMATCH[2]}" && continue
+        printf '%s\n' "$line"
     done
 }
 

@@ -27,8 +27,10 @@ die() {
     exit 4
 }
 
-[ "$(uname -s)" = Linux ] || die "the scripts in scripts/ need Linux" \
-    "start Docker, run 'pip install .' in a virtual environment, and then run 'rmqkit drill'"
+# macOS has bash 3.2 and the BSD tools.
+SYSTEM=$(uname -s)
+[ "$SYSTEM" = Linux ] || [ "$SYSTEM" = Darwin ] || die "the scripts in scripts/ need Linux or macOS" \
+    'run uvx --python 3.13 --from ".[embedded]" rmqkit drill (docs/platforms.md)'
 
 # timed LABEL COMMAND...: runs a command and prints how long it took.
 timed() {
@@ -115,7 +117,7 @@ _python_found() {
 venv_ensure() {
     find_python
     local mark=$VENV/.rmqkit-made-from want extra missing=''
-    want=$(cd "$ROOT" && { echo "$ROOT $PYTHON ${RMQKIT_TEST_DEPENDENCIES:-}" && cat pyproject.toml requirements-dev.txt; } | sha256sum) ||
+    want=$(cd "$ROOT" && { echo "$ROOT $PYTHON ${RMQKIT_TEST_DEPENDENCIES:-}" && cat pyproject.toml requirements-dev.txt; } | cksum) ||
         die "cannot read pyproject.toml and requirements-dev.txt in $ROOT"
     # The first line of the mark identifies the requirements. Each further line is an extra that was installed completely.
     if [ "$(head -n 1 "$mark" 2>/dev/null)" = "$want" ] && [ -x "$VENV/bin/rmqkit" ] && "$VENV/bin/python" -c '' 2>/dev/null; then
@@ -191,7 +193,7 @@ dockerfile_default() { sed -n "s/^ARG $1=//p" "$ROOT/images/rocketmq/Dockerfile"
 base_found() { # NAMED LOCAL DEFAULT
     [ -z "$1" ] || return 0
     [ -n "$3" ] || die "images/rocketmq/Dockerfile names no default for a base image"
-    have_image "$2" || have_image "$3" || run_interruptible timeout --foreground 600 docker pull --quiet "$3" >/dev/null 2>&1
+    have_image "$2" || have_image "$3" || run_interruptible ${HAVE_TIMEOUT:+timeout --foreground 600} docker pull --quiet "$3" >/dev/null 2>&1
 }
 
 bases_found() {
@@ -213,10 +215,11 @@ base_ensure() {
         "see above; or name images with RMQKIT_BUILD_IMAGE and RMQKIT_RUNTIME_IMAGE"
 }
 
-# docker_is_available: succeeds if Docker is ready, may be installed, or was chosen by the user.
+# docker_is_available: succeeds if the user chose Docker, or on Linux if it is ready or may be installed.
 docker_is_available() {
     [ "${RMQKIT_BACKEND:-}" != process ] || return 1
     [ "${RMQKIT_BACKEND:-}" != docker ] && [ -z "${DOCKER_HOST:-}${DOCKER_CONTEXT:-}${INSTALL_ENGINE:-}" ] || return 0
+    [ "$SYSTEM" = Linux ] || return 1
     ! _engine_may_install Docker >/dev/null || return 0
     _engine_is_up && _compose_v2 && _buildx || return 1
     # scripts/make-base-image needs root and debootstrap.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -47,6 +48,14 @@ def test_without_docker_macos_is_told_to_start_docker_desktop(monkeypatch: pytes
         choice.connect_backend(Settings(), "4.9.8"),
     ):
         pass
+
+
+def test_git_for_windows_keeps_the_line_ends_of_scripts(tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).parents[2] / ".gitattributes", tmp_path)
+    (tmp_path / "script").write_bytes(b"true\n")
+    for arguments in (["init"], ["add", "."], ["checkout-index", "--all", "--prefix=clone/"]):
+        subprocess.run(["git", "-c", "core.autocrlf=true", *arguments], cwd=tmp_path, check=True)
+    assert (tmp_path / "clone" / "script").read_bytes() == b"true\n"
 
 
 def run_without_unix(code: str, folder: Path) -> subprocess.CompletedProcess[str]:

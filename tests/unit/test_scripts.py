@@ -199,6 +199,18 @@ def test_the_default_stages_need_no_docker_and_name_the_stages_left_out(
     assert "Stages left out: scenarios images" in output
 
 
+def test_on_macos_the_scripts_need_neither_gnu_tools_nor_docker(machine: Machine) -> None:
+    machine.program(machine.stubs / "uname", "#!/bin/sh\necho Darwin\n")
+    path = machine.ready().path_without("nproc", "setsid", "sha256sum", "timeout")
+    output, runs = pytest_runs(machine, PATH=path)
+    assert "they need Linux: unit cluster" in output
+    assert "tests/portable" in runs[-1]
+    assert "like_macos" not in runs[-1]
+    assert "these stages need Linux: unit" in machine.script("test", "unit", PATH=path).stderr
+    assert machine.script("drill", PATH=path).returncode == 0
+    assert "engine" not in machine.notes
+
+
 def test_all_runs_every_stage_and_every_folder_of_tests(machine: Machine) -> None:
     wine = f'#!/bin/sh\n[ "$1" = --version ] || exec "{machine.venv}/bin/python" "$@"\n'
     machine.program(machine.root / "scripts/wine", wine)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 import threading
@@ -10,6 +9,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from selectors import EVENT_READ, EVENT_WRITE, BaseSelector, DefaultSelector
 from typing import Any, Final
 
 import psutil
@@ -87,8 +87,8 @@ class PortForwarding:
                     stream.recv()  # each begins with the port's number
                 near, far = socket.socketpair()
                 attempt.set_result(near)
-                with far, suppress(ConnectionError):
-                    _relay(far, stream)
+                with far, DefaultSelector() as selector, suppress(ConnectionError):
+                    _relay(far, stream, selector)
         except RmqkitError as error:
             if not attempt.done() or isinstance(error, _RefusedError):
                 self._failures[address] = time.monotonic() + self.RETRY_S, error.what
@@ -111,18 +111,19 @@ def _discard(attempt: Future[socket.socket]) -> None:
         attempt.result().close()
 
 
-def _relay(local: socket.socket, stream: Any) -> None:
+def _relay(local: socket.socket, stream: Any, selector: BaseSelector) -> None:
     """Copy bytes in both directions until one side closes."""
-    poll = select.poll()
-    poll.register(stream.sock, select.POLLIN)
+    local.settimeout(0)
+    selector.register(local, EVENT_READ)
+    selector.register(stream.sock, EVENT_READ)
     waiting = bytearray()  # a client may finish a large request before it reads an answer
     is_open = True
     while is_open or waiting:
-        poll.register(local, select.POLLIN | (select.POLLOUT if waiting else 0))
+        selector.modify(local, EVENT_READ | (EVENT_WRITE if waiting else 0))
         is_buffered = is_open and isinstance(stream.sock, ssl.SSLSocket) and stream.sock.pending() > 0
-        events = dict(poll.poll(0 if is_buffered else None))
-        if events.get(local.fileno(), 0) & select.POLLOUT:
-            sent = local.send(waiting, socket.MSG_DONTWAIT)
+        events = {key.fd: ready for key, ready in selector.select(0 if is_buffered else None)}
+        if events.get(local.fileno(), 0) & EVENT_WRITE:
+            sent = local.send(waiting)
             del waiting[:sent]
         elif local.fileno() in events:
             data = local.recv(1 << 16)
@@ -137,4 +138,4 @@ def _relay(local: socket.socket, stream: Any) -> None:
                 raise _RefusedError("connection refused")
             elif opcode in (_BINARY, _CLOSE):
                 is_open = False
-                poll.unregister(stream.sock)
+                selector.unregister(stream.sock)

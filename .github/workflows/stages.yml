@@ -42,6 +42,11 @@ jobs:
           sudo sysctl fs.inotify.max_user_instances=1024 fs.inotify.max_user_watches=524288
           kind create cluster --config tests/k8s/kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 5m
           echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >>"$GITHUB_ENV"
+      # sudo replaces the PATH.
+      - if: matrix.stage == 'windows'
+        run: |
+          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
+          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
       # Some stages create network namespaces, which needs root.
       - run: sudo -E scripts/test --install-engine ${{ inputs.all && '--all' || '' }} "$STAGE"
       # The files belong to root, and upload-artifact rejects some characters in file names.

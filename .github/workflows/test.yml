@@ -49,8 +49,36 @@ jobs:
           RMQKIT_PYTHON: ${{ steps.python.outputs.python-path }}
           RMQKIT_TEST_DEPENDENCIES: ${{ matrix.dependencies }}
 
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: pip install --constraint requirements-dev.txt --editable ".[dev,embedded]" uv
+      - run: >-
+          python -m pytest tests/windows tests/unit/test_portability.py tests/unit/test_system.py --all
+          --rmq-backend process --rmq-version 4.9.7 --rmq-timeout 180
+      - run: uvx --python 3.13 --from ".[embedded]" rmqkit drill
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      # /bin/bash is the system's bash 3.2.
+      - run: /bin/bash scripts/drill
+      - run: /bin/bash scripts/test --all
+      - run: pip install uv
+      - run: uvx --python 3.13 --from ".[embedded]" rmqkit drill
+
   clusters:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["cluster", "second-version", "scenarios", "images", "controller", "hosts", "example", "processes", "services", "audit", "workloads"]'
+      stages: '["cluster", "second-version", "macos", "windows", "scenarios", "images", "controller", "hosts", "example", "processes", "services", "audit", "workloads"]'
       timeout-minutes: 60

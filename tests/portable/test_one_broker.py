@@ -49,6 +49,7 @@ def test_the_machine_is_examined_only_on_linux(pytestconfig: pytest.Config) -> N
         local_facts([])
 
 
+@pytest.mark.long
 def test_a_service_is_killed_with_its_child(rmq_service, tmp_path: Path) -> None:
     service = rmq_service([sys.executable, "-c", PARENT], consumer_group=None, cwd=tmp_path)
     child = wait_for_child(tmp_path)
@@ -56,6 +57,7 @@ def test_a_service_is_killed_with_its_child(rmq_service, tmp_path: Path) -> None
     wait_ended(child)
 
 
+@pytest.mark.long
 def test_a_killed_broker_returns_with_its_messages(rmq_cluster, rmq_topic, rmq_producer, rmq_make_consumer) -> None:
     sent = rmq_producer.send_acked(rmq_topic, "订单".encode())
     broker = rmq_cluster.leader()

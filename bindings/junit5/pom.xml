@@ -25,5 +25,12 @@
       <artifactId>nanojson</artifactId>
       <version>1.9</version>
     </dependency>
+    <!-- Only for RmqkitContainer, whose users bring their own version. -->
+    <dependency>
+      <groupId>org.testcontainers</groupId>
+      <artifactId>testcontainers</artifactId>
+      <version>1.21.4</version>
+      <optional>true</optional>
+    </dependency>
   </dependencies>
 </project>

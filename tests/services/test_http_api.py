@@ -1,11 +1,10 @@
-"""The HTTP API, ``rmqkit serve`` and the JUnit extension, on real brokers."""
+"""The HTTP API, ``rmqkit serve``, the JUnit extension and the modules for Testcontainers, on real brokers."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -16,6 +15,8 @@ from typing import Any
 
 import pytest
 import requests
+from projects import copy_project, run_trials
+from serve_image import serve_image
 
 from rmqkit import __version__
 from rmqkit.api import ApiServer, serve_api
@@ -183,12 +184,16 @@ def maven(folder: Path, *arguments: str, succeeds: bool = True, **variables: str
 
 
 @pytest.fixture(scope="module")
-def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A Maven project that uses the extension, which is installed as the documentation says."""
-    folder = tmp_path_factory.mktemp("junit")
-    output = maven(shutil.copytree(ROOT / "bindings/junit5", folder / "extension"), "install")
+def java_binding(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Install the binding as the documentation says. Only this file does so, because files run in parallel."""
+    output = maven(copy_project(ROOT / "bindings/junit5", tmp_path_factory.mktemp("binding")), "install")
     assert f"rmqkit-junit5 {__version__}" in output
-    return shutil.copytree(Path(__file__).with_name("junit5"), folder / "project")
+
+
+@pytest.fixture(scope="module")
+def project(java_binding: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A Maven project that uses the extension."""
+    return copy_project(Path(__file__).with_name("junit5"), tmp_path_factory.mktemp("junit"))
 
 
 def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) -> None:
@@ -201,7 +206,7 @@ def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) ->
 
 def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:
     output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", **environment)
-    assert "Tests run: 5, Failures: 0, Errors: 0, Skipped: 0" in output
+    assert "Tests run: 7, Failures: 0, Errors: 0, Skipped: 0" in output
     assert output.count("ready; master address") == 1
 
 
@@ -210,6 +215,77 @@ def test_junit_says_why_it_has_no_cluster(project: Path) -> None:
     assert "put rmqkit on the PATH" in maven(project, "test", "-Drmqkit.executable=absent", succeeds=False)
     output = maven(project, "test", f"-Drmqkit.executable={RMQKIT}", "-Drmqkit.options=--mode odd", succeeds=False)
     assert re.search("--mode odd ended before it was ready:\n.*odd", output)
+
+
+@pytest.fixture(scope="module")
+def examples(java_binding: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of the examples, beside the bindings."""
+    folder = tmp_path_factory.mktemp("clone")
+    copy_project(ROOT / "bindings", folder)
+    return copy_project(ROOT / "examples", folder)
+
+
+def run_with_container(folder: Path, command: str, *, mistake: str) -> str:
+    """Return the output of tests that start the image. Its ports must be on loopback, and it must be removed."""
+    listing = ["docker", "ps", "--all", "--format={{.Ports}}", "--filter=label=org.testcontainers.lang"]
+    listing.append("--filter=expose=10917")
+    serve_image()
+    environment = os.environ | {"MISTAKE": mistake, "TESTCONTAINERS_RYUK_DISABLED": "true"}  # Ryuk needs a registry
+    environment["ROCKETMQ_PRODUCER_SENDMESSAGETIMEOUT"] = "30000"  # or a slow machine causes duplicates of its own
+    environment["TESTCONTAINERS_HOST_OVERRIDE"] = "localhost"  # also if this machine is a container
+    log = folder / "output.log"
+    hosts: set[str] = set()
+    with (
+        log.open("w") as file,
+        subprocess.Popen(command.split(), cwd=folder, env=environment, stdout=file, stderr=file) as tests,
+    ):
+
+        def has_ended() -> bool | Pending:
+            hosts.update(re.findall(r"(\S+):[\d-]+->", subprocess.check_output(listing, text=True)))
+            return Pending("they are running") if tests.poll() is None else True
+
+        wait_until(has_ended, label="the tests have ended", timeout_s=600, interval_s=1)
+    output = log.read_text()
+    print(output)
+    assert hosts == {"127.0.0.1"}
+    assert not subprocess.check_output(listing)
+    return output
+
+
+def test_spring_with_testcontainers_finds_a_double_charge(examples: Path) -> None:
+    output = run_with_container(examples / "testcontainers-java", "mvn -B test", mistake="not-idempotent")
+    assert "Tests run: 2, Failures: 1, Errors: 0, Skipped: 0" in output
+    assert re.search(r"(?s)charges of order-2.*\[redeliver\].*expected: <1> but was: <2>", output)
+
+
+@pytest.mark.long
+def test_go_with_testcontainers_finds_an_early_send(examples: Path) -> None:
+    output = run_with_container(examples / "testcontainers-go", "go test -v .", mistake="send-before-commit")
+    assert "--- PASS: TestShipping/ordinary" in output
+    assert "order-2 was not shipped" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("language", "command", "mistake", "fault"),
+    [
+        pytest.param("java", "mvn -q test -Dtest=*#chargesAnOrderOnce", "not-idempotent", "redeliver", id="java"),
+        pytest.param("go", "go test -run /ordinary .", "send-before-commit", "slow-ack", id="go"),
+    ],
+)
+def test_testcontainers_get_the_faults_of_run(
+    examples: Path, language: str, command: str, mistake: str, fault: str
+) -> None:
+    trials = run_trials(examples / f"testcontainers-{language}", command, faults=fault, exit_code=1, MISTAKE=mistake)
+    assert not trials["none"]["failures"]
+    assert trials[fault]["new_failures"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("language", "command"), [("java", "mvn -q test"), ("go", "go test .")], ids=["java", "go"])
+def test_testcontainers_pass_all_faults_without_a_container(examples: Path, language: str, command: str) -> None:
+    no_image = {"TESTCONTAINERS_HUB_IMAGE_NAME_PREFIX": "127.0.0.1:1/"}
+    run_trials(examples / f"testcontainers-{language}", command, faults="all", exit_code=0, MISTAKE="", **no_image)
 
 
 def test_serve_gives_up_its_start_if_its_input_closes(environment: dict[str, str]) -> None:

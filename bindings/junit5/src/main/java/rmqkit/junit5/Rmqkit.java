@@ -17,6 +17,7 @@ import java.net.URLEncoder;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.StringJoiner;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
@@ -25,7 +26,7 @@ import org.junit.jupiter.api.Assertions;
 /**
  * A client of rmqkit's HTTP API, which docs/http-api.md describes. Each method is one request.
  *
- * <p>{@code fields} are names and values in turn: {@code "topic", "orders", "times", 5}. A failed request throws an
+ * <p>{@code fields} are names and values in turn: {@code "tags", "paid", "delay_level", 2}. A failed request throws an
  * {@link IllegalStateException} with rmqkit's explanation.
  */
 public final class Rmqkit {
@@ -33,9 +34,22 @@ public final class Rmqkit {
     private final String url;
     private final String token;
 
-    Rmqkit(String url, String token) {
+    /** Uses an API that is already running, for example in a Compose project. */
+    public Rmqkit(String url, String token) {
         this.url = url;
         this.token = token;
+    }
+
+    /** Returns the API that {@code rmqkit run} passes to its command. */
+    static Optional<Rmqkit> fromEnvironment() {
+        return Optional.ofNullable(System.getenv("RMQKIT_API_URL"))
+                .filter(url -> !url.isEmpty())
+                .map(url -> new Rmqkit(url, System.getenv("RMQKIT_API_TOKEN")));
+    }
+
+    /** Returns the address of the live page, with the token. */
+    public String pageUrl() {
+        return url + "/#token=" + token;
     }
 
     /** Returns the NameServer address for clients. */
@@ -63,9 +77,9 @@ public final class Rmqkit {
         call("POST", "/wait/consumed", "consumer_group", consumerGroup);
     }
 
-    /** Injects a fault, which lasts until it is closed or the test ends. A message fault must hit by then. */
-    public Injection inject(String fault, Object... fields) {
-        Injection injection = new Injection(this, call("POST", "/faults", concat(fields, "fault", fault)).get("id"));
+    /** Injects one of the {@link Faults} until it is closed or the test ends. A message fault must hit by then. */
+    public Injection inject(Fault<?> fault) {
+        Injection injection = new Injection(this, call("POST", "/faults", fault.namesAndValues()).get("id"));
         open.add(injection);
         return injection;
     }

@@ -6,12 +6,14 @@ import com.grack.nanojson.JsonObject;
 import com.grack.nanojson.JsonParser;
 import com.grack.nanojson.JsonParserException;
 import java.io.BufferedReader;
+import java.io.File;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.ConditionEvaluationResult;
 import org.junit.jupiter.api.extension.ExecutionCondition;
@@ -53,8 +55,7 @@ final class RmqkitExtension implements ExecutionCondition, ParameterResolver, Af
     private static synchronized Rmqkit connect(ExtensionContext context) {
         if (rmqkit == null && failure == null) {
             try {
-                String url = System.getenv().getOrDefault("RMQKIT_API_URL", "");
-                rmqkit = url.isEmpty() ? serve(context) : new Rmqkit(url, System.getenv("RMQKIT_API_TOKEN"));
+                rmqkit = Rmqkit.fromEnvironment().orElseGet(() -> serve(context));
                 System.getProperties().putAll((Map<?, ?>) rmqkit.call("GET", "/addresses").get("java_properties"));
             } catch (IllegalStateException error) {
                 failure = error;
@@ -66,13 +67,21 @@ final class RmqkitExtension implements ExecutionCondition, ParameterResolver, Af
         return rmqkit;
     }
 
+    /** Lets a team share the setting .venv/bin/rmqkit, although that file has another name on Windows. */
+    private static String onThisSystem(String executable) {
+        File onWindows = new File(executable.replaceFirst("/bin/rmqkit$", "/Scripts/rmqkit.exe"));
+        return OS.WINDOWS.isCurrentOs() && onWindows.isFile() ? onWindows.getAbsolutePath() : executable;
+    }
+
     private static Rmqkit serve(ExtensionContext context) {
-        String executable = context.getConfigurationParameter("rmqkit.executable").orElse("rmqkit");
+        String executable = onThisSystem(context.getConfigurationParameter("rmqkit.executable").orElse("rmqkit"));
         List<String> command = new ArrayList<>(Arrays.asList(executable, "serve", "--until-stdin-closes"));
         command.addAll(Arrays.asList(context.getConfigurationParameter("rmqkit.options").orElse("").split("\\s+")));
         command.removeIf(String::isEmpty);
         try {
-            server = new ProcessBuilder(command).redirectErrorStream(true).start();
+            ProcessBuilder builder = new ProcessBuilder(command).redirectErrorStream(true);
+            builder.environment().put("PYTHONIOENCODING", "utf-8"); // on Windows, the default is the ANSI code page
+            server = builder.start();
             BufferedReader output = new BufferedReader(new InputStreamReader(server.getInputStream(), UTF_8));
             StringBuilder printed = new StringBuilder();
             for (String line = output.readLine(); line != null; line = output.readLine()) {

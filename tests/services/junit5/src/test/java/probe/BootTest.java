@@ -15,6 +15,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
+import rmqkit.junit5.Faults;
 import rmqkit.junit5.Injection;
 import rmqkit.junit5.Rmqkit;
 import rmqkit.junit5.RmqkitTest;
@@ -65,7 +66,7 @@ class BootTest {
     void aRedeliveredOrderArrivesTwice(Rmqkit rmq) {
         String order = "订单 \"1\" & 🚀";
         rmq.waitConsuming("billing");
-        try (Injection fault = rmq.inject("redeliver", "topic", "orders")) {
+        try (Injection fault = rmq.inject(Faults.redeliver().topic("orders"))) {
             rmq.send("orders", order, "keys", List.of("order-1"));
             rmq.waitConsumed("billing");
             assertEquals(1, fault.hits());

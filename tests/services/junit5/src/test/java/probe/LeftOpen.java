@@ -1,6 +1,7 @@
 package probe;
 
 import org.junit.jupiter.api.Test;
+import rmqkit.junit5.Faults;
 import rmqkit.junit5.Rmqkit;
 import rmqkit.junit5.RmqkitTest;
 
@@ -9,6 +10,6 @@ import rmqkit.junit5.RmqkitTest;
 class LeftOpen {
     @Test
     void hitsNothing(Rmqkit rmq) {
-        rmq.inject("redeliver", "topic", "ordres");
+        rmq.inject(Faults.redeliver().topic("ordres"));
     }
 }

@@ -1,0 +1,178 @@
+// Package rmqkit is a module for testcontainers-go that runs RocketMQ and rmqkit. See docs/testcontainers.md.
+package rmqkit
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/testcontainers/testcontainers-go"
+	"github.com/testcontainers/testcontainers-go/wait"
+)
+
+const (
+	apiPort       = "8080/tcp"
+	tokenVariable = "RMQKIT_API_TOKEN"
+)
+
+// The API, the gRPC proxy, the NameServer, and up to three brokers.
+var ports = []string{apiPort, "8081/tcp", "9876/tcp", "10911/tcp", "10914/tcp", "10917/tcp"}
+
+// Unlike the default client, this one does not send the token to HTTP_PROXY.
+var client = http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+
+// Fields is the body of a request or of an answer.
+type Fields map[string]any
+
+// Container is RocketMQ with rmqkit's HTTP API.
+type Container struct {
+	// Container is nil under rmqkit run. Of its methods, only Terminate works there.
+	testcontainers.Container
+
+	NamesrvAddr  string
+	GRPCEndpoint string // empty without the option --proxy
+	URL          string // of the API
+	Token        string
+}
+
+// Run starts a container of the image. Pass options of rmqkit serve with testcontainers.WithCmd.
+// Terminate the result even after an error.
+//
+// Under rmqkit run, it ignores the image and the options, and returns the sandbox of that run.
+func Run(ctx context.Context, image string, options ...testcontainers.ContainerCustomizer) (*Container, error) {
+	c := &Container{URL: os.Getenv("RMQKIT_API_URL"), Token: os.Getenv(tokenVariable)}
+	if c.URL == "" {
+		if err := c.start(ctx, image, options); err != nil {
+			return c, fmt.Errorf("start %s: %w", image, err)
+		}
+	}
+	addresses, err := c.Call(ctx, "GET", "/addresses", nil)
+	c.NamesrvAddr, _ = addresses["namesrv_addr"].(string)
+	c.GRPCEndpoint, _ = addresses["grpc_endpoint"].(string)
+	return c, err
+}
+
+// Terminate removes the container. Under rmqkit run, it undoes the faults that tests have injected.
+func (c *Container) Terminate(ctx context.Context, options ...testcontainers.TerminateOption) error {
+	if c.Container != nil {
+		return c.Container.Terminate(ctx, options...)
+	}
+	if c.URL == "" {
+		return nil
+	}
+	_, err := c.Call(ctx, "POST", "/reset", nil)
+	return err
+}
+
+// Call sends a request of docs/http-api.md, and returns the answer. An error has rmqkit's explanation.
+func (c *Container) Call(ctx context.Context, method, path string, body Fields) (Fields, error) {
+	var content bytes.Buffer
+	if body != nil {
+		if err := json.NewEncoder(&content).Encode(body); err != nil {
+			return nil, err
+		}
+	}
+	request, err := http.NewRequestWithContext(ctx, method, c.URL+path, &content)
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Authorization", "Bearer "+c.Token)
+	request.Header.Set("Content-Type", "application/json")
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	var answer Fields
+	if err := json.NewDecoder(response.Body).Decode(&answer); err != nil {
+		return nil, fmt.Errorf("%s %s: %s: %w", method, path, response.Status, err)
+	}
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s %s: %s", method, path, answer["text"])
+	}
+	return answer, nil
+}
+
+func (c *Container) start(ctx context.Context, image string, options []testcontainers.ContainerCustomizer) error {
+	host, err := dockerHost(ctx)
+	if err != nil {
+		return err
+	}
+	request := testcontainers.GenericContainerRequest{Started: true}
+	request.Image = image
+	request.ExposedPorts = ports
+	request.Env = map[string]string{tokenVariable: uuid.NewString()}
+	// The API opens last, and refuses a request without the token.
+	request.WaitingFor = wait.ForHTTP("/addresses").WithPort(apiPort).WithStartupTimeout(3 * time.Minute).
+		WithStatusCodeMatcher(func(status int) bool { return status == http.StatusUnauthorized })
+	for _, option := range options {
+		if err := option.Customize(&request); err != nil {
+			return err
+		}
+	}
+	// The brokers have no password. Only a remote engine has to publish them on its network.
+	if host.IsLoopback() {
+		request.HostConfigModifier = publishOn(host, request.HostConfigModifier)
+	}
+	c.Token = request.Env[tokenVariable]
+	c.Container, err = testcontainers.GenericContainer(ctx, request)
+	if err != nil {
+		return err
+	}
+	return c.advertise(ctx, host)
+}
+
+// advertise lets routes name the mapped ports, which are known only after the start.
+func (c *Container) advertise(ctx context.Context, host net.IP) error {
+	details, err := c.Inspect(ctx)
+	if err != nil {
+		return err
+	}
+	mapped := map[string]json.Number{}
+	for port, bindings := range details.NetworkSettings.Ports {
+		if len(bindings) > 0 {
+			mapped[port.Port()] = json.Number(bindings[0].HostPort)
+		}
+	}
+	c.URL = fmt.Sprintf("http://%s:%s", host, mapped["8080"])
+	_, err = c.Call(ctx, "POST", "/advertise", Fields{"host": host, "ports": mapped})
+	return err
+}
+
+func dockerHost(ctx context.Context) (net.IP, error) {
+	provider, err := testcontainers.NewDockerProvider()
+	if err != nil {
+		return nil, err
+	}
+	defer provider.Close()
+	name, err := provider.DaemonHost(ctx)
+	if err != nil {
+		return nil, err
+	}
+	addresses, err := net.DefaultResolver.LookupIP(ctx, "ip4", name)
+	if err != nil {
+		return nil, err
+	}
+	return addresses[0], nil
+}
+
+// publishOn goes through JSON because the package of HostConfig depends on the version of testcontainers-go.
+func publishOn[HostConfig any](host net.IP, next func(*HostConfig)) func(*HostConfig) {
+	return func(config *HostConfig) {
+		for _, port := range ports {
+			binding := fmt.Appendf(nil, `{"PortBindings": {%q: [{"HostIp": %q}]}}`, port, host)
+			if err := json.Unmarshal(binding, config); err != nil {
+				panic(err)
+			}
+		}
+		if next != nil {
+			next(config)
+		}
+	}
+}

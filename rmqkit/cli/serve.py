@@ -48,7 +48,7 @@ def serve(
         bool, typer.Option("--until-stdin-closes", help="end when standard input closes; for other programs")
     ] = False,
 ) -> int:
-    """Listens on 9876 if that is free, prints the addresses, and runs until Ctrl-C. See docs/http-api.md."""
+    """Listens on 9876 if that is free, prints the addresses, and runs until Ctrl-C. See docs/serve.md."""
     plan = with_file_options(plan, read_options_file(new_cluster=not plan.namespace), context)
     plan = replace(plan, advertise=resolve_host(plan.advertise))
     exposure = None

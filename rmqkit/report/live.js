@@ -6,7 +6,7 @@ const TIMEOUT_MS = 30000;
 const byId = (id) => document.getElementById(id);
 const regions = [...document.querySelectorAll("[data-source]")];
 const newestRequest = new Map();
-let isPressing = false;
+let pressed = null;
 
 // -- Requests
 
@@ -54,6 +54,7 @@ async function submit(form) {
 function say(output, kind, text) {
   output.className = kind;
   output.value = text;
+  for (const animation of output.getAnimations()) animation.currentTime = 0;
 }
 
 // -- Refreshing
@@ -72,9 +73,10 @@ function update(parent, wanted) {
 
 function isHeld(region) {
   const selection = getSelection();
-  const isSelected = !selection.isCollapsed && selection.containsNode(region, true);
+  const isEmpty = region.querySelector(".empty"); // copying the address there must not hide the first message
+  const isSelected = !isEmpty && !selection.isCollapsed && selection.containsNode(region, true);
   region.classList.toggle("held", isSelected);
-  return isSelected || isPressing || byId("pause").checked;
+  return isSelected || byId("pause").checked;
 }
 
 async function refresh(region, { byUser }) {
@@ -95,7 +97,8 @@ async function refresh(region, { byUser }) {
     isOutdated = newestRequest.get(region) !== answer;
     if (!isOutdated) newestRequest.delete(region);
   }
-  if (isOutdated || (isHeld(region) && !byUser)) return;
+  if (isOutdated || region.contains(pressed)) return; // replacing a pressed button would lose the click
+  if (isHeld(region) && !byUser) return;
   for (const element of template.content.querySelectorAll("[data-time]")) {
     element.textContent = new Date(1000 * element.dataset.time).toLocaleTimeString(); // a container has another zone
   }
@@ -135,11 +138,13 @@ addEventListener("click", (event) => {
   if (button?.matches(".close")) button.closest("dialog").close();
   if (button?.dataset.sets) {
     byId(button.dataset.sets).value = button.value;
-    refreshAll();
+    const keepsList = byId("pause").checked && button.dataset.sets === "opened";
+    if (keepsList) refresh(byId("message"), { byUser: true });
+    else refreshAll();
   }
 });
-addEventListener("pointerdown", (event) => (isPressing = event.button === 0));
-for (const name of ["pointerup", "pointercancel", "blur"]) addEventListener(name, () => (isPressing = false));
+addEventListener("pointerdown", (event) => (pressed = event.target));
+for (const name of ["pointerup", "pointercancel", "contextmenu"]) addEventListener(name, () => (pressed = null));
 addEventListener("hashchange", readAddress);
 byId("search").addEventListener("input", () => refresh(byId("messages"), { byUser: true }));
 byId("notice").addEventListener("click", (event) => (event.target.value = ""));

@@ -86,6 +86,7 @@ def test_a_message_is_sent_found_and_delivered_again(page: Page, client: Client)
 
     client.wait_handled("paid", "paid")
     expect(page.locator(".path").get_by_text(f"delivered to {client.name}")).to_have_count(2)
+    expect(rows).to_contain_text(f"to {client.name} × 2")
     first, second = (call.message_id for call in client.handled if call.body == "paid")
     assert first == second
     expect(page.locator("#message")).to_contain_text(first)
@@ -141,6 +142,7 @@ def test_delays_faults_dead_letters_and_a_kill(page: Page, client: Client) -> No
     assert client.produce("fail-9") == SEND_OK
     expect(page.locator("#traffic")).to_contain_text("dead letters 1")
     expect(page.locator("#messages")).to_contain_text("dead letter")
+    expect(page.locator("#findings")).to_contain_text(f"%DLQ%{client.name}")
 
     click(page, "Add a fault")
     page.get_by_text("duplicate-send", exact=True).click()

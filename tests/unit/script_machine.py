@@ -32,7 +32,8 @@ case "$*" in
     '-m pip '*)
         echo pip >>"$NOTES"
         [ -z "$INSTALLED" ] || echo "${{@: -1}}" >>"$INSTALLED"
-        cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
+        # Builds run rmqkit while the gRPC client is installed, and would fail with "Text file busy".
+        [[ $* == *--target* ]] || cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
         exit "${{PIP_CODE:-0}}" ;;
     '-m pytest '*)
         echo pytest >>"$NOTES"

@@ -13,6 +13,7 @@ import pytest
 
 from rmqkit.errors import MachineError
 from rmqkit.ops.diagnosis import local_facts
+from rmqkit.resources import pid_namespace
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -28,7 +29,7 @@ child.wait()
 
 def wait_for_child(folder: Path) -> psutil.Process:
     file = folder / "child"
-    wait_until(lambda: file.exists() or Pending("no file"), label="the child starts", timeout_s=180)
+    wait_until(lambda: file.exists() or Pending("no file"), label="the child starts", timeout_s=60)
     return psutil.Process(int(file.read_text()))
 
 
@@ -47,6 +48,7 @@ def test_the_machine_is_examined_only_on_linux(pytestconfig: pytest.Config) -> N
     is_linux = sys.platform == "linux" and not pytestconfig.pluginmanager.has_plugin("like_macos")
     with nullcontext() if is_linux else pytest.raises(MachineError, match="needs Linux"):
         local_facts([])
+    assert (pid_namespace() != "0") is is_linux
 
 
 @pytest.mark.long

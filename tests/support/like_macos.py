@@ -51,7 +51,7 @@ class _Module(ModuleType):
 
 def _is_refused(event: str, arguments: tuple[Any, ...]) -> bool:
     match event:
-        case "open" | "os.listdir" | "os.scandir":
+        case "open" | "os.listdir" | "os.readlink" | "os.scandir":
             return f"{arguments[0]}/".startswith(("/proc/", "/sys/"))
         case "ctypes.dlsym":
             return arguments[1] in ("prctl", "unshare", "setns")
@@ -69,7 +69,18 @@ def _is_refused(event: str, arguments: tuple[Any, ...]) -> bool:
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if _is_refused(event, arguments) and _is_rmqkit(_frame(1)):
+        if event == "ctypes.dlsym":
+            raise AttributeError(f"macOS has no {arguments[1]}")
         raise OSError(errno.ENOENT, f"macOS refuses {event}")
+
+
+_readlink = os.readlink
+
+
+def _audited_readlink(path: Any, **options: Any) -> Any:
+    """Hide the PID namespace. Otherwise rmqkit would take the other runs on this machine for stale, and remove them."""
+    sys.audit("os.readlink", path)
+    return _readlink(path, **options)
 
 
 _start = subprocess.Popen.__init__
@@ -87,6 +98,7 @@ def _start_imitating(self: Any, args: Any, *more: Any, **options: Any) -> None:
 for _module in (os, resource, select, signal, socket, sys):
     _module.__class__ = _Module
 sys.addaudithook(_audit)
+os.readlink = _audited_readlink
 subprocess.Popen.__init__ = _start_imitating  # type: ignore[method-assign]
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 

@@ -103,7 +103,7 @@ def _contents(*folders: Path) -> dict[str, tuple[bool, str]]:
         )
         for folder in folders
         for file in sorted(folder.rglob("*"))
-        if file.is_file()
+        if file.is_file() and file.suffix != ".pyc"  # pip compiles what it installs
     }
 
 

@@ -267,8 +267,9 @@ def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
     for name in ("rocketmq-broker/4.9.7/rocketmq-broker.jar", "dledger/0.3/dledger.jar", "x/4.9.7/rocketmq-all.zip"):
         file = cache.downloads / "org" / name
         file.parent.mkdir(parents=True)
+        member = "x/distribution/conf/logback_tools.xml" if name.endswith(".zip") else "A.class"
         with zipfile.ZipFile(file, "w") as packed:
-            packed.writestr("x/distribution/conf/logback_tools.xml" if name.endswith(".zip") else "A.class", "%d{x}\n")
+            packed.writestr(member, "<configuration>%d{x}</configuration>")
         listed.append((hashlib.sha256(file.read_bytes()).hexdigest(), f"org/{name}"))
     (tmp_path / "list").write_text("".join(f"{digest} {path}\n" for digest, path in listed))
     monkeypatch.setenv("HOME", str(tmp_path))

@@ -76,6 +76,9 @@ def test_no_process_outlives_a_killed_run(tmp_path: Path) -> None:
         try:
             wait_for_child(tmp_path)
             processes = psutil.Process(run.pid).children(recursive=True)
+            for process in psutil.process_iter(["cmdline"]):  # init has adopted the supervisor
+                if f"rmqkit-{run.pid}-" in " ".join(process.info["cmdline"] or ()):
+                    processes.append(process)
             assert any(process.name().startswith("java") for process in processes)
         finally:
             run.kill()

@@ -13,7 +13,7 @@ from rmqkit.errors import UsageError
 
 DEFAULT_VERSION = "store_with_dledger" if sys.platform == "linux" else "4.9.7"
 """RocketMQ's development branch of DLedger mode. If it cannot be fetched or built, release 4.5.1 is used.
-Other systems than Linux get a release whose jars are published."""
+Windows and macOS get a release whose jars are published."""
 SERVICE_VERSION = "5.5.1"
 """The default for tests of a service. Its jars are published, so it needs no compiling."""
 DEFAULT_MODE = "dledger"

@@ -503,7 +503,8 @@ def _adapt_config(values: Mapping[str, str], data: str) -> dict[str, str]:
 
 def _environment(home: Path, java: Java, data: Path) -> dict[str, str]:
     """Return a minimal environment, without the user's options for other Java programs (JAVA_TOOL_OPTIONS)."""
-    kept = {name: os.environ[name] for name in ("PATH", "TMPDIR", "TEMP", "SYSTEMROOT") if name in os.environ}
+    kept = {name: os.environ[name] for name in ("PATH", "TMPDIR", "SYSTEMROOT") if name in os.environ}
+    kept["TEMP"] = str(data)  # on Windows, RocksDB unpacks its library there and never removes it
     return {**kept, "HOME": str(data), "JAVA_HOME": str(java.home), "ROCKETMQ_HOME": str(home)}
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from rmqkit.errors import MachineError
 from rmqkit.ops.diagnosis import local_facts
+from rmqkit.processes import GuardedProcess
 from rmqkit.resources import pid_namespace
 from rmqkit.waiting import Pending, wait_until
 
@@ -49,6 +50,12 @@ def test_the_machine_is_examined_only_on_linux(pytestconfig: pytest.Config) -> N
     with nullcontext() if is_linux else pytest.raises(MachineError, match="needs Linux"):
         local_facts([])
     assert (pid_namespace() != "0") is is_linux
+
+
+def test_a_command_ends_with_its_child(tmp_path: Path) -> None:
+    with GuardedProcess([sys.executable, "-c", PARENT], cwd=tmp_path):
+        child = wait_for_child(tmp_path)
+    wait_ended(child)
 
 
 @pytest.mark.long

@@ -58,7 +58,6 @@ def test_a_command_ends_with_its_child(tmp_path: Path) -> None:
     wait_ended(child)
 
 
-@pytest.mark.long
 def test_a_service_is_killed_with_its_child(rmq_service, tmp_path: Path) -> None:
     service = rmq_service([sys.executable, "-c", PARENT], consumer_group=None, cwd=tmp_path)
     child = wait_for_child(tmp_path)
@@ -66,7 +65,6 @@ def test_a_service_is_killed_with_its_child(rmq_service, tmp_path: Path) -> None
     wait_ended(child)
 
 
-@pytest.mark.long
 def test_a_killed_broker_returns_with_its_messages(rmq_cluster, rmq_topic, rmq_producer, rmq_make_consumer) -> None:
     sent = rmq_producer.send_acked(rmq_topic, "订单".encode())
     broker = rmq_cluster.leader()

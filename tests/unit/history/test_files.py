@@ -269,7 +269,7 @@ def test_a_full_disk_is_reported(whole: History, tmp_path: Path, monkeypatch: py
     def full(*_args: object, **_options: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(Path, "rename", full)
+    monkeypatch.setattr(Path, "replace", full)
     with pytest.raises(MachineError, match="No space left on device"):
         save_history(whole, tmp_path / "h")
     with pytest.raises(UsageError, match="is not a history"):
@@ -277,16 +277,17 @@ def test_a_full_disk_is_reported(whole: History, tmp_path: Path, monkeypatch: py
 
 
 def test_on_a_full_disk_records_stay_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    rename, refused = Path.rename, 0
+    move = Path.replace
+    refused = 0
 
     def full_at_first(path: Path, target: Path) -> Path:
         nonlocal refused
         if refused < 2:
             refused += 1
             raise OSError(28, "No space left on device")
-        return rename(path, target)
+        return move(path, target)
 
-    monkeypatch.setattr(Path, "rename", full_at_first)
+    monkeypatch.setattr(Path, "replace", full_at_first)
     with record_history(tmp_path / "h") as history:
         for _ in range(3):
             history.add_send(SEND)

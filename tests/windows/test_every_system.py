@@ -1,4 +1,4 @@
-"""What must work on every system. The stage ``windows`` runs this under Wine, the workflows on Windows and macOS."""
+"""What must work on every system. The stage ``windows`` runs this under Wine, and the workflows on Windows."""
 
 from __future__ import annotations
 

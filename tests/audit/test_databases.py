@@ -325,7 +325,7 @@ for table in databases.snapshot().tables:
         writes = [pool.submit(db.run, insert(kind, "late")) for kind, db in accounts.items()]
         time.sleep(7 if number == signal.SIGSTOP else 0.5)  # the long variant outlasts every lease
         assert not any(write.done() for write in writes)
-        process.send_signal(number)
+        os.kill(process.pid, number)
         for write in writes:
             write.result(15)
 

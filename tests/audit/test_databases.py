@@ -200,6 +200,14 @@ def test_text_that_unicode_cannot_hold_is_an_obstacle(mysql, tmp_path):
         assert "rows of rare cannot be put back" in databases.obstacle(diff(before, databases.snapshot()))
 
 
+def test_a_row_that_fits_into_no_statement_is_an_obstacle(mysql, tmp_path):
+    mysql.run("CREATE TABLE file (id INT PRIMARY KEY, content LONGBLOB, note TEXT)")
+    with Databases([mysql.url], allow_writes=True, folder=tmp_path) as databases:
+        before = databases.snapshot()
+        mysql.run("INSERT INTO file VALUES (1, REPEAT('a', @@max_allowed_packet DIV 3), NULL)")
+        assert "max_allowed_packet" in databases.obstacle(diff(before, databases.snapshot()))
+
+
 def test_rows_that_refer_to_each_other_are_inserted_again(postgresql, tmp_path):
     postgresql.run(
         "CREATE TABLE person (id INT PRIMARY KEY, partner INT REFERENCES person)",

@@ -159,6 +159,12 @@ class MySql(SqlDatabase):
                 return True
         return False
 
+    def _has_huge_row(self, table: str) -> bool:
+        """An update has the old and the new row, and escaping can double the size of each."""
+        layout = self.layouts[table]
+        size = " + ".join(f"IFNULL(LENGTH({column.read}), 0)" for column in layout.columns)
+        return bool(self.query(f"SELECT 1 FROM {layout.source} WHERE {size} > @@max_allowed_packet / 5 LIMIT 1"))
+
     def obstacle(self, table: str) -> str:
         [(engine, kind)] = self.query(f"SELECT engine, table_type {_TABLES} AND table_name = %s", table)
         if engine != "InnoDB" or kind != "BASE TABLE":
@@ -167,6 +173,8 @@ class MySql(SqlDatabase):
             return "it has a trigger"
         if self._has_lossy_text(table):
             return "it has text that changes when it is converted to Unicode and back"
+        if self._has_huge_row(table):
+            return "it has a row that is larger than a fifth of max_allowed_packet"
         missing = {"INSERT", "UPDATE", "DELETE", "LOCK TABLES", "TRIGGER"}  # without the last, triggers are invisible
         for (grant,) in self.query("SHOW GRANTS"):
             rights, _, rest = grant.removeprefix("GRANT ").partition(" ON ")

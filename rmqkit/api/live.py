@@ -1,4 +1,4 @@
-"""What the live page shows, and what it does to single messages. Reading is cheap enough to repeat every second."""
+"""The data and actions behind the live page, which polls them."""
 
 from __future__ import annotations
 

@@ -200,7 +200,7 @@ def inject_fault(session: CurrentSession, step: NewFault) -> FaultStatus:
 
 @router.post("/leader/kill")
 def kill_leader(session: CurrentSession) -> FaultStatus:
-    """Kill the leader, or the only broker. Undoing the fault starts it again, with its messages."""
+    """Kill the leader, or the only broker. Undo the fault to restart the broker with its stored messages."""
     return session.kill_leader()
 
 

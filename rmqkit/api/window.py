@@ -28,7 +28,7 @@ _MAX_BACKLOG: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Dropped:
-    """What rmqkit has forgotten since the reset. ``text`` is empty if that is nothing."""
+    """A summary of the data dropped since the reset. ``text`` is empty if nothing was dropped."""
 
     events: int = 0
     sends: int = 0

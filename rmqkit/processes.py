@@ -10,6 +10,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -61,11 +62,13 @@ class GuardedProcess(Closing):
         stdin: int = subprocess.DEVNULL,
         **options: Any,
     ) -> None:
+        self._requests_lock = threading.RLock()  # a signal handler may call end()
         with ExitStack() as undo:
             with signals_deferred(), ExitStack() as pipes:
                 request_reader, request_writer = os.pipe()
                 pipes.callback(os.close, request_reader)
-                self._requests = undo.enter_context(os.fdopen(request_writer, "wb", buffering=0))
+                self._requests = os.fdopen(request_writer, "wb", buffering=0)
+                undo.callback(self._close_requests)
                 answer_reader, answer_writer = os.pipe()
                 pipes.callback(os.close, answer_writer)
                 answers = undo.enter_context(os.fdopen(answer_reader, "rb"))
@@ -117,8 +120,13 @@ class GuardedProcess(Closing):
 
     def end(self, number: int = signal.SIGTERM) -> None:
         """Begin the grace period with this signal. Without a grace period, or during it, kill all processes."""
-        with suppress(OSError, ValueError):  # the guard has exited
+        with self._requests_lock, suppress(OSError, ValueError):  # the guard has exited
             self._requests.write(bytes([number]))
+
+    def _close_requests(self) -> None:
+        # Without the lock, another thread's request could reach the next guard, whose pipe reuses the descriptor.
+        with self._requests_lock:
+            self._requests.close()
 
     def kill(self) -> None:
         """Kill all processes, without a grace period."""

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import psutil
@@ -112,3 +113,27 @@ def test_a_failed_cleanup_is_reported_and_keeps_the_exit_code(
     with GuardedProcess(["sh", "-c", "exit 7"], cleanup=cleanup) as process:
         assert process.wait(30) == 7
     assert reason in caplog.text
+
+
+def test_a_late_kill_from_another_thread_does_not_reach_the_next_process() -> None:
+    is_writing = threading.Event()
+    is_replaced = threading.Event()
+    with GuardedProcess(["true"]) as old:
+        old.wait(30)
+        descriptor = old._requests.fileno()
+
+        def write_late(data: bytes) -> None:
+            """Like a thread that loses the processor just before the system call."""
+            if not is_writing.is_set():
+                is_writing.set()
+                is_replaced.wait(1)
+            os.write(descriptor, data)
+
+        old._requests.write = write_late  # type: ignore[method-assign,assignment]
+        killer = threading.Thread(target=old.kill)
+        killer.start()
+        assert is_writing.wait(30)
+    with GuardedProcess(["sleep", "0.3"]) as new:
+        is_replaced.set()
+        killer.join(30)
+        assert new.wait(30) == 0

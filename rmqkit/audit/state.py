@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+import operator
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any, Final
 
 Key = tuple[Hashable, ...]
@@ -15,8 +17,14 @@ Table = Mapping[Key, Row]
 _EXPIRY_TOLERANCE_S: Final = 0.05
 
 
-class RedisRow(dict[str, Any]):
-    """A Redis key, with the columns ``key``, ``value`` and ``expires`` (a bool).
+class StoredRow(dict[str, Any]):
+    """A row of which the database stores more than the columns show. That part is put back, but it is no effect."""
+
+    hidden: Hashable = None
+
+
+class RedisRow(StoredRow):
+    """A Redis key, with the columns ``key``, ``value`` and ``expires`` (a bool). A stream also has ``groups``.
 
     The value is text, a dict (hash, sorted set), a list (list, stream) or a frozenset. The attributes are not compared.
     """
@@ -64,7 +72,28 @@ def has_expired(row: Row | None, at: float) -> bool:
     return row.expires_at <= at + _EXPIRY_TOLERANCE_S
 
 
-def diff(before: State, after: State) -> list[Change]:
+def hidden_part(row: Row | None) -> Hashable:
+    """Return SQLite's rowid, a digest of the type and bytes of a Redis value, or None."""
+    return row.hidden if isinstance(row, StoredRow) else None
+
+
+def altered_columns(before: Row, after: Row) -> list[str]:
+    """Return the columns of ``after`` that differ at all, even as 1 and 1.0 do, or 0 and -0."""
+    return [name for name, value in after.items() if _exact(before.get(name)) != _exact(value)]
+
+
+def _exact(value: object) -> object:
+    return (repr(value),) if isinstance(value, float | Decimal) else value
+
+
+def is_identical(first: Row | None, second: Row | None) -> bool:
+    """Whether two rows are equal, also in the form of their numbers and in their hidden parts."""
+    if first != second or hidden_part(first) != hidden_part(second):
+        return False
+    return not altered_columns(first or {}, second or {})
+
+
+def diff(before: State, after: State, *, is_same: Callable[[Row | None, Row], bool] = operator.eq) -> list[Change]:
     """Return the rows that differ. A Redis key that has expired by itself does not count."""
     changes = []
     for name in sorted({*before.tables, *after.tables}):
@@ -77,6 +106,6 @@ def diff(before: State, after: State) -> list[Change]:
                 changes.append(Change(name, key, row, None))
         for key, row in new.items():
             old_row = old.get(key)
-            if old_row is not row and old_row != row:
+            if old_row is not row and not is_same(old_row, row):
                 changes.append(Change(name, key, old_row, row))
     return changes

@@ -7,6 +7,7 @@ import socket
 import zlib
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
+from decimal import Decimal
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -29,7 +30,8 @@ _NATIVE_TYPES: Final = frozenset({"smallint", "integer", "bigint", "boolean", "b
 _COLUMNS: Final = """
     SELECT c.oid::regclass::text, nspname, relname, attname, format_type(atttypid, atttypmod), attgenerated <> '',
         EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' AND attnum = ANY (conkey)),
-        attidentity <> '' OR atthasdef
+        attidentity <> '' OR atthasdef,
+        atttypmod < 0 AND (SELECT typoutput = 'bpcharout'::regproc AND typtypmod < 0 FROM pg_type WHERE oid = atttypid)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
     WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema$)' AND attnum > 0 AND NOT attisdropped
         AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT, INSERT, UPDATE, DELETE')
@@ -74,14 +76,20 @@ class PostgreSql(SqlDatabase):
             if not self.query("SELECT pg_try_advisory_lock(%s)", _AUDIT_LOCK)[0][0]:
                 raise self.refusal("another audit is using it")
 
+    def query(self, statement: str, *values: object) -> Sequence[Any]:
+        """Numbers go back as the text that they came as. The type numeric has no -0."""
+        return super().query(statement, *(str(value) if isinstance(value, Decimal) else value for value in values))
+
     def describe(self) -> dict[str, Layout]:
         layouts: dict[str, Layout] = {}
-        for relation, schema, table, name, kind, is_computed, is_key, has_default in self.query(_COLUMNS):
+        for relation, schema, table, name, kind, is_computed, is_key, has_default, has_spaces in self.query(_COLUMNS):
             label = table if schema == "public" else f"{schema}.{table}"
             self._relations[label] = relation
             layout = layouts.setdefault(label, Layout(f"ONLY {self.quote(schema)}.{self.quote(table)}"))
             # Every type can be read back from its text.
             read = self.quote(name) if kind in _NATIVE_TYPES else f"{self.quote(name)}::text"
+            if has_spaces:  # a cast drops those at the end, and only a type with a length adds them again
+                read = f"textin(bpcharout({self.quote(name)}))"
             is_decimal = re.fullmatch(r"numeric(\(.*\))?|real|double precision", kind) is not None
             layout.columns.append(Column(name, read, f"%s::{kind}", is_computed=is_computed, is_decimal=is_decimal))
             if is_key:
@@ -108,8 +116,9 @@ class PostgreSql(SqlDatabase):
     def references(self, table: str) -> list[Reference]:
         return [Reference(source, columns) for source, columns in self.query(_REFERENCES, self._relations[table])]
 
-    def is_exactly(self, column: Column, value: object) -> str:  # noqa: ARG002
-        return f'{column.read}::text COLLATE "C" IS NOT DISTINCT FROM {column.write}::text'
+    def is_exactly(self, column: Column, value: object) -> str:
+        placeholder = "%s" if isinstance(value, str) else column.write
+        return f'{column.read}::text COLLATE "C" IS NOT DISTINCT FROM {placeholder}::text'
 
     def has_trigger(self, table: str) -> bool:
         rows = self.query(

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
 from urllib.parse import parse_qs, urlsplit
 
@@ -15,7 +16,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from rmqkit.audit.databases.database import Database, Session, pack
-from rmqkit.audit.state import Change, Key, RedisRow, Table
+from rmqkit.audit.state import Change, Key, RedisRow, Table, is_identical
 from rmqkit.errors import RowChangedError
 
 MAX_KEYS: Final = 100_000
@@ -122,7 +123,13 @@ class Redis(Database):
         dump, lifetime_ms, value = pipeline.execute()
         if dump is None:
             return None
+        if kind == b"string" and value.startswith(b"HYLL"):  # PFCOUNT caches its result in the header
+            value = value[:8] + value[16:]
         row = RedisRow(key=_text(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
+        if kind == b"stream":
+            with suppress(redis.ResponseError):  # the key is gone, or the account lacks the right
+                row["groups"] = [_text(group["name"]) for group in self._client.xinfo_groups(name)]
+        row.hidden = _digest(kind, value)
         row.name = name
         row.dump = dump
         row.expires_at = _deadline(now, lifetime_ms)
@@ -153,7 +160,7 @@ class Redis(Database):
             pipeline.watch(*names)
             pipeline.multi()
             for name, change in zip(names, changes, strict=True):
-                if self._fetch_one(name) != change.before:
+                if not is_identical(self._fetch_one(name), change.before):
                     raise conflict
                 if not isinstance(change.after, RedisRow):
                     pipeline.delete(name)
@@ -234,6 +241,15 @@ def _pairs(values: list[bytes]) -> dict[str, str]:
     return dict(sorted(zip(map(_text, values[::2]), map(_text, values[1::2]), strict=True)))
 
 
+def _digest(kind: bytes, value: Any) -> bytes:
+    """Dumps cannot be compared, because the order of a hash or set changes by itself."""
+    if kind == b"hash":
+        value = sorted(zip(value[::2], value[1::2], strict=True))
+    elif kind == b"set":
+        value = sorted(value)
+    return hashlib.blake2b(repr((kind, value)).encode(), digest_size=12).digest()
+
+
 def _decoded(kind: bytes, value: Any) -> object:
     if kind in (b"hash", b"zset"):
         return _pairs(value)
@@ -243,6 +259,4 @@ def _decoded(kind: bytes, value: Any) -> object:
         return list(map(_text, value))
     if kind == b"stream":
         return [_pairs(fields) for _id, fields in value]
-    if value.startswith(b"HYLL"):  # PFCOUNT caches its result in the header
-        return _text(value[:8] + value[16:])
     return _text(value)

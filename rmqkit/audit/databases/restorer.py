@@ -13,7 +13,7 @@ from typing import Final
 from rmqkit.audit.databases.catalog import Catalog, other_writer, table_names
 from rmqkit.audit.databases.surplus import Surplus
 from rmqkit.audit.databases.writers import Attribution, Visitors
-from rmqkit.audit.state import Change, RedisRow, Row, State, diff, has_expired
+from rmqkit.audit.state import Change, RedisRow, Row, State, diff, has_expired, is_identical
 from rmqkit.errors import RowChangedError, UnsafeDatabaseError, plural
 from rmqkit.signals import signals_deferred
 
@@ -116,7 +116,9 @@ class Restorer:
         """Decide which changes of the last run stay. Raises UnsafeDatabaseError if there is another writer."""
         attribution = self.attribution
         changes = diff(self._base, now)
-        retimed = [each for each in _expiring_keys(self._base, now) if abs(_delay_s(each)) > 1]
+        subtle = [each for each in diff(self._base, now, is_same=is_identical) if isinstance(each.after, RedisRow)]
+        subtle = [each for each in subtle if each.before == each.after]
+        subtle += [each for each in _expiring_keys(self._base, now) if abs(_delay_s(each)) > 1]
         self._base = now
         were_restarted = self._were_restarted()
         if were_restarted:
@@ -127,7 +129,7 @@ class Restorer:
             if were_restarted:  # their start may empty a table
                 visited -= {change.table for change in changes if change.after is None}
             unexplained = attribution.observe(changes, self._checkpoint, visited)
-            self._keep([change for change in self._of_visitors(retimed) if not attribution.recorded_rows(change)])
+            self._keep([change for change in self._of_visitors(subtle) if not attribution.recorded_rows(change)])
             rows = {(change.table, change.key) for change in unexplained}
             alike = [each for each in changes if (each.table, each.key) not in rows and not attribution.is_kept(each)]
             traces = self._surplus.observe(alike, self._checkpoint, visited)
@@ -225,7 +227,7 @@ class Restorer:
 
     def _changes(self, now: State, target: State) -> list[Change]:
         """Return what to write. A Redis key gets the lifetime that it had left at the checkpoint."""
-        changes = [change for change in diff(now, target) if self._catalog.has(change.table)]
+        changes = [change for change in diff(now, target, is_same=is_identical) if self._catalog.has(change.table)]
         changes += _aged_keys(now, target)
         for table in {change.table for change in changes}:
             is_foreign = table not in self._home.tables
@@ -253,7 +255,7 @@ class Restorer:
         for orphan in filter(self.attribution.may_be_foreign, misfits):
             family = [orphan, *self._surplus.parents(orphan)]
             self._catalog.try_to_write(self._catalog.by_database(family)[0])
-        left = diff(self._home, self._catalog.snapshot())
+        left = diff(self._home, self._catalog.snapshot(), is_same=is_identical)
         if left:
             self._catalog.notes.append(
                 f"kept {plural(len(left), 'changed row')} that may not be from the experiments: {_row_names(left)}"
@@ -313,7 +315,9 @@ def _expiring_keys(before: State, after: State) -> Iterator[Change]:
         if not isinstance(table, dict):  # SQL tables stay packed
             continue
         for key, row in table.items():
-            if isinstance(row, RedisRow) and row.expires_at is not None and row == after.tables[name].get(key):
+            if not isinstance(row, RedisRow) or row.expires_at is None:
+                continue
+            if is_identical(row, after.tables[name].get(key)):
                 yield Change(name, key, row, after.tables[name][key])
 
 

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final
 import sqlalchemy as sa
 
 from rmqkit.audit.databases.database import Database, pack
-from rmqkit.audit.state import Change, Key, Row, Table
+from rmqkit.audit.state import Change, Key, Row, StoredRow, Table, altered_columns, hidden_part
 from rmqkit.errors import DatabaseError, LockBusyError, RowChangedError
 
 MAX_ROWS: Final = 3_000_000
@@ -46,14 +46,23 @@ class Layout:
     columns: list[Column] = field(default_factory=list)
     key: list[str] = field(default_factory=list)
     generated_key: str = ""
+    hidden: str = ""
+    """The name of a hidden column, which is read after the others."""
 
     @property
     def select(self) -> str:
-        return f"SELECT {', '.join(column.read for column in self.columns)} FROM {self.source}"
+        expressions = [column.read for column in self.columns]
+        if self.hidden:
+            expressions.append(self.hidden)
+        return f"SELECT {', '.join(expressions)} FROM {self.source}"
 
     def row(self, values: Sequence[Any]) -> Row:
         """Return a row from the driver's values, or from their JSON form."""
-        row = {}
+        row: dict[str, Any] = {}
+        if self.hidden:
+            row = StoredRow()
+            row.hidden = values[-1]
+            values = values[:-1]
         for column, value in zip(self.columns, values, strict=True):
             row[column.name] = value
             if isinstance(value, dict):
@@ -69,6 +78,10 @@ class Reference:
 
     source: str
     columns: dict[str, str]
+
+
+def _digest(values: list[Any]) -> str:
+    return hashlib.blake2b(repr(values).encode(), digest_size=12).hexdigest()
 
 
 class _PackedTable(Mapping[Key, Row]):
@@ -87,12 +100,14 @@ class _PackedTable(Mapping[Key, Row]):
         copies: Counter[str] = Counter()
         for part in self.parts:
             for values in json.loads(gzip.decompress(part))["rows"]:
-                digest = hashlib.blake2b(repr(values).encode(), digest_size=12).hexdigest()
+                digest = _digest(values)
                 if digest not in self.unpacked:
                     row = self.layout.row(values)
                     self.unpacked[digest] = (tuple(row[name] for name in self.layout.key), row)
                 key, row = self.unpacked[digest]
                 if not key or None in key:
+                    if self.layout.hidden:
+                        digest = _digest(values[:-1])
                     copies[digest] += 1
                     key = (digest, copies[digest])
                 rows[key] = row
@@ -127,7 +142,7 @@ class SqlDatabase(Database):
     for_update: ClassVar[str] = " FOR UPDATE"
     insert_option: ClassVar[str] = ""
     one_row: ClassVar[str]
-    """Limits ``{condition}`` to one row of ``{source}``."""
+    """Limits ``{condition}`` to one row of ``{source}``, if possible the one with the rowid ``{hidden}``."""
     stamps_each_table: ClassVar[bool] = False
 
     def __init__(self, url: str) -> None:
@@ -238,6 +253,8 @@ class SqlDatabase(Database):
 
     def _load(self, name: str, layout: Layout, unpacked: dict[str, tuple[Key, Row]]) -> _PackedTable:
         columns = [column.name for column in layout.columns]
+        if layout.hidden:
+            columns.append(layout.hidden)
         size = sum(len(part) for other in self._readings.keys() - {name} for part in self._readings[other].table.parts)
         parts = []
         count = 0
@@ -356,7 +373,8 @@ class SqlDatabase(Database):
         condition, values = self._find(layout, change.before)
         if change.after is None:
             return f"DELETE FROM {layout.source} WHERE {condition}", values
-        columns = [column for column in columns if column.is_auto_updated or column.name in change.columns]
+        altered = altered_columns(change.before, after)
+        columns = [column for column in columns if column.is_auto_updated or column.name in altered]
         assignments = ", ".join(f"{self.quote(column.name)} = {column.write}" for column in columns)
         statement = f"UPDATE {layout.source} SET {assignments} WHERE {condition}"
         return statement, [after[column.name] for column in columns] + values
@@ -368,7 +386,7 @@ class SqlDatabase(Database):
         else:
             columns = [column for column in layout.columns if column.name in row]
             condition = " AND ".join(self.is_exactly(column, row[column.name]) for column in columns)
-            condition = self.one_row.format(condition=condition, source=layout.source)
+            condition = self.one_row.format(condition=condition, source=layout.source, hidden=hidden_part(row) or 0)
         return condition, [row[column.name] for column in columns]
 
     @abstractmethod
@@ -380,7 +398,7 @@ class SqlDatabase(Database):
         layout = self.layouts[table]
         condition, values = self._find(layout, row)
         found = self.query(f"{layout.select} WHERE {condition}{self.for_update}", *values)
-        return any(row.items() <= layout.row(candidate).items() for candidate in found)
+        return any(not altered_columns(layout.row(candidate), row) for candidate in found)
 
     @contextmanager
     def locked(self, table: str, *, lock: Sequence[str], unlock: Sequence[str]) -> Iterator[None]:

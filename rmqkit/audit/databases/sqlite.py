@@ -17,7 +17,7 @@ from filelock import FileLock, Timeout
 
 from rmqkit.audit.databases.database import LEASE_S, LOCK_TIMEOUT_S
 from rmqkit.audit.databases.sql import Column, Layout, Reference, SqlDatabase
-from rmqkit.audit.state import Change, Table
+from rmqkit.audit.state import Change, Table, hidden_part
 from rmqkit.errors import DatabaseError, LockBusyError
 from rmqkit.system import detached
 
@@ -40,7 +40,7 @@ class Sqlite(SqlDatabase):
     can_fail = False
     begin_write = "BEGIN IMMEDIATE"
     for_update = ""
-    one_row = "_rowid_ = (SELECT _rowid_ FROM {source} WHERE {condition} LIMIT 1)"
+    one_row = "_rowid_ = (SELECT _rowid_ FROM {source} WHERE {condition} ORDER BY _rowid_ <> {hidden} LIMIT 1)"
 
     def __init__(self, url: str) -> None:
         if ":///" not in url:
@@ -106,8 +106,16 @@ class Sqlite(SqlDatabase):
             layout.key = list(key)
             if list(key.values()) == ["INTEGER"]:
                 layout.generated_key = layout.key[0]
+            elif self._has_rowid(table, layout):
+                layout.hidden = "_rowid_"
             layouts[table] = layout
         return layouts
+
+    def _has_rowid(self, table: str, layout: Layout) -> bool:
+        """A table WITHOUT ROWID is an index."""
+        if any(column.name.lower() == "_rowid_" for column in layout.columns):
+            return False
+        return not self.query("SELECT 1 FROM pragma_index_info(?)", table)
 
     def stamps(self) -> dict[str, Hashable]:
         [(by_others, own)] = self.query("SELECT data_version, total_changes() FROM pragma_data_version")
@@ -136,6 +144,19 @@ class Sqlite(SqlDatabase):
 
     def is_exactly(self, column: Column, value: object) -> str:  # noqa: ARG002
         return f"{column.read} IS ? COLLATE BINARY"
+
+    def try_to_apply(self, change: Change) -> bool:
+        """An inserted row gets its old rowid, unless a row that stays has taken it."""
+        rowid = hidden_part(change.after)
+        if rowid is None or rowid == hidden_part(change.before):
+            return super().try_to_apply(change)
+        if change.before is not None:  # rows may have swapped their rowids, so all are deleted first
+            return False
+        if not super().try_to_apply(change):
+            return False
+        source = self.layouts[change.table].source
+        self.query(f"UPDATE OR IGNORE {source} SET _rowid_ = ? WHERE _rowid_ = last_insert_rowid()", rowid)
+        return True
 
     def statement(self, change: Change) -> tuple[str, list[object]]:
         """Override a table's ON CONFLICT REPLACE, which would delete other rows."""

@@ -80,7 +80,7 @@ class AuditSession:
     @property
     def has_result(self) -> bool:
         """Whether there is more to show than an error."""
-        return bool(self._auditor.results) or not self._unfinished
+        return bool(self._auditor.results) or not self._unfinished or self._auditor.backup_folder.exists()
 
     def summary(self) -> AuditSummary:
         """Return the result so far."""

@@ -106,6 +106,8 @@ ODD_COLUMNS = {
     "postgresql": {
         "REAL": "1234567",
         "FLOAT": "'NaN'",
+        "FLOAT8": "'-0'",
+        "BPCHAR": "'a  '",
         "NUMERIC": "1.10",
         "JSON": """'{"a":  1}'""",
         "JSONB": "'null'",
@@ -160,7 +162,7 @@ def test_rows_are_put_back_exactly(kind, db, tmp_path):
     tables = ["child", "keyless", "odd", "parent", "words"]
 
     def contents():
-        everything = "t::text" if kind == "postgresql" else "*"
+        everything = {"postgresql": "t::text", "sqlite": "rowid, *", "mysql": "*"}[kind]
         return [sorted(map(repr, db.run(f"SELECT {everything} FROM {table} t"))) for table in tables]
 
     original = contents()
@@ -173,8 +175,38 @@ def test_rows_are_put_back_exactly(kind, db, tmp_path):
         assert diff(restored, databases.snapshot()) == []
         assert databases.snapshot().tables["ledger"] is before.tables["ledger"]
     assert contents() == changed
-    assert databases.notes == []
-    assert b'["e", 3]' in gzip.decompress((tmp_path / "backup-1.jsonl.gz").read_bytes())
+    [note] = databases.notes
+    assert note.startswith("took back")
+    assert b'["e", 3' in gzip.decompress((tmp_path / "backup-1.jsonl.gz").read_bytes())
+
+
+@pytest.mark.parametrize(("kind", "column"), [("postgresql", "NUMERIC"), ("sqlite", "")])
+def test_an_equal_number_of_another_form_is_put_back(kind, column, db, tmp_path):
+    db.run(f"CREATE TABLE price (id INT PRIMARY KEY, amount {column})", "INSERT INTO price VALUES (1, 1)")
+    with recorded(db, tmp_path, insert(kind, "own")):
+        db.run("UPDATE price SET amount = 1.0")
+    assert db.run("SELECT CAST(amount AS TEXT) FROM price") == [("1",)]
+
+
+def test_rowids_are_put_back_unless_a_row_that_stays_has_taken_them(sqlite, tmp_path):
+    sqlite.run("CREATE TABLE tag (name TEXT PRIMARY KEY)", "CREATE TABLE bare (name TEXT PRIMARY KEY) WITHOUT ROWID")
+    sqlite.run("INSERT INTO tag VALUES ('a'), ('b')")
+    with recorded(sqlite, tmp_path, "INSERT INTO tag VALUES ('own')") as (databases, before):
+        databases.restore(before)
+        sqlite.run(
+            "INSERT INTO tag VALUES ('stranger')", "REPLACE INTO tag VALUES ('a')", "INSERT INTO tag SELECT 'own'"
+        )
+    assert sorted(sqlite.run("SELECT rowid, name FROM tag")) == [(1, "a"), (2, "b"), (3, "stranger"), (4, "own")]
+    assert "tag[own]" in databases.notes[0]
+
+
+def test_types_and_the_ids_and_groups_of_streams_are_put_back(redis_db, tmp_path):
+    with recorded(redis_db, tmp_path, "HSET h a 1", "XADD x 1-1 a 1", "XADD y 1-1 a 1", "XGROUP CREATE y g 0"):
+        redis_db.run("DEL h", "ZADD h 1 a", "XADD x MAXLEN 1 * a 1", "XGROUP DESTROY y g")
+    with redis.from_url(redis_db.url) as client:
+        assert client.type("h") == b"hash"
+        assert client.xrange("x")[0][0] == b"1-1"
+        assert client.xinfo_groups("y")
 
 
 def test_timestamps_in_the_hour_that_occurs_twice_are_put_back(tmp_path, monkeypatch):
@@ -370,13 +402,13 @@ def test_a_surplus_that_does_not_repeat_comes_back_or_is_named(kind, db, tmp_pat
     assert set(db.run("SELECT * FROM ledger")) == {(1, "own"), *rows}
     assert db.run("SELECT * FROM account") == [(7, 90, "b")]
     backup = tmp_path / "backup-replaced.jsonl.gz"
-    assert "account[7]" in databases.notes[-1]
-    assert str(backup) in databases.notes[-1]
+    assert "account[7]" in databases.notes[-2]
+    assert str(backup) in databases.notes[-2]
     assert b'"balance": 80' in gzip.decompress(backup.read_bytes())
 
 
 @pytest.mark.parametrize("kind", ["sqlite", *long("mysql", "postgresql")])
-def test_handlers_doubled_work_and_random_values_leave_no_row_and_no_note(kind, db, tmp_path):
+def test_handlers_doubled_work_and_random_values_leave_no_row_and_name_none(kind, db, tmp_path):
     db.run(*ACCOUNT)
     with recorded(db, tmp_path, insert(kind, "own"), "UPDATE account SET name = 'x'") as (databases, before):
         sent = databases.snapshot()
@@ -386,7 +418,8 @@ def test_handlers_doubled_work_and_random_values_leave_no_row_and_no_note(kind, 
             databases.restore(before)
             db.run(f"UPDATE account SET name = '{token}'", *[insert(kind, "own"), CHARGE] * count)
     assert entries(kind, db) == ["own"]
-    assert databases.notes == []
+    [note] = databases.notes
+    assert note.startswith("took back")
 
 
 @contextmanager
@@ -426,6 +459,13 @@ def test_one_write_of_an_unusual_client_stops_the_audit_and_stays(kind, db, tmp_
     assert balance(kind, db) == 80
 
 
+@pytest.mark.parametrize("kind", ["redis_db"])
+def test_one_write_through_the_service_is_named_if_its_callers_are_unknown(kind, db, tmp_path):
+    with pooled(kind, db, tmp_path) as (databases, _, charge):
+        charge()
+    assert "redis[balance]" in databases.notes[0]
+
+
 @pytest.mark.parametrize("kind", ["postgresql"])
 def test_a_visitors_row_comes_back_with_the_row_that_it_refers_to(kind, db, tmp_path):
     db.run("CREATE TABLE remark (entry INT REFERENCES ledger)")
@@ -442,7 +482,7 @@ def test_after_a_stop_the_traffic_keeps_its_work_on_other_columns(kind, db, tmp_
         databases.restore(before)
         db.run(CHARGE)
     assert db.run("SELECT * FROM account") == [(7, 90, "b")]
-    assert databases.notes[-1] == "kept 1 changed row that may not be from the experiments: account[7]"
+    assert databases.notes[-2] == "kept 1 changed row that may not be from the experiments: account[7]"
 
 
 def test_a_visitors_new_lifetime_stays_but_not_that_of_an_experiment(redis_db, tmp_path):
@@ -471,6 +511,7 @@ def test_a_harmless_client_during_doubled_work_does_not_stop_the_audit(kind, cli
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", *long("mysql", "redis_db")])
 def test_withheld_rows_and_those_of_the_traffic_come_back_after_a_kill(kind, db, tmp_path):
+    db.run(insert(kind, "old"))
     code = f"""
 import contextlib, pathlib
 from database_servers import Account
@@ -489,14 +530,46 @@ with databases.writing(steps=[(before, databases.snapshot())], idle=[], pids=lis
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env
     ) as audit:
         assert audit.stdout.read(1)
-        assert entries(kind, db) == []
+        assert entries(kind, db) == ["old"]
         [rescuer] = psutil.Process(audit.pid).children()
         assert db.password not in str(rescuer.cmdline())
-        db.run(insert(kind, "late"))
+        db.run(insert(kind, "late"), "DELETE FROM ledger WHERE who = 'old'" if kind in SQL else "DEL old")
         audit.kill()
     with suppress(psutil.NoSuchProcess):
         until(lambda: rescuer.status() == psutil.STATUS_ZOMBIE)
-    assert entries(kind, db) == ["late", "own", "own-too"]
+    assert entries(kind, db) == ["late", "old", "own", "own-too"]
+    assert "may have deleted them" in (tmp_path / "after-kill.txt").read_text()
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_old_rows_that_the_last_run_deleted_come_back_after_a_stop(kind, db, tmp_path):
+    db.run(insert(kind, "gone"), insert(kind, "old"))
+    calls = iter([False, True])
+    with recorded(db, tmp_path, insert(kind, "own"), was_called=lambda: next(calls)) as (databases, before):
+        db.run("DELETE FROM ledger WHERE who = 'gone'")
+        databases.restore(before)
+        db.run("DELETE FROM ledger")
+        with pytest.raises(UnsafeDatabaseError, match="another client"):
+            databases.restore(before)
+    assert entries(kind, db) == ["old", "own"]
+    assert "ledger[2]" in databases.notes[0]
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "redis_db", *long("mysql", "sqlite")])
+def test_a_row_that_was_taken_back_is_counted_and_the_documented_script_inserts_it(kind, db, tmp_path, monkeypatch):
+    with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
+        databases.restore(before)
+    backup = tmp_path / "backup-replaced.jsonl.gz"
+    [note] = databases.notes
+    assert "took back 2 row changes" in note
+    assert str(backup) in note
+    db.run("DELETE FROM ledger" if kind in SQL else "DEL own")
+    line = gzip.decompress(backup.read_bytes()).decode().splitlines()[0]
+    url = db.url.replace("mysql:", "mysql+pymysql:").replace("postgresql:", "postgresql+psycopg:")
+    monkeypatch.setattr(sys, "argv", ["script", line.replace('"id": 1, ', ""), url])
+    page = (Path(__file__).parents[2] / "docs" / "audit.md").read_text()
+    exec(page.partition("### Get a row back")[2].split("```")[1].removeprefix("python"), {})
+    assert entries(kind, db) == ["own"]
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "sqlite"])

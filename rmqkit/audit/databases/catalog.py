@@ -4,20 +4,27 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 from rmqkit.audit.databases.database import DISPOSABLE, Database, append_to_backup, pack
 from rmqkit.audit.databases.writers import Visitors
-from rmqkit.audit.state import Change, RedisRow, Row, State
-from rmqkit.errors import DatabaseError, LockBusyError, UnsafeDatabaseError
+from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff, is_identical
+from rmqkit.errors import DatabaseError, LockBusyError, UnsafeDatabaseError, plural
 
 
 def table_names(changes: Iterable[Change]) -> str:
     """Return the changed tables for a message."""
     return ", ".join(sorted({change.table for change in changes}))
+
+
+def row_names(changes: Iterable[Change]) -> str:
+    """Return the first changed rows for a message."""
+    names = sorted({f"{change.table}[{', '.join(map(str, change.key))}]" for change in changes})
+    return ", ".join(names[:20]) + (" and more" if names[20:] else "")
 
 
 def other_writer(changes: Iterable[Change], when: str) -> UnsafeDatabaseError:
@@ -30,6 +37,8 @@ class Catalog:
 
     def __init__(self, databases: Sequence[Database], folder: Path) -> None:
         self.folder = folder
+        self.replaced_file = folder / "backup-replaced.jsonl.gz"
+        self.replaced_count = 0
         self.notes: list[str] = []
         self.visitors = {database: Visitors(database) for database in databases}
         self._places: dict[str, tuple[Database, str]] = {}
@@ -103,11 +112,13 @@ class Catalog:
 
     def write(self, changes: Sequence[Change]) -> None:
         """Save the rows that these changes of one database replace, and make the changes."""
-        replaced = [{"table": change.table, "row": _saved(change.before)} for change in changes if change.before]
-        append_to_backup(self.folder / "backup-replaced.jsonl.gz", map(pack, replaced))
+        now = datetime.now(UTC).isoformat(timespec="seconds")
+        replaced = [{"at": now, "table": each.table, "key": each.key, "row": _saved(each.before)} for each in changes]
+        append_to_backup(self.replaced_file, map(pack, replaced))
         database, _ = self.locate(changes[0].table)
         with database.explained("put rows back in"):
             database.write([replace(change, table=self.locate(change.table)[1]) for change in changes])
+        self.replaced_count += len(changes)
 
     def write_what_fits(self, changes: Sequence[Change]) -> list[Change]:
         """Return the changes that could be made neither together nor one by one."""
@@ -143,6 +154,53 @@ class Catalog:
                 failed.append(change)
         return renumbered, failed
 
+    def changes_since(self, home: State) -> list[Change]:
+        """Return all differences from a state, which may be from another process. Unchanged tables stay packed."""
+        now = self.snapshot()
+        unchanged = {}
+        for name in home.tables.keys() & now.tables.keys():
+            database, table = self.locate(name)
+            if not database.has_tables:
+                continue
+            if list(database.export({table: home.tables[name]})) == list(database.export({table: now.tables[name]})):
+                unchanged[name] = home.tables[name]
+        return diff(home, now.with_tables(unchanged), is_same=is_identical)
+
+    def undelete(self, home: State, kept: Collection[str | tuple[str, Key]]) -> None:
+        """Insert the missing rows of ``home``, except the ``kept`` tables and rows.
+
+        After a stop or a kill, nobody knows who deleted them, and a leftover row is better than a lost one.
+        """
+        tables = self.snapshot().tables
+        inserts = []
+        for change in self.changes_since(home):
+            if change.after or not change.before or change.table not in tables:
+                continue
+            if change.table in kept or (change.table, change.key) in kept or self.obstacle_of(change.table):
+                continue
+            sample = next(iter(tables[change.table].values()), change.before)
+            if isinstance(sample, RedisRow) or sample.keys() == change.before.keys():  # or the table was altered
+                inserts.append(Change(change.table, change.key, None, change.before))
+        failed = self.write_what_fits(inserts)
+        inserted = [change for change in inserts if change not in failed]
+        if inserted:
+            self.notes.append(f"put back, although another client may have deleted them: {row_names(inserted)}")
+
+    def name_leftovers(self, home: State) -> None:
+        """Add a note about the rows that are not as in ``home``."""
+        left = self.changes_since(home)
+        if left:
+            count = plural(len(left), "changed row")
+            self.notes.append(f"kept {count} that may not be from the experiments: {row_names(left)}")
+
+    def name_backup(self) -> None:
+        """Add a note about all that was undone. It is the only sign of a write that looks like the service's."""
+        if self.replaced_count:
+            self.notes.append(
+                f"took back {plural(self.replaced_count, 'row change')}; if anyone else wrote during the audit, "
+                f"their rows may be among them: see {self.replaced_file}"
+            )
+
     @contextmanager
     def between_commits(self) -> Iterator[None]:
         """Keep services from committing to SQLite: one that is suspended in a commit would lock readers out."""
@@ -163,7 +221,7 @@ def _rebased(change: Change, now: State) -> Change:
     return replace(change, before=row, after={**row, **values}) if values else change
 
 
-def _saved(row: Row) -> Row:
+def _saved(row: Row | None) -> Row | None:
     if isinstance(row, RedisRow):
-        return {**row, "dump": row.dump, "expires_at": row.expires_at}
+        return {**row, "name": row.name, "dump": row.dump, "expires_at": row.expires_at}
     return row

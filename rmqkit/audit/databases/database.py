@@ -135,7 +135,7 @@ class Database(Closing):
 
 def pack(entry: object) -> bytes:
     """Return a line of JSON in gzip format. Several of them in a row are one gzip file."""
-    return gzip.compress(json.dumps(entry, default=_as_json).encode() + b"\n", compresslevel=1)
+    return gzip.compress(json.dumps(entry, default=_as_json).encode() + b"\n", compresslevel=1, mtime=0)
 
 
 def _as_json(value: object) -> object:

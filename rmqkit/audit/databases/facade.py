@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,11 +17,11 @@ from urllib.parse import quote, unquote, urlsplit
 import psutil
 
 from rmqkit.audit.databases.catalog import Catalog, other_writer
-from rmqkit.audit.databases.database import Database
+from rmqkit.audit.databases.database import Database, append_to_backup
 from rmqkit.audit.databases.rescue import rescuer
 from rmqkit.audit.databases.restorer import Restorer
 from rmqkit.audit.databases.writers import Attribution
-from rmqkit.audit.state import Change, State, diff
+from rmqkit.audit.state import Change, Key, State, diff, is_identical
 from rmqkit.errors import DatabaseError, MachineError
 from rmqkit.resources import Closing
 from rmqkit.signals import signals_deferred
@@ -65,6 +66,19 @@ def _database_at(url: str) -> Database:
         return kind(address + mark + options.replace("@", "%40"))
     except ValueError:
         raise invalid from None
+
+
+@dataclass(frozen=True, slots=True)
+class _Rescue:
+    """What another process needs to end an audit that was killed."""
+
+    urls: list[str]
+    folder: Path
+    replaced_count: int
+    pids: list[int]
+    way_home: list[Change]
+    withheld: list[Change]
+    kept: set[str | tuple[str, Key]]
 
 
 class Block:
@@ -189,14 +203,21 @@ class Databases(Closing):
         or None if it cannot tell.
         """
         assert self._allow_writes
-        with rescuer() as set_call:
+        home = self.snapshot(thorough=True)
+        with rescuer(home) as set_call:
 
-            def if_killed(way_home: list[Change], withheld: list[Change]) -> None:
-                set_call(partial(self._rescue, self._urls, self._catalog.folder, list(pids()), way_home, withheld))
+            def if_killed(way_home: list[Change], withheld: list[Change], kept: set[str | tuple[str, Key]]) -> None:
+                catalog = self._catalog
+                rescue = _Rescue(
+                    self._urls, catalog.folder, catalog.replaced_count, list(pids()), way_home, withheld, kept
+                )
+                set_call(partial(self._rescue, rescue))
 
             with self._mutex:
                 attribution = Attribution(steps, idle, self._catalog.generated_key)
-                restorer = Restorer(self._catalog, attribution, pids, suspended, was_called, if_killed=if_killed)
+                restorer = Restorer(
+                    self._catalog, attribution, pids, suspended, was_called, home=home, if_killed=if_killed
+                )
                 restorer.begin(is_restless=bool(idle))
             self._restorer = restorer
             try:
@@ -205,29 +226,36 @@ class Databases(Closing):
                 self._restorer = None
                 with self._mutex, signals_deferred():
                     self._blocks.close()  # Ctrl-C can arrive just before a block would end
-                    restorer.finish()
+                    try:
+                        restorer.finish()
+                    finally:
+                        self._catalog.name_backup()
 
     @classmethod
-    def _rescue(
-        cls, urls: list[str], folder: Path, pids: list[int], way_home: list[Change], withheld: list[Change]
-    ) -> None:
+    def _rescue(cls, rescue: _Rescue, home: State) -> None:
         """Runs in another process after kill -9. Nobody has reviewed the last run, so its surplus stays."""
         time.sleep(0.5)  # the servers must notice that the audit has ended
-        with cls(urls, allow_writes=True, folder=folder) as databases:
-            services = [process for process in psutil.process_iter() if process.pid in pids]
+        with cls(rescue.urls, allow_writes=True, folder=rescue.folder) as databases:
+            catalog = databases._catalog
+            catalog.replaced_count = rescue.replaced_count
+            services = [process for process in psutil.process_iter() if process.pid in rescue.pids]
             psutil.wait_procs(services, timeout=_SERVICES_END_S)
             tables = databases.snapshot().tables
             missing = {}
-            for change in way_home:
+            for change in rescue.way_home:
                 row = tables.get(change.table, {}).get(change.key)
-                if row == change.after:
+                if is_identical(row, change.after):
                     continue
                 if row == change.before:
-                    missing[change.table, change.key] = change
-                else:
+                    missing[change.table, change.key] = replace(change, before=row)
+                elif row != change.after:
                     missing.setdefault((change.table, change.key), change)
-            databases._catalog.give_back(list(missing.values()))
-            databases._catalog.give_back(withheld)
+            catalog.give_back(list(missing.values()))
+            catalog.give_back(rescue.withheld)
+            catalog.undelete(home, rescue.kept)
+            catalog.name_leftovers(home)
+            catalog.name_backup()
+            append_to_backup(rescue.folder / "after-kill.txt", [f"{note}\n".encode() for note in catalog.notes])
 
     def expect(self, before: State, after: State) -> None:
         """Add a step that is recorded during ``writing``. At other times, this does nothing."""

@@ -9,34 +9,40 @@ from contextlib import contextmanager, suppress
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
 
+from rmqkit.audit.state import State
 from rmqkit.system import detached
 
 # The calls are pickled twice, so that nothing is imported unless it is needed.
 _CALL_LAST: Final = """
 import pickle, sys
 sys.path[:] = sys.argv[1:]
+argument = pickle.load(sys.stdin.buffer)
 try:
     while True:
         call = pickle.load(sys.stdin.buffer)
 except (EOFError, pickle.UnpicklingError):
-    pickle.loads(call)()
+    pickle.loads(call)(pickle.loads(argument))
 """
 
 
 @contextmanager
-def rescuer() -> Iterator[Callable[[Callable[[], None]], None]]:
-    """Yield a function that sets what to call if this process dies in the block. Passwords pass only through a pipe."""
+def rescuer(home: State) -> Iterator[Callable[[Callable[[State], None]], None]]:
+    """Yield a function that sets what to call with ``home`` if this process dies in the block.
+
+    Passwords pass only through a pipe.
+    """
     argv = [sys.executable, "-I", "-c", _CALL_LAST, *sys.path]
     process = Popen(argv, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, **detached())
 
-    def if_killed(call: Callable[[], None]) -> None:
+    def send(value: object) -> None:
         assert process.stdin is not None
         with suppress(OSError):  # the audit can go on without it
-            pickle.dump(pickle.dumps(call), process.stdin)
+            pickle.dump(pickle.dumps(value), process.stdin)
             process.stdin.flush()
 
     try:
-        yield if_killed
+        send(home)
+        yield send
     finally:
         process.kill()
         process.communicate()

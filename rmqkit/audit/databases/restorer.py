@@ -10,10 +10,10 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
 from typing import Final
 
-from rmqkit.audit.databases.catalog import Catalog, other_writer, table_names
+from rmqkit.audit.databases.catalog import Catalog, other_writer, row_names, table_names
 from rmqkit.audit.databases.surplus import Surplus
 from rmqkit.audit.databases.writers import Attribution, Visitors
-from rmqkit.audit.state import Change, RedisRow, Row, State, diff, has_expired, is_identical
+from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff, has_expired, is_identical
 from rmqkit.errors import RowChangedError, UnsafeDatabaseError, plural
 from rmqkit.signals import signals_deferred
 
@@ -26,7 +26,7 @@ _HEALTH_CHECK_S: Final = 33.0
 
 
 class Restorer:
-    """Goes from checkpoint to checkpoint, and at last back to the state in which it was created."""
+    """Goes from checkpoint to checkpoint, and at last back to ``home``."""
 
     def __init__(
         self,
@@ -36,7 +36,8 @@ class Restorer:
         suspended: Callable[[], AbstractContextManager[object]],
         was_called: Callable[[], bool | None],
         *,
-        if_killed: Callable[[list[Change], list[Change]], None],
+        home: State,
+        if_killed: Callable[[list[Change], list[Change], set[str | tuple[str, Key]]], None],
     ) -> None:
         self._if_killed = if_killed
         self._surplus = Surplus(attribution)
@@ -53,7 +54,9 @@ class Restorer:
         self._doubtful: list[Change] = []
         self._had_visitors = False
         self._has_stopped = False
-        self._home = catalog.snapshot(thorough=True)
+        self._left_alone: set[str | tuple[str, Key]] = {*attribution.kept_tables, *attribution.kept_rows}
+        """The tables and rows that stay for another reason than a stop."""
+        self._home = home
         self._base = self._home
         self._checkpoint = 0.0
 
@@ -96,9 +99,9 @@ class Restorer:
                 way_home = self._changes(written, self._home)
                 for change in list(way_home):  # the next run may leave a row as a step did
                     way_home += [replace(change, before=row or None) for row in self.attribution.recorded_rows(change)]
-                self._if_killed(self._changes(self._base, self._home) + way_home, withheld)
+                self._if_killed(self._changes(self._base, self._home) + way_home, withheld, self._left_alone)
                 self._catalog.write(changes)
-                self._if_killed(way_home, withheld)
+                self._if_killed(way_home, withheld, self._left_alone)
                 self._base = written
         self._checkpoint = target.taken_at
         return self._base
@@ -132,8 +135,9 @@ class Restorer:
             self._keep([change for change in self._of_visitors(subtle) if not attribution.recorded_rows(change)])
             rows = {(change.table, change.key) for change in unexplained}
             alike = [each for each in changes if (each.table, each.key) not in rows and not attribution.is_kept(each)]
-            traces = self._surplus.observe(alike, self._checkpoint, visited)
             was_called = self._was_called()
+            may_be_called = was_called is None and not were_restarted
+            traces = self._surplus.observe(alike, self._checkpoint, visited, may_be_called=may_be_called)
             if was_called and (unexplained or traces):
                 raise other_writer(changes, "while another client called the service")
             for change in self._surplus.latest():
@@ -151,6 +155,7 @@ class Restorer:
                 unexplained = [change for change in unexplained if change.before and change.after]
             self._keep([change for change in unexplained if self._can_stay(change, changes)])
             self._watch_if_new(surplus)
+            self._left_alone |= attribution.kept_rows
         except UnsafeDatabaseError:
             self._keep(changes)
             raise
@@ -249,17 +254,15 @@ class Restorer:
                 self._catalog.notes.append(error.what)
         way_home = self._changes(now, self._home)
         withheld = self._withheld(cautious=self._has_stopped)
-        self._if_killed(way_home, withheld)
+        self._if_killed(way_home, withheld, self._left_alone)
         failed = self._catalog.write_what_fits(way_home)
         renumbered, misfits = self._catalog.give_back(withheld)
         for orphan in filter(self.attribution.may_be_foreign, misfits):
             family = [orphan, *self._surplus.parents(orphan)]
             self._catalog.try_to_write(self._catalog.by_database(family)[0])
-        left = diff(self._home, self._catalog.snapshot(), is_same=is_identical)
-        if left:
-            self._catalog.notes.append(
-                f"kept {plural(len(left), 'changed row')} that may not be from the experiments: {_row_names(left)}"
-            )
+        if self._has_stopped:
+            self._catalog.undelete(self._home, self._left_alone)
+        self._catalog.name_leftovers(self._home)
         self._name_losses(renumbered, misfits)
         if failed:
             raise UnsafeDatabaseError(
@@ -277,7 +280,7 @@ class Restorer:
 
     def _name_losses(self, renumbered: list[Change], misfits: list[Change]) -> None:
         if renumbered:
-            self._catalog.notes.append(f"kept with a new id, because theirs was taken: {_row_names(renumbered)}")
+            self._catalog.notes.append(f"kept with a new id, because theirs was taken: {row_names(renumbered)}")
         now = self._catalog.snapshot()
         misfits = [change for change in misfits if now.tables.get(change.table, {}).get(change.key) != change.after]
         _, undone = self._surplus.updates(self._home)
@@ -286,8 +289,8 @@ class Restorer:
         undone = [change for change in undone if not (change.before and self.attribution.is_kept(change))]
         if undone:
             self._catalog.notes.append(
-                f"undid a change of {_row_names(undone)} that may not be from the experiments; "
-                f"if another client made it, see {self._catalog.folder / 'backup-replaced.jsonl.gz'}"
+                f"undid a change of {row_names(undone)} that may not be from the experiments; "
+                f"if another client made it, see {self._catalog.replaced_file}"
             )
 
     def _displaced(self) -> list[Change]:
@@ -302,11 +305,6 @@ class Restorer:
 
     def _is_in_place(self, change: Change) -> bool:
         return change.table in self.attribution.kept_tables or any(change is kept for kept in self._kept)
-
-
-def _row_names(changes: Iterable[Change]) -> str:
-    names = sorted({f"{change.table}[{', '.join(map(str, change.key))}]" for change in changes})
-    return ", ".join(names[:20]) + (" and more" if names[20:] else "")
 
 
 def _expiring_keys(before: State, after: State) -> Iterator[Change]:

@@ -28,13 +28,15 @@ class _Run:
     series: list[set[Trace]]
     """The surplus of all runs from the same kind of checkpoint. This one is at ``position``."""
     position: int
+    may_be_called: bool
 
     def unrepeated(self) -> dict[Trace, Change]:
         neighbours = self.series[max(self.position - 1, 0) : self.position + 2]
         return {
             trace: change
             for trace, change in self.surplus.items()
-            if trace.table in self.visited_tables and sum(trace in surplus for surplus in neighbours) == 1
+            if self.may_be_called or trace.table in self.visited_tables
+            if sum(trace in surplus for surplus in neighbours) == 1
         }
 
 
@@ -48,8 +50,13 @@ class Surplus:
         self._values: dict[Trace, Counter[str | int]] = defaultdict(Counter)
         self._known_steps = set(attribution.steps)
 
-    def observe(self, changes: Sequence[Change], checkpoint: float, visited_tables: set[str]) -> set[Trace]:
-        """Note a run, and return its surplus. An unknown client may have written to ``visited_tables``."""
+    def observe(
+        self, changes: Sequence[Change], checkpoint: float, visited_tables: set[str], *, may_be_called: bool
+    ) -> set[Trace]:
+        """Note a run, and return its surplus. An unknown client may have written to ``visited_tables``.
+
+        ``may_be_called``: somebody may have written through the service, unnoticed.
+        """
         attribution = self._attribution
         steps = attribution.steps
         expected = [change for step in steps.keys() - self._known_steps for change in steps[step]]
@@ -68,7 +75,7 @@ class Surplus:
         surplus = {trace: change for trace, change in traces.items() if trace not in usual}
         series = self._series[checkpoint, is_resumed]
         inserts = [change for change in changes if change.before is None]
-        self._runs.append(_Run(surplus, inserts, visited_tables, series, len(series)))
+        self._runs.append(_Run(surplus, inserts, visited_tables, series, len(series), may_be_called))
         series.append(set(surplus))
         return set(surplus)
 
@@ -130,7 +137,7 @@ class Surplus:
                 if row is None or (change.after and change.after[column] == row.get(column)):
                     continue
                 fits = (change.before or {}).get(column) == row.get(column)
-                if change.after and fits and self._attribution.is_free(change, column):
+                if change.after and fits and table in run.visited_tables and self._attribution.is_free(change, column):
                     updated = updates.get((table, key), Change(table, key, row, row)).after or {}
                     if without_ids(updated.get(column)) != without_ids(row.get(column)):  # the later value wins
                         undone.append(change)

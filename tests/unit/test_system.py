@@ -1,4 +1,4 @@
-"""Guarded commands behave alike on every system. These tests need no program but Python and the shell."""
+"""Guarded commands and the supervisor behave alike on every system. These tests need only Python and the shell."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ import os
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack, chdir
 from pathlib import Path
 
 import psutil
 import pytest
 
+from rmqkit.cluster.backends import supervisor
+from rmqkit.cluster.backends.process import end_cluster, request_supervisor, start_supervisor
 from rmqkit.fixtures.service import ServiceCopy
 from rmqkit.processes import GuardedProcess
 from rmqkit.resources import start_time
@@ -103,3 +106,26 @@ def test_nothing_outlives_a_killed_owner() -> None:
         assert [bool(start_time(pid)) for pid in pids] == [True, True]
         psutil.Process(owner).kill()
         wait_until(lambda: not any(map(start_time, pids)) or Pending("they run"), label="all ended", timeout_s=30)
+
+
+def connect_without_token(folder: Path) -> socket.socket:
+    file = folder / supervisor.SOCKET
+    if not file.is_socket():
+        return socket.create_connection(("127.0.0.1", int(file.read_text().split()[0])))
+    peer = socket.socket(socket.AF_UNIX)
+    with chdir(folder):  # the whole path may be too long
+        peer.connect(file.name)
+    return peer
+
+
+def test_silent_clients_do_not_stall_the_supervisor(tmp_path: Path) -> None:
+    start_supervisor(tmp_path, {"owner": os.getpid(), "services": {}, "locks": []})
+    with ExitStack() as stack:
+        stack.callback(end_cluster, tmp_path)
+        peers = [stack.enter_context(connect_without_token(tmp_path)) for _ in range(supervisor.MAX_SILENT_CLIENTS + 1)]
+        peers[0].settimeout(30)
+        assert peers[0].recv(1) == b""
+        if peers[-1].family == socket.AF_INET:  # every local user can connect
+            peers[-1].sendall(b'{"do": "end"}\n')
+            assert peers[-1].recv(1) == b""
+        assert request_supervisor(tmp_path, "end")

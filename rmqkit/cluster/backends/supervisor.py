@@ -63,7 +63,9 @@ POLL_INTERVAL_S = 0.25
 """How often the supervisor checks whether the owner still runs."""
 SIGNAL_TIMEOUT_S = 20.0
 REQUEST_TIMEOUT_S = 5.0
-"""A client has to send its request within this time."""
+"""A client that has begun its request has to complete it within this time."""
+MAX_SILENT_CLIENTS = 64
+"""If more clients have connected and sent nothing, the oldest is disconnected."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_SECUREBITS = 28
 _PR_SET_TIMERSLACK = 29
@@ -91,6 +93,8 @@ def watch_process(pid: int) -> Callable[[], bool]:
         process = psutil.Process(pid)
     except psutil.NoSuchProcess:
         return lambda: False
+    if psutil.WINDOWS:  # it has no zombies, and the status costs a list of all threads of the machine
+        return process.is_running
 
     def is_running() -> bool:
         try:
@@ -455,31 +459,38 @@ class Supervisor:
 
     def serve(self, listener: socket.socket) -> None:
         """Answer requests one after the other; check the owner and the children in between."""
+        silent: list[socket.socket] = []
         try:
             while not self.finished:
                 if not self.kept and not self.owner_is_running():
                     return
-                ready, _, _ = select.select([listener], [], [], POLL_INTERVAL_S)
+                ready, _, _ = select.select([listener, *silent], [], [], POLL_INTERVAL_S)
                 for child in self.children.values():
                     _ = child.running  # reaps it and records the time
                 if PORT_PROXY in self.children:  # no client reaches the cluster without it, so it is restarted
                     with contextlib.suppress(OSError, subprocess.SubprocessError):  # tried again in the next round
                         self.children[PORT_PROXY].start()
-                if ready:
-                    self._serve_one(listener)
+                peer = next((each for each in silent if each in ready), None)
+                if peer is not None:
+                    silent.remove(peer)
+                    self._serve_one(peer)
+                elif ready:
+                    with contextlib.suppress(ConnectionError):  # the client has disconnected already
+                        silent.append(listener.accept()[0])
+                    if len(silent) > MAX_SILENT_CLIENTS:
+                        silent.pop(0).close()
         finally:
             self.end()
+            for peer in silent:
+                peer.close()
 
-    def _serve_one(self, listener: socket.socket) -> None:
-        try:
-            peer, _ = listener.accept()
-        except ConnectionError:  # the client has disconnected already
-            return
+    def _serve_one(self, peer: socket.socket) -> None:
+        """Answer a client that has sent data. The token must arrive in one piece, so no stranger is waited for."""
         with peer, contextlib.suppress(OSError, ValueError):
             peer.settimeout(REQUEST_TIMEOUT_S)
+            if not hmac.compare_digest(peer.recv(len(self.token)), self.token):
+                return
             with peer.makefile("rwb") as stream:
-                if not hmac.compare_digest(stream.read(len(self.token)), self.token):
-                    return
                 request = json.loads(stream.readline())
                 try:
                     answer = {"ok": self._handle(request)}

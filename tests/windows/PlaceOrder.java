@@ -1,3 +1,5 @@
+import org.apache.rocketmq.client.common.ClientErrorCode;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
 
@@ -11,9 +13,23 @@ public class PlaceOrder {
         producer.addRetryResponseCode(2); // SYSTEM_BUSY
         producer.start();
         try {
-            producer.send(new Message("orders", "an order".getBytes()));
+            send(producer);
         } finally {
             producer.shutdown();
+        }
+    }
+
+    /** The client waits only 3 s for its own first connection, and then finds no route. Wine can take longer. */
+    private static void send(DefaultMQProducer producer) throws Exception {
+        for (int attempt = 1; ; attempt++) {
+            try {
+                producer.send(new Message("orders", "an order".getBytes()));
+                return;
+            } catch (MQClientException error) {
+                if (error.getResponseCode() != ClientErrorCode.NOT_FOUND_TOPIC_EXCEPTION || attempt == 10) {
+                    throw error;
+                }
+            }
         }
     }
 }

@@ -335,16 +335,13 @@ class Usual:
 
     def _additions(self, effect: Effect) -> list[Difference]:
         edits = self._edits_of(effect)
-        inserted = [edit for edit in edits if edit.action is Action.INSERT]
-        for deleted in [edit for edit in edits if edit.action is Action.DELETE]:
-            replacement = next((edit for edit in inserted if edit.name == deleted.name and edit in edits), None)
-            if replacement:
-                edits.remove(deleted)
-                edits.remove(replacement)
+        replaced = _replaced_rows(edits)
+        found = list(self._replacements(replaced, effect))
+        paired = {*replaced, *replaced.values()}
+        edits = [edit for edit in edits if edit not in paired]
 
         written = {(usual.name, usual.key): usual for usual in self.edits}
         partners = {usual: usual for usual in self.edits}
-        found = []
         for edit in edits:
             usual = written.get((edit.name, edit.key))
             if usual and edit.action is Action.UPDATE:
@@ -354,6 +351,28 @@ class Usual:
             else:
                 found.append(self._extra(edit, [*self.edits, *edits], partners, effect))
         return found
+
+    def _replacements(self, replaced: dict[Edit, Edit], effect: Effect) -> Iterator[Difference]:
+        """Judge the usual rows that a copy has deleted and inserted again, as if it had updated them."""
+        old = Counter((row.name, *item) for row in replaced.values() for item in row.old.items())
+        new = Counter((row.name, *item) for row in replaced for item in row.new.items())
+        changed = {(name, column) for name, column, _ in new - old}  # a refill may have another order
+        usually_replaced = _replaced_rows(self.edits)
+        for usual, inserted in _paired(self.edits, list(replaced)).items():
+            deleted = replaced[inserted]
+            once = _as_update(usual, usually_replaced.get(usual))
+            again = _as_update(inserted, deleted)
+            for column in inserted.new:
+                if (inserted.name, column) not in changed or self._agree(_as_insert(deleted), inserted, column, effect):
+                    continue
+                is_amount = has_amount(again.only([column])) and time_of(column, again.new[column]) is None
+                is_work = is_amount or self._scope.watches_column(again, column)
+                if not is_work and (column in self._varying[usual] or _looks_generated(again, column)):
+                    self.ignored[dotted(again.name, column)] = Excuse.GENERATED.value
+                    continue
+                difference = self._second_update(once, again, column, effect)
+                is_certain = is_work and again.new[column] != usual.new.get(column)
+                yield difference if is_certain else replace(difference, kind=Kind.OTHER)
 
     def _second_update(self, usual: Edit, edit: Edit, column: str, effect: Effect) -> Difference:
         kind = Kind.OTHER
@@ -547,6 +566,31 @@ def _may_be_generated_id(usual: Edit, seen: Edit, column: str) -> bool:
     if column not in vocabulary.IDENTIFIER or column in vocabulary.STATUS or (usual.increase(column) or 0) < 0:
         return False
     return NULL not in (usual.new.get(column, NULL), seen.new.get(column, NULL))
+
+
+def _looks_generated(edit: Edit, column: str) -> bool:
+    """Return whether a new value is an id, a part of the row's key, or a random word."""
+    value = edit.new[column]
+    if column in vocabulary.STATUS:
+        return False
+    if (column or edit.name) in vocabulary.IDENTIFIER or MESSAGE_ID in value or value in edit.key.split(", "):
+        return True
+    return edit.increase(column) is None and without_ids(value) == "*"
+
+
+def _replaced_rows(edits: Sequence[Edit]) -> dict[Edit, Edit]:
+    """Map new rows to the most similar deleted rows of their tables."""
+    deleted = {_as_insert(edit): edit for edit in edits if edit.action is Action.DELETE}
+    return {new: deleted[old] for new, old in _paired(edits, list(deleted)).items()}
+
+
+def _as_insert(deleted: Edit) -> Edit:
+    return replace(deleted, action=Action.INSERT, old={}, new=deleted.old)
+
+
+def _as_update(inserted: Edit, deleted: Edit | None) -> Edit:
+    old = deleted.old if deleted else {}
+    return replace(inserted, action=Action.UPDATE, old={column: old.get(column, NULL) for column in inserted.new})
 
 
 def _factor(usual: Edit, seen: Edit, column: str) -> int:

@@ -168,6 +168,49 @@ def test_what_a_copy_changes_after_the_work(case: str) -> None:
     assert judge(SameId, once, copy).outcome is outcome
 
 
+def replaced(number: int, column: str, old: object, new: object) -> Changes:
+    """REPLACE INTO, with a generated key."""
+    return [
+        Change("account", (number,), {"pk": number, column: old}, None),
+        Change("account", (number + 1,), None, {"pk": number + 1, column: new}),
+    ]
+
+
+@pytest.mark.parametrize("scope", [Scope(), Scope(watch=("account",))])
+@pytest.mark.parametrize(
+    ("column", "values", "outcome"),
+    [
+        ("balance", (100, 90, 80), FAILED),
+        ("balance", (100, 90, 90), SURVIVED),
+        ("status", ("new", "paid", "failed"), REVIEW),
+        ("position", (7, 8, 9), REVIEW),
+        ("version", (7, 8, 9), SURVIVED),
+        ("token", ("ab", "cd", "ef"), SURVIVED),
+        ("nonce", ("x1", "y2", "z3"), SURVIVED),
+        ("cause", ("", *IDS), SURVIVED),
+        ("expires", (clock(0), clock(DAY), clock(DAY + 200)), SURVIVED),
+    ],
+)
+def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome, scope: Scope) -> None:
+    once = replaced(1, column, *values[:2])
+    result = judge(SameId, once, replaced(2, column, *values[1:]), scope=scope)
+    assert result.outcome is outcome
+    if outcome is FAILED:
+        assert result.evidence == ["account[3].balance   once: 100 -> 90   with the copy: 100 -> 80"]
+
+
+def test_copies_that_replace_a_new_row_confirm_each_other_without_a_restore() -> None:
+    copies = [replaced(2, "points", 5, 10), replaced(3, "points", 10, 15)]
+    assert judge(SameId, replaced(1, "points", 0, 5)[1:], *copies).outcome is FAILED
+
+
+def test_a_table_may_be_filled_again_in_any_order() -> None:
+    once = [insert("offer", price=price) for price in range(120)]
+    deleted = [Change(each.table, each.key, each.after, None) for each in once]
+    refilled = [insert("offer", price=price) for price in reversed(range(120))]
+    assert judge(SameId, once, [*deleted, *refilled]).outcome is SURVIVED
+
+
 FAILURES = {
     "retried": ([MARK, CHARGE], [MARK, CHARGE], SURVIVED),
     "swallowed": ([CHARGE], [], FAILED),

@@ -16,7 +16,10 @@ from rmqkit.audit.requests import Answer
 from rmqkit.errors import plural
 from rmqkit.interceptor.gate import Message
 
-_NUMBER_FIELD: Final = re.compile(r'\b(\w+)"?[:=] ?"?[A-Za-z-]*(\d+)')
+_NUMBER_FIELD: Final = re.compile(r'(?:\b(\w+)"?[:=] ?"?[A-Za-z-]*)?(\d+)(?:\.\d+)?')
+_EPOCH_DIGITS: Final = 10
+_NEAR_S: Final = 40 * 86_400
+"""A number this close to the time of its message is taken for a time or a deadline."""
 _MAX_LINES: Final = 4
 
 
@@ -40,8 +43,17 @@ def count_routes(messages: Sequence[Message]) -> Counter[Route]:
 def content_of(message: Message) -> tuple[Route, str, str, str]:
     """Return what a message has in common with a proper resend, which may have a new message id and time."""
     body = message.body.decode("latin-1")
-    ids = [value for name, value in _NUMBER_FIELD.findall(body) if name in vocabulary.IDENTIFIER]  # may look like times
+    ids = [digits for name, digits in _NUMBER_FIELD.findall(body) if _is_id(name, digits, message)]
     return Route.of(message), message.tag, " ".join([message.keys, *ids]), without_times(body)
+
+
+def _is_id(name: str, digits: str, message: Message) -> bool:
+    """Return whether a number in a body identifies something, even if it looks like a time. ``name`` may be empty."""
+    if name in vocabulary.IDENTIFIER or name in vocabulary.BUSINESS or message.body.isdigit():
+        return True
+    if len(digits) < _EPOCH_DIGITS or name in vocabulary.TIME or name in vocabulary.DEADLINE:
+        return False
+    return abs(int(digits[:_EPOCH_DIGITS]) - message.born_ms / 1000) > _NEAR_S
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -182,6 +182,24 @@ def test_a_resend_may_have_a_new_time_but_no_new_business_id() -> None:
     assert content(snowflake, 1_800_000_000_000) != content(snowflake + 1, 1_800_000_000_000)
 
 
+@pytest.mark.parametrize(
+    ("body", "days", "is_time"),
+    [
+        ('{"order": %d}', 0, False),
+        ("%d", 0, False),
+        ('{"items": [%d]}', -900, False),
+        ("A1|%d", 0, True),
+        ("A1|%d", 30, True),
+        ('{"orderTime": %d}', 0, True),
+        ('{"expires": %d}', 365, True),
+    ],
+)
+def test_a_number_that_looks_like_a_time_may_tell_messages_apart(body: str, days: int, is_time: bool) -> None:
+    number = EVENT.born_ms + days * 86_400_000
+    contents = {content_of(replace(EVENT, body=(body % each).encode())) for each in (number, number + 3000)}
+    assert (len(contents) == 1) is is_time
+
+
 def test_handlers_must_run_only_after_unusual_data_or_messages() -> None:
     baseline = usual(ORDER)
     assert baseline.predict(run(ORDER, sent=[EVENT])) == run(ORDER, sent=[EVENT], handled=[SHIPMENT])

@@ -22,13 +22,12 @@ def assess(
     repeat: Repeat | None = None,
     notes: Sequence[str] = (),
 ) -> Assessment:
-    """Judge an audit. ``accepted`` maps experiments to the parties that may fail them, each as ``GROUP TOPIC``."""
+    """Judge an audit. ``accepted`` maps experiments to names: ``GROUP TOPIC``, or ``GROUP TOPIC (review)``."""
     results: dict[Party, list[Result]] = {}
     for examination in sorted(examinations, key=lambda each: each.party):
         own = results.setdefault(examination.party, [])
         for result in examination.results:
-            names = (accepted or {}).get(result.experiment, ())
-            if result.is_finding and _accepted_name(examination.party) in names:
+            if result.is_finding and _is_accepted(examination.party, result, accepted or {}):
                 own.append(replace(result, outcome=Outcome.ACCEPTED))
             else:
                 own.append(result)
@@ -43,8 +42,24 @@ def assess(
     return Assessment(status=status, reason=reason, findings=findings, rows=rows, notes=[*own_notes, *notes])
 
 
-def _accepted_name(party: Party) -> str:
-    return f"{party.group} {party.topic}".strip()
+def unaccepted(examinations: Sequence[Examination], accepted: Mapping[str, Collection[str]]) -> list[tuple[str, str]]:
+    """Return the pairs of an experiment and a name that would accept the remaining findings."""
+    pairs = set()
+    for examination in examinations:
+        for result in examination.results:
+            if result.is_finding and not _is_accepted(examination.party, result, accepted):
+                pairs.add((result.experiment, _accepted_name(examination.party, result.outcome)))
+    return sorted(pairs)
+
+
+def _is_accepted(party: Party, result: Result, accepted: Mapping[str, Collection[str]]) -> bool:
+    names = accepted.get(result.experiment, ())
+    return any(_accepted_name(party, outcome) in names for outcome in (result.outcome, Outcome.FAILED))
+
+
+def _accepted_name(party: Party, outcome: Outcome) -> str:
+    name = f"{party.group} {party.topic}".strip()
+    return f"{name} (review)" if outcome is Outcome.REVIEW else name
 
 
 def _status(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> VerdictStatus:
@@ -90,7 +105,7 @@ def _findings(party: Party, results: Sequence[Result], repeat: Repeat | None) ->
             title=f"{party.group or 'a producer'} {first.text}",
             parties=[party],
             faults=list(dict.fromkeys(each.experiment for each in sightings)),
-            failures=[_accepted_name(party)],
+            failures=[_accepted_name(party, first.outcome)],
             evidence=first.evidence,
             advice=first.advice,
             repeat=repeat(party, first.experiment) if repeat else "",

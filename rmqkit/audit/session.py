@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.artifacts import saving
-from rmqkit.audit.judgement import assess
+from rmqkit.audit.judgement import assess, unaccepted
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.summary import AuditSummary
@@ -121,8 +121,7 @@ class AuditSession:
         return replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._unfinished)
 
     def _accept(self) -> None:
-        findings = self._assess().findings
-        pairs = sorted({(fault, name) for each in findings for fault in each.faults for name in each.failures})
+        pairs = unaccepted(self._auditor.results, self._accepted)
         for experiment, name in pairs:
             self._accepted.setdefault(experiment, set()).add(name)
         add_accepted([(AUDIT_PREFIX + experiment, name) for experiment, name in pairs], self._accepted_file)

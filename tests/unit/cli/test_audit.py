@@ -98,6 +98,17 @@ def test_accepted_findings_share_their_file_with_run(run_rmqkit, scripted) -> No
     assert run_rmqkit(*AUDIT, "true")[0] == 1
 
 
+@pytest.mark.parametrize(
+    ("accepted", "later", "code"), [(Outcome.REVIEW, Outcome.FAILED, 1), (Outcome.FAILED, Outcome.REVIEW, 0)]
+)
+def test_an_accepted_finding_covers_nothing_worse(run_rmqkit, scripted, accepted, later, code) -> None:
+    scripted.outcomes[BILLING] = accepted
+    assert run_rmqkit(*AUDIT, "--accept", "true")[0] == 0
+    assert run_rmqkit(*AUDIT, "true")[0] == 0
+    scripted.outcomes[BILLING] = later
+    assert run_rmqkit(*AUDIT, "true")[0] == code
+
+
 @pytest.mark.parametrize(("outcome", "saved_code"), [(Outcome.SURVIVED, 3), (Outcome.FAILED, 1)])
 def test_an_interrupted_audit_cannot_pass(run_rmqkit, scripted, outcome, saved_code) -> None:
     scripted.outcomes[BILLING] = outcome

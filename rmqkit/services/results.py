@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
@@ -45,6 +46,12 @@ _IDENTIFIER: Final = re.compile(r"(?<![\w-])(?=[\w-]*\d)(?!\d{1,5}(?![\w-]))[\w-
 def violation_name(kind: str) -> str:
     """Return the name under which a violation of the clients is a failure."""
     return f"({kind})"
+
+
+def _without_parameters(test: str) -> str:
+    """Return a test's name without its arguments, Go's subtests, and numbers or UUIDs."""
+    function = re.sub(r"(\bTest\w*)/.*", r"\1", test)
+    return re.sub(r"[\[(].*|[\da-f-]{8,}|\d+", "", function)
 
 
 def explain(finding: Finding) -> str:
@@ -132,9 +139,8 @@ class Attempt:
         seen = {*self.passed_tests, *self.failed_tests}
         missing = [name for name in usual.passed_tests if name not in seen]
         renamed = seen - {*usual.passed_tests, *usual.failed_tests, *usual.skipped_tests}  # by a random parameter
-        if len(renamed) >= len(missing):
-            return [name for name in missing if name in self.skipped_tests]
-        return missing
+        vanished = Counter(map(_without_parameters, missing)) - Counter(map(_without_parameters, renamed))
+        return [name for name in missing if name in self.skipped_tests or _without_parameters(name) in vanished]
 
     @property
     def send_errors(self) -> dict[str, list[Incident]]:

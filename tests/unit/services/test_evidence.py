@@ -161,6 +161,12 @@ def test_a_random_name_is_no_missing_test() -> None:
     assert judge(replace(PLAIN, passed_tests=["T.b[815]"]), usual=usual).status == "INCONCLUSIVE"
 
 
+@pytest.mark.parametrize("name", ["T.b[x{}]", "T.b(String) {}", "TestB/{}", "T.order 0123456{} is paid"])
+def test_a_new_name_stands_in_only_for_the_same_test(name: str) -> None:
+    usual = replace(PLAIN, passed_tests=["T.pay", name.format("a")])
+    assert replace(PLAIN, passed_tests=[name.format("b"), name.format("c")]).missing_tests(usual) == ["T.pay"]
+
+
 def test_a_test_that_did_not_run_again_is_not_flaky() -> None:
     usual = replace(PLAIN, passed_tests=["T.a"])
     failed = replace(PLAIN, failed_tests={"T.a": "twice"})

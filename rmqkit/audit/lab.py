@@ -20,7 +20,7 @@ from rmqkit.audit.programs import Services, Traffic
 from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
 from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff
 from rmqkit.audit.steps import DeliveryStep, Step, may_be_queued_work
-from rmqkit.errors import ServiceError
+from rmqkit.errors import ServiceError, SilentConsumerError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
 from rmqkit.signals import signals_deferred
 from rmqkit.waiting import Deadline, throttled
@@ -181,11 +181,11 @@ class Lab:
         what = f"the handler did not finish a message within {self.limit_s:.0f} s"
         handler = next(each for each in self.gate.handlers() if each.group == copy.group)
         if copy.state is CopyState.WAITING:
-            what += "; its client did not fetch it"
-        elif handler.is_orderly:
-            what += "; it may keep failing, which an orderly consumer does not report"
-        elif not handler.is_push:
-            what += "; it neither committed the message nor asked for it again"
+            raise SilentConsumerError(f"{what}; its client did not fetch it")
+        if handler.is_orderly:
+            raise SilentConsumerError(f"{what}; it may keep failing, which an orderly consumer does not report")
+        if not handler.is_push:
+            raise SilentConsumerError(f"{what}; it neither committed the message nor asked for it again")
         raise ServiceError(what)
 
     def start(self, request: Request | None) -> Future[Answer]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -22,6 +22,8 @@ class Mistake(Enum):
     CHECK_BACK = auto()
     """A check-back gets a wrong answer or none."""
     OPEN_TRANSACTION = auto()
+    BREAKDOWN = auto()
+    """The service exits or hangs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,8 +51,12 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """The results for one kind of request or message. ``untested`` says why there are none."""
+    """Some results for one kind of request or message. ``untested`` says why there are none."""
 
     party: Party
     results: Sequence[Result] = ()
     untested: str = ""
+
+
+Report = Callable[[Examination], None]
+"""Takes each result as soon as it is known, so that no later error can lose it."""

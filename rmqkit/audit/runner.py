@@ -230,13 +230,17 @@ class Auditor:
         try:
             lab.recover()
             if isinstance(step, DeliveryStep):
-                examinations = yield from examine_handler(lab, step)
+                yield from examine_handler(lab, step, self._report)
             else:
-                examinations = yield from examine_sender(lab, step)
+                yield from examine_sender(lab, step, self._report)
         except ServiceError as error:
             lab.kill()
-            examinations = [Examination(party, untested=error.what) for party in step.parties]
-        self.results += [each for each in examinations if self.plan.selects(each.party)]
+            for party in step.parties:
+                self._report(Examination(party, untested=error.what))
+
+    def _report(self, examination: Examination) -> None:
+        if self.plan.selects(examination.party):
+            self.results.append(examination)
 
 
 def _advance(task: Restarting[None], paused: deque[Restarting[None]]) -> None:

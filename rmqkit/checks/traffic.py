@@ -200,7 +200,7 @@ ORDER BY first_seq, at_ns, seq
 def traces(history: History, *, key: str | None = None, topic: str | None = None, limit: int = 100) -> list[Trace]:
     """Return the messages of ``topic`` whose id, keys or first 200 characters have ``key`` as a whole word.
 
-    They are in the order in which they were first seen. If there are more than ``limit``, those that met a fault, an
+    They are in the order in which they were first seen. If there are more than ``limit``, those with a fault, an
     error or a retry are preferred.
     """
     escaped = re.sub(r"[!-/:-@\[-`{-~]", r"\\\g<0>", key or "")

@@ -42,7 +42,7 @@ _REMARKS: Final = {
 }
 _UNREACHED: Final = {
     Category.DUPLICATE: "no copy reached it",
-    Category.OUTAGE: "none of its messages met the outage",
+    Category.OUTAGE: "none of its messages was affected by the outage",
     **dict.fromkeys((Category.REFUSAL, Category.TIMEOUT, Category.DELAY), "none of its sends was hit"),
 }
 _INCOMPLETE: Final = Cell(Outcome.NOT_TESTED, "the run under this fault was incomplete")

@@ -12,7 +12,7 @@ from rmqkit.audit.effects import Usual
 from rmqkit.audit.lab import Lab, place_of
 from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.steps import Step
-from rmqkit.errors import LockBusyError, ServiceError
+from rmqkit.errors import LockBusyError, ServiceError, SilentConsumerError
 from rmqkit.services.assessment import Outcome
 
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
@@ -63,6 +63,8 @@ class Experiment(ABC):
     usual: Usual
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
+    breakdowns: list[str] = field(default_factory=list, init=False)
+    """What happened in each run in which the service exited or hung."""
 
     def fits(self) -> bool:
         """Return whether this experiment applies to the step."""
@@ -100,8 +102,7 @@ class Experiment(ABC):
         missed = ""
         for _ in range(_MAX_RUNS):
             try:
-                yield from self.prepare(lab)
-                observation = self.run(lab)
+                observation = yield from self._complete_run(lab)
             except LockBusyError as error:
                 return self._give_up(error.what, observations)
             except ServiceError as error:
@@ -122,8 +123,23 @@ class Experiment(ABC):
                 observations.append(observation)
                 self.suspicion = result.outcome
             elif not observations or observation.had_last_chance:
-                return result
+                notes = [f"needed a restart in one run of {self.name}: {what}" for what in self.breakdowns]
+                return replace(result, notes=[*result.notes, *notes])
         return self._give_up(RUNS_DISAGREE, observations)
+
+    def _complete_run(self, lab: Lab) -> Restarting[Observation]:
+        """Prepare and make a run. The first exit or hang in an experiment gets another try."""
+        yield from self.prepare(lab)
+        try:
+            return self.run(lab)
+        except SilentConsumerError:
+            raise
+        except ServiceError as error:
+            self.breakdowns.append(error.what)
+            if len(self.breakdowns) > 1:
+                raise
+        lab.kill()
+        return (yield from self._complete_run(lab))
 
     def _allow_for_jobs(self, lab: Lab, finding: Result, observation: Observation) -> Result:
         """Downgrade a finding to a review if a job may have written some of its rows."""
@@ -145,6 +161,14 @@ class Experiment(ABC):
                 text = f"{result.text} (seen in only one run)"
                 evidence = [*result.evidence, f"no second run confirmed this: {reason}"]
                 return replace(result, outcome=Outcome.REVIEW, text=text, evidence=evidence)
+        if len(self.breakdowns) > 1:
+            return self.result(
+                Outcome.REVIEW,
+                f"exits or hangs in the experiment {self.name}",
+                mistake=Mistake.BREAKDOWN,
+                evidence=[reason, "its data was not checked"],
+                advice="Look for the cause in the service's log. If it exits or waits on purpose, accept this finding.",
+            )
         notes = [f"showed a difference under {self.name} that no second run confirmed"] if self.suspicion else []
         return self.result(Outcome.NOT_TESTED, reason, notes=notes)
 

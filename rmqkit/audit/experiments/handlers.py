@@ -28,7 +28,7 @@ from rmqkit.audit.experiments.experiment import (
     Restarting,
 )
 from rmqkit.audit.lab import JOB_S, QUIET_S, Lab
-from rmqkit.audit.results import Examination, Mistake, Result
+from rmqkit.audit.results import Examination, Mistake, Report, Result
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.errors import LockBusyError
@@ -177,7 +177,7 @@ class HandlerExperiment(Experiment):
         if ending is not Ending.DIFFERENT:
             return self._describe_missing(ending, comparison)
         name = comparison.differences[0].name
-        advice = f"If this is intended, accept this finding, or add --ignore '{name}'. Otherwise: {self.if_different}"
+        advice = f"{self.if_different} If the result is intended, accept this finding, or add --ignore '{name}'."
         return Mistake.DIFFERENT, f"leaves a different result in {name}", advice
 
     def _describe_missing(self, ending: Ending, comparison: Comparison) -> tuple[Mistake, str, str]:
@@ -185,7 +185,7 @@ class HandlerExperiment(Experiment):
         if ending is Ending.LOST and lacks_only_sends:
             return Mistake.UNSENT, "never sends its message", RefusedSend.if_lost
         if ending is Ending.RECORDED and lacks_only_sends:
-            advice = f"If a job sends it later, accept this finding. Otherwise: {RefusedSend.if_lost}"
+            advice = f"{RefusedSend.if_lost} If a job sends the message later, accept this finding."
             return Mistake.UNSENT, "does not send its message", advice
         if ending is Ending.LOST:
             text = "loses part of its work" if comparison.done else "loses its work"
@@ -623,12 +623,13 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 # ---- all experiments on one step -------------------------------------------------------------------------------------
 
 
-def examine_handler(lab: Lab, step: DeliveryStep) -> Restarting[list[Examination]]:
+def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[None]:
     """Find the usual effect of a delivery, and conduct the experiments that fit it."""
     usual = Usual([step.effect], lab.scope)
     untested = _why_untested(step, usual)
     if untested:
-        return [Examination(step.party, untested=untested)]
+        report(Examination(step.party, untested=untested))
+        return
 
     obstacle = lab.why_read_only
     if lab.may_write:
@@ -644,15 +645,16 @@ def examine_handler(lab: Lab, step: DeliveryStep) -> Restarting[list[Examination
         reason = _why_skipped(kind, results, obstacle)
         for experiment in kind(step, usual, writes=writes).variants(lab):
             if reason:
-                results.append(experiment.result(Outcome.NOT_TESTED, reason))
+                report(Examination(step.party, [experiment.result(Outcome.NOT_TESTED, reason)]))
                 break
             result = yield from experiment.conduct(lab)
             logger.debug("%s: %s %s: %s %s", step.party, kind.name, experiment.write.table, result.outcome, result.text)
             if is_chosen:
                 results.append(result)
+                report(Examination(step.party, [result]))
             if result.outcome is Outcome.FAILED and not _problem_with_copy(results):
                 break
-    return [Examination(step.party, results)]
+    report(Examination(step.party))  # it is listed even if no experiment fits
 
 
 def _why_skipped(kind: type[HandlerExperiment], earlier: Sequence[Result], obstacle: str) -> str:

@@ -27,10 +27,11 @@ from rmqkit.audit.experiments.experiment import (
 )
 from rmqkit.audit.lab import JOB_S, PATIENCE_S, QUIET_S, Lab
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Examination, Mistake, Result
+from rmqkit.audit.results import Examination, Mistake, Report, Result
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import RequestStep, sender_of
 from rmqkit.checks import Party
+from rmqkit.errors import ServiceError
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Copy, Fate, Handler, Message, Send, Transaction, new_id
 from rmqkit.services.assessment import Outcome
@@ -337,7 +338,7 @@ class SenderExperiment(Experiment):
             subject = "the whole command was repeated, as it does not use http_proxy; some rows may be its set-up"
             is_certain = False
         if not is_certain:
-            advice = f"If this is intended, accept this finding. Otherwise: {advice}"
+            advice = f"{advice} If the result is intended, accept this finding."
         outcome = Outcome.FAILED if is_certain else Outcome.REVIEW
         evidence = [subject, *aftermath.evidence()]
         result = self.survived(aftermath)
@@ -396,7 +397,8 @@ class UnansweredSend(RefusedSend):
     column = "unanswered"
     condition = "its send is stored, but not answered"
     if_orphan = (
-        f"A failed send may have been stored, so handlers must check that the work was not undone. Or: {_OUTBOX}"
+        "A failed send may have been stored, so handlers must check that the work was not undone. "
+        "An outbox or a transactional message avoids this."
     )
     fate = Fate.STORE_UNANSWERED
     max_failures = _ATTEMPTS
@@ -670,7 +672,7 @@ class CheckAfterRestart(LostCommit):
         self._connect(lab)
         lab.restore(self.step.after)
         _check_back(lab, transaction)
-        missed = "" if transaction.answers else "no producer took a check-back after the restart"
+        missed = "" if transaction.answers else "no producer answered a check-back after the restart"
         return CheckObservation(effect=self.step.effect, answers=transaction.answers, missed=missed)
 
     def _connect(self, lab: Lab) -> None:
@@ -698,31 +700,45 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
 # ---- all experiments on one step -------------------------------------------------------------------------------------
 
 
-def examine_sender(lab: Lab, step: RequestStep) -> Restarting[list[Examination]]:
+def examine_sender(lab: Lab, step: RequestStep, report: Report) -> Restarting[None]:
     """Find the usual effect of a request, and disturb each of its sends in turn."""
     kinds = [kind for kind in SENDER_EXPERIMENTS if lab.plan.includes(kind.name)]
     untested = _why_untested(lab, step) if kinds else "no experiment on senders was chosen"
     baseline = None if untested else _baseline_of(lab, step)
     if baseline is None:
-        return [Examination(party, untested=untested or _NOT_REPEATABLE) for party in step.parties]
+        for party in step.parties:
+            report(Examination(party, untested=untested or _NOT_REPEATABLE))
+        return
 
-    results: dict[Party, list[Result]] = {party: [] for party in step.parties}
+    failed: set[Party] = set()
     targets = [target for target in _targets(baseline) if lab.plan.selects(sender_of(target.message))]
     for kind in kinds:
         for target in targets:
             party = sender_of(target.message)
-            for experiment in kind(step, baseline.own, baseline, target).variants(lab):
-                if kind is Crash and any(each.outcome is Outcome.FAILED for each in results[party]):
+            for experiment in _variants(lab, kind(step, baseline.own, baseline, target), report):
+                if kind is Crash and party in failed:
                     result = experiment.result(Outcome.NOT_TESTED, FAILS_WITHOUT_CRASH)
                 else:
                     result = yield from experiment.conduct(lab)
                 if result.mistake is Mistake.UNSENT:
                     target.outcomes.add(result.outcome)
                 logger.debug("%s: %s %s: %s %s", party, kind.name, experiment.table, result.outcome, result.text)
-                results[party].append(result)
+                report(Examination(party, [result]))
                 if result.outcome is Outcome.FAILED:
+                    failed.add(party)
                     break
-    return [Examination(party, own) for party, own in results.items()]
+    for party in step.parties:
+        report(Examination(party))  # it is listed even if no experiment fits
+
+
+def _variants(lab: Lab, experiment: SenderExperiment, report: Report) -> list[SenderExperiment]:
+    """Return an experiment's variants. Finding them may repeat the request; if that fails, it is not tested."""
+    try:
+        return experiment.variants(lab)
+    except ServiceError as error:
+        lab.kill()
+        report(Examination(sender_of(experiment.target.message), [experiment.result(Outcome.NOT_TESTED, error.what)]))
+        return []
 
 
 def _why_untested(lab: Lab, step: RequestStep) -> str:

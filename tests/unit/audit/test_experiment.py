@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from rmqkit.audit.atomicity import count_routes
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import Scope, Usual
+from rmqkit.audit.experiments import senders
 from rmqkit.audit.experiments.experiment import Experiment, Observation
 from rmqkit.audit.experiments.handlers import (
     AfterRestart,
@@ -26,7 +28,8 @@ from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.results import Examination, Result
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.state import Change, State
-from rmqkit.audit.steps import DeliveryStep
+from rmqkit.audit.steps import DeliveryStep, RequestStep
+from rmqkit.errors import ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Handler, Message, Send
 from rmqkit.services.assessment import Outcome
 
@@ -117,14 +120,12 @@ def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> 
         handler=Handler("billing", "orders"),
         message=Message("orders", b""),
     )
-    examining = examine_handler(lab, step)
-    next(examining)  # it waits for the restart
-    with pytest.raises(StopIteration) as end:
-        next(examining)
-    (examination,) = end.value.value
-    tested = {each.experiment for each in examination.results if each.outcome is not Outcome.NOT_TESTED}
+    examinations: list[Examination] = []
+    assert len(list(examine_handler(lab, step, examinations.append))) == 1  # it waits for one restart
+    results = [result for each in examinations for result in each.results]
+    tested = {each.experiment for each in results if each.outcome is not Outcome.NOT_TESTED}
     assert tested == {"copy", "new-id", "restart"}
-    skipped = {each.experiment for each in examination.results if each.text == "a trigger"}
+    skipped = {each.experiment for each in results if each.text == "a trigger"}
     assert skipped == {"race", "failed-write", "crash"}
 
 
@@ -132,12 +133,12 @@ def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_
     waiting = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
     interrupted = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=waiting.message)
 
-    def examine(lab, step):
+    def examine(lab, step, report):
         if step is interrupted:
             raise KeyboardInterrupt
         first = yield from AfterRestart(step, Mock()).conduct(lab)
         second = yield from SameId(step, Mock()).conduct(lab)
-        return [Examination(step.party, [first, second])]
+        report(Examination(step.party, [first, second]))
 
     monkeypatch.setattr("rmqkit.audit.runner.examine_handler", examine)
     plan = AuditPlan(allow_writes=True)
@@ -148,3 +149,41 @@ def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_
     with pytest.raises(KeyboardInterrupt):
         auditor._examine_all(lab, [waiting, interrupted])
     assert [each.outcome for each in auditor.results[0].results] == [Outcome.NOT_TESTED] * 2
+
+
+@pytest.mark.parametrize("error", [ServiceError("no answer"), KeyboardInterrupt()])
+def test_a_finding_outlasts_a_later_error_in_its_step(error: BaseException, monkeypatch, tmp_path) -> None:
+    def fail(experiment, _lab):
+        yield from ()
+        return experiment.result(Outcome.FAILED)
+
+    sent = [Message("orders", b"")]
+    monkeypatch.setattr(senders, "_baseline_of", Mock(return_value=Mock(sent=sent, routes=count_routes(sent))))
+    monkeypatch.setattr(senders.RefusedSend, "conduct", fail)
+    monkeypatch.setattr(senders.FailedWrite, "variants", Mock(side_effect=error))
+    plan = AuditPlan(experiment=("refused-send", "failed-write"))
+    auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
+    with suppress(KeyboardInterrupt):
+        auditor._examine_all(Mock(plan=plan), [RequestStep(request=None, answer=Mock(), before=State(), sent=sent)])
+    assert Outcome.FAILED in [result.outcome for each in auditor.results for result in each.results]
+
+
+@pytest.mark.parametrize(
+    ("is_orderly", "states", "outcome"),
+    [
+        (False, [CopyState.RUNNING, CopyState.RUNNING], Outcome.REVIEW),
+        (False, [CopyState.RUNNING, CopyState.ACKED], Outcome.SURVIVED),
+        (False, [CopyState.WAITING], Outcome.NOT_TESTED),
+        (True, [CopyState.RUNNING], Outcome.NOT_TESTED),
+    ],
+)
+def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list[CopyState], outcome: Outcome) -> None:
+    lab = Mock(until=lambda condition, _timeout_s: condition(), limit_s=30, may_write=False)
+    lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
+    lab.deliver.side_effect = [Copy("billing", Message("orders", b""), "id", state=state) for state in states]
+    lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)
+    lab.effect.return_value = GOOD.effect
+    with pytest.raises(StopIteration) as end:
+        next(SameId(Mock(effect=GOOD.effect), Usual([GOOD.effect], Scope())).conduct(lab))
+    assert end.value.value.outcome is outcome
+    assert bool(end.value.value.notes) == (outcome is Outcome.SURVIVED)

@@ -22,6 +22,8 @@ from typing import Any, Final
 
 SIGKILL: Final = 9
 """The ``signal`` module lacks it on Windows."""
+NO_FOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
+"""The flag of ``os.open`` that refuses a symbolic link. Windows has none."""
 _POLL_S: Final = 0.02
 _KILL_TIMEOUT_S: Final = 60.0
 
@@ -251,6 +253,16 @@ def lock_file(descriptor: int, *, shared: bool) -> None:
         import fcntl  # noqa: PLC0415
 
         fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+
+
+def groups_of(pids: Iterable[int]) -> set[int]:
+    """Return the process groups of these processes. There are none on Windows, where nothing leaves its tree."""
+    groups: set[int] = set()
+    if sys.platform != "win32":
+        for pid in pids:
+            with suppress(ProcessLookupError, PermissionError):
+                groups.add(os.getpgid(pid))
+    return groups
 
 
 def kill_group(pid: int) -> None:

@@ -439,6 +439,15 @@ def _limits(argv: Sequence[str]) -> dict[str, int]:
     return {"NOFILE": OPEN_FILES, "CORE": 0, "DATA": (limited_mb(argv) + NON_HEAP_MB) << 20}
 
 
+def _is_plain_file(path: Path) -> bool:
+    """Return whether a path leads to a file without a link, with which a broker could make root read any file."""
+    return path.is_file() and path.resolve() == path
+
+
+def _no_follow(path: str, flags: int) -> int:
+    return os.open(path, flags | system.NO_FOLLOW)
+
+
 def _create_folders(data: Path, uid: int | None) -> list[str]:
     """Create the missing folders of a process, and return them. Only these are given to the user ``uid``."""
     folders = [data, *(data / name for name in ("conf", "logs", "store"))]
@@ -446,6 +455,8 @@ def _create_folders(data: Path, uid: int | None) -> list[str]:
     for path in folders:
         if path in missing:
             path.mkdir(parents=True)
+        elif uid is not None and path.name in ("conf", "logs") and path.is_symlink():  # its process may have placed it
+            raise UsageError(f"{path} is a symbolic link, which root does not follow", hint="replace it with a folder")
         elif uid is not None and path.lstat().st_uid != uid:
             raise UsageError(
                 f"{path} exists and belongs to user {path.lstat().st_uid}, but its process runs as user {uid}",
@@ -601,8 +612,11 @@ class ProcessBackend(Launcher, Sidecars):
         self.kill(process_id, signal="SIGCONT")
 
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
+        path = self.data_of(process_id).resolve() / CONSOLE
+        if not _is_plain_file(path):
+            return []
         try:
-            with (self.data_of(process_id) / CONSOLE).open(encoding="utf-8", errors="replace") as console:
+            with open(path, encoding="utf-8", errors="replace", opener=_no_follow) as console:
                 return [line.rstrip("\n") for line in deque(console, maxlen=tail)]
         except FileNotFoundError:
             return []
@@ -719,9 +733,9 @@ class ProcessBackend(Launcher, Sidecars):
         return result.stderr.splitlines()[-5:] if result.returncode != 0 else None
 
     def log_files(self, process_id: str) -> Iterator[tuple[str, IO[bytes]]]:
-        for path in sorted((self.data_of(process_id) / "logs").rglob("*")):
-            if path.is_file():
-                with path.open("rb") as source:
+        for path in sorted((self.data_of(process_id).resolve() / "logs").rglob("*")):
+            if _is_plain_file(path):
+                with open(path, "rb", opener=_no_follow) as source:
                     yield path.name, source
 
     def check_listeners(self, cluster_name: str) -> None:

@@ -170,8 +170,7 @@ def _switch_user(uid: int, *, reads_all: bool = False) -> None:
 
 def _open_no_follow(path: str, flags: int) -> IO[bytes]:
     """Open a file for writing. This process runs as root, so it must not follow a link that a broker has placed."""
-    if sys.platform != "win32":
-        flags |= os.O_NOFOLLOW
+    flags |= system.NO_FOLLOW
     # On Windows, a child does not inherit O_APPEND, but only the position that this mode sets.
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o644), "ab")  # noqa: PTH123
 
@@ -573,7 +572,7 @@ def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
     filelock has no shared locks on files. Its exclusive ones use the same mechanism, so they respect these.
     """
     for lock in locks:
-        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | system.NO_FOLLOW, 0o600)
         try:
             system.lock_file(descriptor, shared=lock["shared"])
         except BlockingIOError as error:
@@ -617,7 +616,8 @@ def serve(folder: Path) -> int:
         for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
             signal.signal(number, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, _exit_on_sigterm)
-    with listener:
+    with listener, contextlib.ExitStack() as stack:
+        stack.callback(supervisor.end)  # printing fails if the owner was killed
         print(json.dumps({"ready": os.getpid()}), flush=True)  # noqa: T201
         os.dup2(os.open(os.devnull, os.O_RDWR), 1)
         with contextlib.suppress(SystemExit):

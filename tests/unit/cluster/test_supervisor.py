@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -9,12 +10,16 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
 
 from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.process import (
+    CONSOLE,
+    ProcessBackend,
+    _create_folders,
     end_cluster,
     keep_running,
     request_supervisor,
@@ -22,7 +27,8 @@ from rmqkit.cluster.backends.process import (
     supervisor_answers,
 )
 from rmqkit.cluster.ports import ports_in_use, reserve_block
-from rmqkit.errors import EngineError, WaitTimeoutError
+from rmqkit.errors import EngineError, UsageError, WaitTimeoutError
+from rmqkit.processes import psutil_folder
 from rmqkit.resources import start_time
 from rmqkit.waiting import Pending, wait_until
 
@@ -79,6 +85,34 @@ def test_all_children_end_when_the_supervisor_is_killed(folder: Path) -> None:
     assert not supervisor_answers(folder)
     with pytest.raises(EngineError, match="does not answer"):
         request_supervisor(folder, "state", service="a")
+
+
+def test_the_folder_is_removed_if_nobody_waits_for_the_start_any_more(folder: Path) -> None:
+    argv = [*supervisor.PYTHON, supervisor.__file__, "serve", str(folder)]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        process.stdout.close()
+        process.communicate(json.dumps(plan(folder, psutil=psutil_folder())).encode(), timeout=60)
+    assert not folder.exists()
+
+
+def test_nothing_is_written_through_the_links_of_a_broker(tmp_path: Path) -> None:
+    (tmp_path / "lock").symlink_to("victim")
+    with pytest.raises(OSError, match="symbolic link"):
+        list(supervisor.take_locks([{"path": tmp_path / "lock", "shared": False}]))
+    (tmp_path / "conf").symlink_to(tmp_path.parent)
+    with pytest.raises(UsageError, match="symbolic link"):
+        _create_folders(tmp_path, os.getuid())
+
+
+@pytest.mark.parametrize(("link", "target"), [("logs", "."), ("logs/a.log", "secret"), (CONSOLE, "secret")])
+def test_no_log_is_read_through_the_links_of_a_broker(link: str, target: str, tmp_path: Path) -> None:
+    (tmp_path / "secret").write_text("secret")
+    data = tmp_path / "data"
+    (data / link).parent.mkdir(parents=True)
+    (data / link).symlink_to(tmp_path / target)
+    backend = Mock(data_of=lambda _: data)
+    assert list(ProcessBackend.log_files(backend, "a")) == []
+    assert ProcessBackend.logs(backend, "a") == []
 
 
 def test_a_kept_run_outlives_its_owner(folder: Path, owner: subprocess.Popen[bytes]) -> None:

@@ -88,18 +88,25 @@ class GuardedProcess(Closing):
                     **options,
                 )
                 undo.callback(_report_failed_cleanup, answers, cleanup)
+                after_guard = undo.enter_context(ExitStack())
                 undo.enter_context(self._guard)
                 undo.callback(self.end)
             answer = json.loads(answers.readline() or "{}")
             if "pid" not in answer:
                 number = answer.get("errno", errno.ECHILD)
                 raise OSError(number, os.strerror(number), os.fspath(argv[0]))
+            after_guard.callback(self._kill_unguarded, answer["pid"])
             self._undo = undo.pop_all()
         self.pid: int = answer["pid"]
         """The process id of the command itself."""
         self.stdin = self._guard.stdin
         self.stdout = self._guard.stdout
         self.stderr = self._guard.stderr
+
+    def _kill_unguarded(self, group: int) -> None:
+        """A guard that dies of a signal takes at most the command with it, which may be only a shell."""
+        if self._guard.wait() < 0:
+            system.kill_group(group)
 
     @property
     def has_exited(self) -> bool:
@@ -134,14 +141,19 @@ class GuardedProcess(Closing):
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
-        """Stop the command's process group during the block."""
-        try:
+        """Stop the command and its descendants during the block."""
+        with ExitStack() as stack:
             if self.poll() is None:
+                stack.callback(system.resume_group, self.pid)
                 system.suspend_group(self.pid)
+                for group in system.groups_of(self.pids()) - {self.pid, self._guard.pid}:
+                    stack.callback(system.resume_group, group)
+                    system.suspend_group(group)
             yield
-        finally:
-            if self.poll() is None:
-                system.resume_group(self.pid)
+
+    def names(self) -> set[str]:
+        """Return the program names of the command and its descendants."""
+        return set(self._read_tree(lambda process: process.name()))
 
     def pids(self) -> set[int]:
         """Return the process ids of the command and its descendants."""

@@ -90,6 +90,27 @@ def test_the_command_ends_with_a_killed_guard() -> None:
         wait_ended(str(process.pid))
 
 
+def test_closing_ends_the_children_of_a_shell_whose_guard_was_killed() -> None:
+    with GuardedProcess(["sh", "-c", "sleep 60 & echo $!; wait"], stdout=subprocess.PIPE) as process:
+        child = process.stdout.readline().decode()
+        psutil.Process(process.pid).parent().kill()
+    wait_ended(child)
+
+
+def test_suspending_reaches_other_process_groups() -> None:
+    with GuardedProcess(["sh", "-c", TREE], stdout=subprocess.PIPE) as process:
+        tree = [psutil.Process(int(pid)) for pid in process.stdout.readline().split()]
+
+        def wait_for(status: str) -> None:
+            wait_until(
+                lambda: all(each.status() == status for each in tree) or Pending("not all"), label=status, timeout_s=20
+            )
+
+        with process.suspended():
+            wait_for(psutil.STATUS_STOPPED)
+        wait_for(psutil.STATUS_SLEEPING)
+
+
 def test_a_missing_program_is_named_and_leaves_no_descriptor_open() -> None:
     before = psutil.Process().num_fds()
     with pytest.raises(FileNotFoundError, match="no-such-program"):

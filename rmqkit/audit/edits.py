@@ -15,6 +15,8 @@ from typing import Any, Final
 
 from rmqkit.audit import vocabulary
 from rmqkit.audit.state import Change, RedisRow, Row
+from rmqkit.services.passwords import names_password
+from rmqkit.spec.security import HIDDEN
 
 SENDS: Final = "send:"
 """A stored message is a new row of the table ``send:TOPIC``, with the columns tag, keys and body."""
@@ -102,11 +104,18 @@ class Edit:
 
     def shown(self, column: str) -> str:
         """Return what happened to a column, such as ``100 -> 90``."""
-        return " -> ".join(self.values(column)) if column in self.new else "unchanged"
+        if column not in self.new:
+            return "unchanged"
+        return " -> ".join(self._unless_secret(column, value) for value in self.values(column))
+
+    def _unless_secret(self, column: str, value: str) -> str:
+        if value not in ("", NULL) and names_password(column or self.key):
+            return HIDDEN
+        return value
 
     def content(self) -> str:
         """Return the values of a new or deleted row. Times come last, because the end may be cut off."""
-        row = self.new or self.old
+        row = {column: self._unless_secret(column, value) for column, value in (self.new or self.old).items()}
         values = dict(sorted(row.items(), key=lambda item: bool(_DATE_TIME.fullmatch(item[1]))))
         parts = [f"{column}={value}".removeprefix("=") for column, value in values.items() if value not in ("", NULL)]
         return shortened(", ".join(parts)) if parts else "empty"

@@ -145,6 +145,7 @@ class Lab:
         return self._put_back(checkpoint)
 
     def _put_back(self, checkpoint: State) -> State:
+        self.traffic.wait_for_function(self.limit_s)
         self.gate.forget_transactions()
         self._checkpoint = checkpoint
         self._first_message = len(self.gate.messages())

@@ -11,29 +11,30 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
-from rmqkit.audit.passwords import Passwords
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
 from rmqkit.processes import GuardedProcess
 from rmqkit.services.command import read_tail, start_command
+from rmqkit.services.passwords import Passwords
 from rmqkit.system import shell_command
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)
 
 _LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|\[::1\]):(\d{2,5})\b")
-_CONTAINERS: Final = re.compile(r"\b(docker|podman|nerdctl)(-compose)?\s")
+_CONTAINER_CLIENT: Final = re.compile(r"(docker|podman|nerdctl)(-compose|-remote)?(\.\w+)?")
 _POLL_S: Final = 0.25
 _LAST_LINES_S: Final = 2.0
+_FUNCTION_GRACE_S: Final = 5.0
 _BUSY_SHARE: Final = 0.15
 """A service that uses more of one processor is probably still starting."""
 _GUESS_S: Final = 20.0
@@ -55,6 +56,10 @@ def answers(address: str) -> bool:
     except (OSError, http.client.HTTPException):
         return False
     return True
+
+
+def _runs_container(process: GuardedProcess) -> bool:
+    return any(map(_CONTAINER_CLIENT.fullmatch, process.names()))
 
 
 class Log:
@@ -112,6 +117,8 @@ class Services:
 
     def start(self) -> None:
         """Start the services, and wait until they are ready. Raises UsageError if they exit or take too long."""
+        if self._port_count is None:
+            self._check_no_other_instance()
         for command, log in zip(self.plan.service, self._logs, strict=True):
             self._processes.append(log.start(shell_command(command), self.env))
         try:
@@ -126,6 +133,17 @@ class Services:
             raise UsageError(f"{error.what} before it was ready", hint=hint, details=error.details) from error
         self._port_count = len(self._ports())
         self.expected_ports = list(filter(answers, self.expected_ports))
+
+    def _check_no_other_instance(self) -> None:
+        """An instance that already runs would get the traffic. A guessed port may also be a database or a gateway."""
+        for address in self.plan.ready:
+            if answers(address):
+                raise UsageError(
+                    f"--ready {address} answers before the service was started",
+                    hint="stop the instance that already runs; if this is another program, leave the option out",
+                )
+        for port in filter(answers, sorted(set(self.expected_ports))):
+            logger.warning("port %s answers before the service was started; if that is another instance, stop it", port)
 
     def expect_port(self, port: str) -> None:
         """Wait for a port that a script turns out to use, now and after each restart."""
@@ -224,12 +242,12 @@ class Services:
         with ExitStack() as stack:
             for process in self._processes:
                 stack.enter_context(process.suspended())
-            yield any(map(_CONTAINERS.search, self.plan.service))
+            yield any(map(_runs_container, self._processes))
 
     def kill(self) -> None:
         """Kill the services. A container would outlive its killed client, so it is asked to stop instead."""
-        for command, process in zip(self.plan.service, self._processes, strict=False):
-            if not _CONTAINERS.search(command):
+        for process in self._processes:
+            if not _runs_container(process):
                 process.kill()
         self.stop()
 
@@ -244,7 +262,10 @@ class Services:
 
 @dataclass(kw_only=True)
 class Traffic:
-    """What makes traffic: a command, a function or nothing. A function can neither be suspended nor use the relay."""
+    """What makes traffic: a command, a function or nothing.
+
+    A function cannot be suspended or killed. It gets no proxy variables: urllib would keep them for later tests.
+    """
 
     argv: Sequence[str]
     function: Callable[[], object] | None = None
@@ -254,6 +275,8 @@ class Traffic:
     def __post_init__(self) -> None:
         self._process: GuardedProcess | None = None
         self._answer: Future[Answer] = Future()
+        self._calls: list[Future[Answer]] = []
+        """The answers of the function."""
         self._problem = ""
 
     @property
@@ -263,9 +286,11 @@ class Traffic:
     def start(self, variables: Mapping[str, str] | None = None) -> Future[Answer]:
         """Start the command with further environment variables. Its answer is the status 200 or 500."""
         self.stop()
+        self._answer = Future()
         if self.function is None:
             self._process = self.log.start(self.argv, {**self.env, **(variables or {})})
-        self._answer = Future()
+        else:
+            self._calls.append(self._answer)
         threading.Thread(
             target=self._run, args=(self._process, self._answer), name="rmqkit-traffic", daemon=True
         ).start()
@@ -305,7 +330,18 @@ class Traffic:
                 stack.enter_context(self._process.suspended())
             yield
 
+    def wait_for_function(self, timeout_s: float) -> None:
+        """Wait until the function does not run. Raises UsageError."""
+        if wait(self._calls, timeout_s).not_done:
+            raise UsageError(
+                f"the traffic function did not return within {timeout_s:.0f} s, and may still change the data",
+                hint="give its requests a timeout, or use a command, which rmqkit can stop",
+            )
+
     def stop(self) -> None:
+        """End the command, or give the function a moment to return."""
+        if wait(self._calls, _FUNCTION_GRACE_S).not_done:
+            logger.warning("the traffic function still runs, and may change the data")
         if self._process:
             self._process.close()
             self._process = None

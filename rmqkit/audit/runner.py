@@ -20,7 +20,6 @@ from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, examine_handl
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, examine_sender
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
-from rmqkit.audit.passwords import Passwords
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Log, Services, Traffic, named_ports
 from rmqkit.audit.recording import Recorder
@@ -29,6 +28,7 @@ from rmqkit.audit.steps import DeliveryStep, RequestStep, Step, party_of, sender
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
 from rmqkit.services.findings import listed
+from rmqkit.services.passwords import Passwords
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
 

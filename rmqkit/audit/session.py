@@ -86,7 +86,7 @@ class AuditSession:
         """Return the result so far."""
         logs = sorted(self._folder.glob("*.log"))
         return AuditSummary(
-            command=" & ".join(map(self._passwords.hide, self._plan.service)),
+            command=" & ".join(map(self._passwords.hide_in_script, self._plan.service)),
             build=self._build,
             assessment=self._passwords.hide_in_assessment(self._assess()),
             logs=[log.name for log in logs],

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import re
-import shlex
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -31,23 +29,20 @@ from rmqkit.history import EventKind, save_history
 from rmqkit.runs.options import Option, check_duration, check_namesrv_env, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
-from rmqkit.services.command import is_shell_script
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
+from rmqkit.services.passwords import Passwords
 from rmqkit.services.planning import PlannedFault, rounds_of
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, sandbox_around, sandbox_cluster
 from rmqkit.services.supply import ClusterSupply
 from rmqkit.services.trials import Engine, under_faults
 from rmqkit.signals import signals_deferred
-from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.system import join_command
 
 logger = logging.getLogger(__name__)
 
 OUTPUT: Final = "output.log"
 MAX_TRACES: Final = 200
-_SECRET_OPTION: Final = re.compile(rf"(?i)(?<![\w-])(--?[\w.-]*(?:{SECRET_NAME.pattern})[\w.-]*[= \0])(?!-)[^\0]+")
-_SHELL_WORD: Final = re.compile(r"""((?:"(?:\\.|[^"\\])*"|'[^']*'|\$\([^)]*\)|\\.|[^\s;&|<>()\\])+)""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,26 +89,8 @@ class TrialPlan:
 
 def shown_command(argv: Sequence[str]) -> str:
     """Return a command for results, without the values of options and settings whose names suggest a secret."""
-    shown = _without_secrets(argv)
-    for index in range(2, len(argv)):
-        if is_shell_script(argv, index):
-            shown[index] = _script_without_secrets(argv[index])
-    return join_command(shown)
-
-
-def _without_secrets(words: Sequence[str]) -> list[str]:
-    """A secret lasts until the end of its word."""
-    return [hide_secrets(word) for word in _SECRET_OPTION.sub(rf"\1{HIDDEN}", "\0".join(words)).split("\0")]
-
-
-def _script_without_secrets(script: str) -> str:
-    parts = _SHELL_WORD.split(script)  # every second part is a word
-    words = [re.sub("[\"']", "", part) for part in parts[1::2]]
-    shown = _without_secrets(words)
-    for index, word in enumerate(words):
-        if shown[index] != word:
-            parts[2 * index + 1] = shlex.quote(shown[index]) if " " in shown[index] else shown[index]
-    return "".join(parts)
+    passwords = Passwords(urls=[], commands=[], environ={})  # a password such as "test" is also an ordinary argument
+    return join_command(passwords.hide_in_command(argv))
 
 
 def repeat_command(

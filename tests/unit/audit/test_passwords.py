@@ -5,16 +5,20 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 import traceback
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from rmqkit.audit.passwords import Passwords
+from rmqkit.audit.edits import Effect, edits_of
 from rmqkit.audit.programs import Log
+from rmqkit.audit.state import Change
 from rmqkit.errors import UsageError
 from rmqkit.fixtures.audit import assert_audit_passes
+from rmqkit.services.passwords import Passwords
+from rmqkit.services.runner import shown_command
 from rmqkit.waiting import Pending, wait_until
 
 
@@ -29,16 +33,56 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "--db mysql://app:***@127.0.0.1/shop --db redis://:***@localhost",
         "--db postgresql://localhost/shop?password=***&user=app",
         "--service 'DB_PASSWORD=*** java -jar shop.jar --spring.redis.password=*** --port 1'",
-        """--service 'MYSQL_PWD="***" ./shop --db-password *** -v'""",
+        "--service 'MYSQL_PWD=*** ./shop --db-password *** -v'",
         "--service './shop app:***@tcp(127.0.0.1)/shop'",
         "--db redis://***@localhost -- sh -c 'mysql -P3306 -p*** shop; redis-cli -p 1 -a *** ping'",
         "curl -u app:*** -H 'Authorization: Bearer ***' --token *** localhost",
+        "env DB_PASS=*** API_KEY=*** git clone https://***@host/shop",
+        "curl -H 'Authorization: Token ***' -H 'Authorization:Bearer ***' -H X-Token:*** -d 'user=a&pwd=***&b=1'",
+        """sh -c 'curl -H "Cookie: ***" -H "Authorization: Bearer $TOKEN" --token "$TOKEN" localhost'""",
+        "--ignore redis:token:* --only token-desk --token *** --experiment copy",
         """curl -d '{"password": "***", "item": 1}'""",
     ],
 )
 def test_only_the_password_in_a_command_is_hidden(command: str, secret: str) -> None:
     argv = shlex.split(command.replace("***", secret))
     assert passwords().hide_in_command(argv) == shlex.split(command)
+    assert shlex.split(shown_command(argv)) == shlex.split(command)
+
+
+@pytest.mark.parametrize(
+    "command", ["-Ddb.password=***", "DB_PASS=***", "-H 'Cookie: ***'", "-u app:***", "--token ***"]
+)
+def test_a_password_lasts_until_the_end_of_its_argument(command: str) -> None:
+    shown = ["run", *shlex.split(command), "next"]
+    argv = [word.replace("***", 'a&b; c="d"') for word in shown]
+    assert passwords().hide_in_command(argv) == shown
+    assert shlex.split(passwords().hide_in_command(["--service", shlex.join(argv)])[1]) == shown
+
+
+@pytest.mark.parametrize(
+    "line", ["password: *** (using password: YES)", "{'password': '***', 'Cookie': '***', 'a': 1}"]
+)
+def test_an_unknown_password_in_a_log_is_hidden(line: str) -> None:
+    assert passwords().hide(line.replace("***", "hunter2")) == line
+
+
+def test_a_long_line_of_addresses_stays_and_takes_little_time() -> None:
+    line = '"http://h:80",' * 5000 + '"a@b.c" ' + "http://h:80," * 5000
+    began_s = time.thread_time()
+    is_unchanged = passwords(PWD="http").hide(line) == line
+    assert is_unchanged
+    assert time.thread_time() - began_s < 2
+
+
+@pytest.mark.parametrize(
+    ("column", "value"),
+    [("password_hash", "hunter"), ("note", "hunter" * 30), ("note", "x" * 124 + "mysql://a:-hunter@host")],
+)
+def test_a_row_shows_no_password_even_if_it_is_cut_off(column: str, value: str) -> None:
+    change = Change("users", (1,), {"id": 1, column: ""}, {"id": 1, column: value})
+    (edit,) = edits_of(Effect([change], 0, 1))
+    assert "hunt" not in passwords(API_TOKEN="hunter" * 30).hide(f"{edit.shown(column)} {edit.content()}")
 
 
 @pytest.mark.parametrize(
@@ -104,7 +148,7 @@ def test_the_log_of_a_running_program_has_no_password(tmp_path: Path) -> None:
 def test_a_program_can_still_print_and_clean_up_after_rmqkit_was_killed(tmp_path: Path) -> None:
     owner = """
 import os, pathlib, time
-from rmqkit.audit.passwords import Passwords
+from rmqkit.services.passwords import Passwords
 from rmqkit.audit.programs import Log
 script = f"trap 'echo stopping; touch stopped' TERM; kill -9 {os.getpid()}; sleep 60 & wait"
 process = Log(pathlib.Path("log"), Passwords(urls=[], commands=[], environ={})).start(["sh", "-c", script], os.environ)

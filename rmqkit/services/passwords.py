@@ -1,10 +1,11 @@
-"""Keep passwords out of the output, the errors and the files of an audit."""
+"""Keep passwords out of the commands that ``run`` and ``audit`` show, and out of all other output of an audit."""
 
 from __future__ import annotations
 
 import json
 import logging
 import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -13,23 +14,41 @@ from urllib.parse import unquote
 
 from rmqkit.errors import RmqkitError
 from rmqkit.services.assessment import Assessment, ServiceFinding
-from rmqkit.spec.security import HIDDEN
+from rmqkit.services.command import is_shell_script
+from rmqkit.spec.security import HIDDEN, SECRET_NAME
 
-_NAME: Final = r"(?:password|passwd|[._-]pwd|[._-]pass|secret|secret[._-]?key|token|rediscli_auth)"
+_NAME: Final = (
+    r"(?:password|passwd|[._-]pwd|\b(?-i:pwd)|(?<=[._&?-])pass|secret|(?:secret|access|api|private)[._-]?key|token"
+    r"|rediscli_auth)"
+)
+"""How the name of a password ends. PWD is the current folder."""
+_OPTION: Final = rf"[\w.-]{{0,100}}(?:{_NAME}|cookie|(?:{SECRET_NAME.pattern})[\w.-]{{0,100}})"
+_ARGUMENT: Final = re.compile(
+    rf"(?:(?<![\w-])-{_OPTION}[ \0](?!-)|(?<![^\s\0=]){_OPTION}="
+    r"|\0(?:-u|--user)[\0=]?[\w.@-]+:(?!//))(?P<secret>[^\0]+)",
+    re.IGNORECASE,
+)
+"""An option or variable in a command. Its value lasts until the end of the argument."""
+_SHELL_WORD: Final = re.compile(r"""((?:"(?:\\.|[^"\\])*"|'[^']*'|\$\([^)]*\)|\\.|[^\s;&|<>()\\])+)""")
+_HEADER: Final = r"(?:authorization|cookie|api-key|-token)"
+_HEADER_VALUE: Final = r"""(?:(?:basic|bearer|token) )?(?P<secret>(?:="[^\s"\0][^"\n\0]*"|[^"'\r\n\0])+)"""
 _VALUE: Final = r"""["']?(?P<secret>(?<=")[^"\n\0]+(?=")|(?<=')[^'\n\0]+(?=')|[^\s\0"'&;]+)"""
 _PLACES: Final = [
     re.compile(pattern, re.IGNORECASE)
     for pattern in (
-        r"://[^\s\0/:@]*:(?!\d+/)(?P<secret>[^\s\0]+)@",
-        r"rediss?://(?P<secret>[^\s\0/:@]+)@",  # as redis-cli reads it
+        r"""://[^\s\0/:@"]*:(?!\d+[/'])(?P<secret>(?:(?!://)[^\s\0"])+)[@…]""",
+        r'(?:redis|http)s?://(?P<secret>[^\s\0/:@"]+)@',  # as redis-cli and git read it
         r"(?<![\w./=-])(?:mysql|mariadb)(?:-?admin|-?dump)?(?:[ \0][^\s\0;&|]+){0,12}?[ \0](?-i:-p)" + _VALUE,
         r"\bredis-cli(?:[ \0][^\s\0;&|]+){0,12}?[ \0]-a[ \0]" + _VALUE,
         r"\w:(?P<secret>[^\s\0:]{1,200})@(?:tcp|unix)\(",  # Go's driver for MySQL
         rf"{_NAME}={_VALUE}",
-        rf'{_NAME}\\?": ?\\?"(?P<secret>[^"\\\n\0]+)',
-        rf"(?<![\w-])-[\w.-]*{_NAME}[ \0](?!-){_VALUE}",
+        rf'(?:{_NAME}|{_HEADER})\\?" ?: ?\\?"(?P<secret>[^"\\\n\0]+)',
+        rf"(?:{_NAME}|{_HEADER})': ?'(?P<secret>[^'\n\0]+)",
+        rf"(?<![\w-])-[\w.-]{{0,100}}{_NAME}[ \0](?!-|\\\n){_VALUE}",
         rf"""(?<![\w-])(?:-u|--user)[ \0]["']?[\w.@-]+:{_VALUE}""",
-        rf"(?:authorization|token|cookie|api-key): (?:(?:basic|bearer) )?{_VALUE}",
+        rf"""{_HEADER}: ["']?{_HEADER_VALUE}""",
+        rf"""(?:-H|--header)[ \0=]["']?(?:[\w-]*{_HEADER}|token): ?{_HEADER_VALUE}""",
+        rf"{_NAME}: (?!YES\)|NO\))(?:bearer )?{_VALUE}",  # MySQL says "(using password: YES)"
     )
 ]
 """Where a text has a password. A null character separates the arguments of a command."""
@@ -47,26 +66,48 @@ class Passwords:
     """
 
     def __init__(self, *, urls: Sequence[str], commands: Sequence[str], environ: Mapping[str, str]) -> None:
-        known = {value for name, value in environ.items() if re.search(f"{_NAME}$", name, re.IGNORECASE)}
+        known = {value for name, value in environ.items() if names_password(name)}
         text = "\0".join([*urls, *commands, *environ.values()])
         known.update(match["secret"] for place in _PLACES for match in place.finditer(text))
-        ordinary = {"true", "false", "password"}
+        ordinary = {"true", "false", "password", "rocketmq"}
         for match in filter(None, map(_DATABASE.search, urls)):
             known.add(match["secret"])
             ordinary.update((match["user"], match["name"]))
         known = {word for word in known - ordinary if len(word) >= _MIN_LENGTH and not _VARIABLE.fullmatch(word)}
-        spellings = known | set(map(unquote, known))
-        self._known = [_pattern_of(word) for word in sorted(spellings, key=len, reverse=True)]
+        self._spellings = sorted(known | set(map(unquote, known)), key=len, reverse=True)
+        self._known = list(map(_pattern_of, self._spellings))
 
     def hide(self, text: str) -> str:
         for password in self._known:
             text = password.sub(HIDDEN, text)
+        *shortened, rest = text.split("…")
+        text = "…".join([*map(self._hide_at_cut, shortened), rest])
         for place in _PLACES:
             text = place.sub(_without_secret, text)
         return text
 
+    def _hide_at_cut(self, text: str) -> str:
+        """Hide the start of a known password at the end of a shortened text."""
+        for password in self._spellings:
+            for length in range(min(len(password), len(text)), _MIN_LENGTH - 1, -1):
+                if text.endswith(password[:length]):
+                    return text[:-length] + HIDDEN
+        return text
+
     def hide_in_command(self, argv: Sequence[str]) -> list[str]:
-        return self.hide("\0".join(argv)).split("\0")
+        shown = _hide_in_arguments(argv)
+        for index in range(1, len(argv)):
+            if argv[index - 1] == "--service" or is_shell_script(argv, index):
+                shown[index] = self.hide_in_script(argv[index])
+        return self.hide("\0".join(shown)).split("\0")
+
+    def hide_in_script(self, script: str) -> str:
+        parts = _SHELL_WORD.split(script)  # every second part is a word
+        words = [re.sub("[\"']", "", part) for part in parts[1::2]]
+        for index, shown in enumerate(_hide_in_arguments(words)):
+            if shown != words[index]:
+                parts[2 * index + 1] = shlex.quote(shown) if " " in shown else shown
+        return self.hide("".join(parts))
 
     def hide_in_assessment(self, assessment: Assessment) -> Assessment:
         """Leaves the commands that repeat a finding as they are: only their words can be changed safely."""
@@ -118,6 +159,17 @@ class Passwords:
             raise error from None
         finally:
             logging.setLogRecordFactory(create_record)
+
+
+def names_password(name: str) -> bool:
+    """Return whether a column or field with this name probably holds a password or its hash."""
+    return re.search(rf"{_NAME}(_?hash)?$", name, re.IGNORECASE) is not None
+
+
+def _hide_in_arguments(words: Sequence[str]) -> list[str]:
+    if not words:
+        return []
+    return _ARGUMENT.sub(_without_secret, "\0".join(words)).split("\0")
 
 
 def _pattern_of(password: str) -> re.Pattern[str]:

@@ -251,12 +251,21 @@ browser_ensure() {
     _engine_apt chromium
 }
 
-# go_ensure: makes sure that Go is installed, for the tests with RocketMQ's Go client.
+# go_ensure: puts a Go in the PATH that is new enough for bindings/go, and so for all tests in Go.
 go_ensure() {
-    local advice
-    ! command -v go >/dev/null || return 0
-    advice=$(_engine_may_install Go) || die "the tests of the Go client need Go, which is not in the PATH" "$advice"
-    _engine_apt golang-go
+    local advice toolchain
+    if ! command -v go >/dev/null; then
+        advice=$(_engine_may_install Go) || die "the tests of the Go client need Go, which is not in the PATH" "$advice"
+        _engine_apt golang-go
+    fi
+    ! go -C "$ROOT/bindings/go" list -m >/dev/null 2>&1 || return 0
+    # Since 1.21, Go downloads a newer Go as a module. Do the same for an older one, such as 1.19 of Debian 12.
+    toolchain=golang.org/toolchain@v0.0.1-go1.24.13.$(go env GOHOSTOS)-$(go env GOHOSTARCH)
+    go mod download "$toolchain" ||
+        die "$(go env GOVERSION) is too old, and could not download a newer Go" "put Go 1.23 or later first in the PATH"
+    GOROOT=$(go env GOMODCACHE)/$toolchain
+    chmod -R a+x "$GOROOT/bin" "$GOROOT/pkg/tool" # a module has no file modes
+    export GOROOT PATH=$GOROOT/bin:$PATH
 }
 
 # The tests start private servers, so only the programs are needed.

@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -18,6 +20,7 @@ import (
 
 const (
 	apiPort       = "8080/tcp"
+	localImage    = "rmqkit/serve"
 	tokenVariable = "RMQKIT_API_TOKEN"
 )
 
@@ -42,7 +45,7 @@ type Container struct {
 }
 
 // Run starts a container of the image. Pass options of rmqkit serve with testcontainers.WithCmd.
-// Terminate the result even after an error.
+// Terminate the result even after an error. The image rmqkit/serve is not published, so it is never pulled.
 //
 // Under rmqkit run, it ignores the image and the options, and returns the sandbox of that run.
 func Run(ctx context.Context, image string, options ...testcontainers.ContainerCustomizer) (*Container, error) {
@@ -56,6 +59,11 @@ func Run(ctx context.Context, image string, options ...testcontainers.ContainerC
 	c.NamesrvAddr, _ = addresses["namesrv_addr"].(string)
 	c.GRPCEndpoint, _ = addresses["grpc_endpoint"].(string)
 	return c, err
+}
+
+// PageURL returns the address of the live page, with the token.
+func (c *Container) PageURL() string {
+	return c.URL + "/#token=" + c.Token
 }
 
 // Terminate removes the container. Under rmqkit run, it undoes the faults that tests have injected.
@@ -100,13 +108,18 @@ func (c *Container) Call(ctx context.Context, method, path string, body Fields) 
 }
 
 func (c *Container) start(ctx context.Context, image string, options []testcontainers.ContainerCustomizer) error {
-	host, err := dockerHost(ctx)
+	provider, err := testcontainers.NewDockerProvider()
+	if err != nil {
+		return err
+	}
+	defer provider.Close()
+	host, err := dockerHost(ctx, provider)
 	if err != nil {
 		return err
 	}
 	request := testcontainers.GenericContainerRequest{Started: true}
 	request.Image = image
-	request.ExposedPorts = ports
+	request.ExposedPorts = slices.Clone(ports)
 	request.Env = map[string]string{tokenVariable: uuid.NewString()}
 	// The API opens last, and refuses a request without the token.
 	request.WaitingFor = wait.ForHTTP("/addresses").WithPort(apiPort).WithStartupTimeout(3 * time.Minute).
@@ -116,9 +129,23 @@ func (c *Container) start(ctx context.Context, image string, options []testconta
 			return err
 		}
 	}
+	if name, _, _ := strings.Cut(request.Image, ":"); name == localImage {
+		// These options can cause a pull although the image exists.
+		request.AlwaysPullImage = false
+		request.ImagePlatform = ""
+		request.ImageSubstitutors = nil
+		if err := requireBuilt(ctx, provider, request.Image); err != nil {
+			return err
+		}
+	}
+	for _, port := range request.ExposedPorts {
+		if strings.ContainsAny(port, ":-") {
+			return fmt.Errorf("%s is not a single port; bind a fixed port with WithHostConfigModifier", port)
+		}
+	}
 	// The brokers have no password. Only a remote engine has to publish them on its network.
 	if host.IsLoopback() {
-		request.HostConfigModifier = publishOn(host, request.HostConfigModifier)
+		request.HostConfigModifier = publishOn(host, request.ExposedPorts, request.HostConfigModifier)
 	}
 	c.Token = request.Env[tokenVariable]
 	c.Container, err = testcontainers.GenericContainer(ctx, request)
@@ -145,12 +172,19 @@ func (c *Container) advertise(ctx context.Context, host net.IP) error {
 	return err
 }
 
-func dockerHost(ctx context.Context) (net.IP, error) {
-	provider, err := testcontainers.NewDockerProvider()
-	if err != nil {
-		return nil, err
+// requireBuilt fails unless the engine has the image, under the name that testcontainers-go will ask for.
+func requireBuilt(ctx context.Context, provider *testcontainers.DockerProvider, name string) error {
+	if prefix := provider.Config().Config.HubImageNamePrefix; prefix != "" {
+		name = strings.TrimSuffix(prefix, "/") + "/" + name
 	}
-	defer provider.Close()
+	if _, err := provider.Client().ImageInspect(ctx, name); err != nil {
+		return fmt.Errorf("the image %[1]s is not built, and rmqkit does not publish it: %[2]w\n"+
+			"What to do: in a clone of rmqkit, run docker build -f images/serve/Dockerfile -t %[1]s .", name, err)
+	}
+	return nil
+}
+
+func dockerHost(ctx context.Context, provider *testcontainers.DockerProvider) (net.IP, error) {
 	name, err := provider.DaemonHost(ctx)
 	if err != nil {
 		return nil, err
@@ -162,17 +196,41 @@ func dockerHost(ctx context.Context) (net.IP, error) {
 	return addresses[0], nil
 }
 
-// publishOn goes through JSON because the package of HostConfig depends on the version of testcontainers-go.
-func publishOn[HostConfig any](host net.IP, next func(*HostConfig)) func(*HostConfig) {
+// publishOn applies the user's modifier, and then binds every exposed port to the host.
+func publishOn[HostConfig any](host net.IP, exposed []string, modify func(*HostConfig)) func(*HostConfig) {
+	type binding struct{ HostIp, HostPort string }
+	type published struct{ PortBindings map[string][]binding }
 	return func(config *HostConfig) {
-		for _, port := range ports {
-			binding := fmt.Appendf(nil, `{"PortBindings": {%q: [{"HostIp": %q}]}}`, port, host)
-			if err := json.Unmarshal(binding, config); err != nil {
-				panic(err)
+		if modify != nil {
+			modify(config)
+		}
+		var wanted published
+		copyFields(config, &wanted)
+		result := map[string][]binding{}
+		for _, port := range exposed {
+			if !strings.Contains(port, "/") {
+				port += "/tcp"
 			}
+			bindings := wanted.PortBindings[port]
+			if len(bindings) == 0 {
+				bindings = []binding{{}} // a random port
+			}
+			for i := range bindings {
+				bindings[i].HostIp = host.String()
+			}
+			result[port] = bindings
 		}
-		if next != nil {
-			next(config)
-		}
+		copyFields(published{result}, config)
+	}
+}
+
+// copyFields goes through JSON because the package of HostConfig depends on the version of testcontainers-go.
+func copyFields(from, to any) {
+	content, err := json.Marshal(from)
+	if err == nil {
+		err = json.Unmarshal(content, to)
+	}
+	if err != nil {
+		panic(err)
 	}
 }

@@ -32,6 +32,9 @@ from rmqkit.waiting import Pending, wait_until
 pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).resolve().parents[2]
 RMQKIT = str(Path(sys.executable).with_name("rmqkit"))
+# Ryuk needs a registry. The host keeps the ports on loopback, even if this machine is a container.
+TESTCONTAINERS = {"TESTCONTAINERS_RYUK_DISABLED": "true", "TESTCONTAINERS_HOST_OVERRIDE": "localhost"}
+NO_IMAGE = {"TESTCONTAINERS_HUB_IMAGE_NAME_PREFIX": "127.0.0.1:1/"}
 
 
 @pytest.fixture
@@ -230,9 +233,8 @@ def run_with_container(folder: Path, command: str, *, mistake: str) -> str:
     listing = ["docker", "ps", "--all", "--format={{.Ports}}", "--filter=label=org.testcontainers.lang"]
     listing.append("--filter=expose=10917")
     serve_image()
-    environment = os.environ | {"MISTAKE": mistake, "TESTCONTAINERS_RYUK_DISABLED": "true"}  # Ryuk needs a registry
+    environment = os.environ | TESTCONTAINERS | {"MISTAKE": mistake}
     environment["ROCKETMQ_PRODUCER_SENDMESSAGETIMEOUT"] = "30000"  # or a slow machine causes duplicates of its own
-    environment["TESTCONTAINERS_HOST_OVERRIDE"] = "localhost"  # also if this machine is a container
     log = folder / "output.log"
     hosts: set[str] = set()
     with (
@@ -284,8 +286,32 @@ def test_testcontainers_get_the_faults_of_run(
 @pytest.mark.long
 @pytest.mark.parametrize(("language", "command"), [("java", "mvn -q test"), ("go", "go test .")], ids=["java", "go"])
 def test_testcontainers_pass_all_faults_without_a_container(examples: Path, language: str, command: str) -> None:
-    no_image = {"TESTCONTAINERS_HUB_IMAGE_NAME_PREFIX": "127.0.0.1:1/"}
-    run_trials(examples / f"testcontainers-{language}", command, faults="all", exit_code=0, MISTAKE="", **no_image)
+    run_trials(examples / f"testcontainers-{language}", command, faults="all", exit_code=0, MISTAKE="", **NO_IMAGE)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("language", "command"), [("java", "mvn -q test"), ("go", "go test .")], ids=["java", "go"])
+def test_testcontainers_do_not_pull_a_missing_image(examples: Path, language: str, command: str) -> None:
+    folder = examples / f"testcontainers-{language}"
+    environment = os.environ | TESTCONTAINERS | NO_IMAGE
+    done = subprocess.run(command.split(), cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "run docker build -f images/serve/Dockerfile -t 127.0.0.1:1/rmqkit/serve" in done.stdout
+
+
+@pytest.mark.long
+def test_testcontainers_for_java_report_a_wrong_option(examples: Path, tmp_path: Path) -> None:
+    serve_image()
+    folder = copy_project(examples, tmp_path) / "testcontainers-java"
+    test = folder / "src/test/java/shop/BillingTest.java"
+    options = '.withExposedPorts(9876).withCommand("--mode", "odd")'  # the API's port must stay exposed
+    test.write_text(test.read_text().replace('.withTopics("orders")', options))
+    assert re.search("ended before it was ready:\n.*odd", maven(folder, "test", succeeds=False, **TESTCONTAINERS))
+
+
+@pytest.mark.long
+def test_testcontainers_for_go_pass_their_own_tests() -> None:
+    subprocess.run(["go", "test", "."], cwd=ROOT / "bindings/go", check=True)
 
 
 def test_serve_gives_up_its_start_if_its_input_closes(environment: dict[str, str]) -> None:

@@ -77,7 +77,10 @@ public final class Rmqkit {
         call("POST", "/wait/consumed", "consumer_group", consumerGroup);
     }
 
-    /** Injects one of the {@link Faults} until it is closed or the test ends. A message fault must hit by then. */
+    /**
+     * Injects one of the {@link Faults} until it is closed. A message fault must hit by then.
+     * Only {@link RmqkitTest} closes it when the test ends.
+     */
     public Injection inject(Fault<?> fault) {
         Injection injection = new Injection(this, call("POST", "/faults", fault.namesAndValues()).get("id"));
         open.add(injection);

@@ -2,12 +2,14 @@ package rmqkit.junit5;
 
 import com.github.dockerjava.api.command.CreateContainerCmd;
 import com.github.dockerjava.api.command.InspectContainerResponse;
+import com.github.dockerjava.api.exception.NotFoundException;
 import com.github.dockerjava.api.model.Ports;
 import java.net.Inet4Address;
 import java.net.InetAddress;
 import java.net.URI;
 import java.net.UnknownHostException;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -16,7 +18,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import org.testcontainers.containers.GenericContainer;
-import org.testcontainers.containers.wait.strategy.Wait;
+import org.testcontainers.containers.wait.strategy.AbstractWaitStrategy;
 import org.testcontainers.utility.DockerImageName;
 
 /**
@@ -29,7 +31,8 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
     private static final int API_PORT = 8080;
     private static final int GRPC_PORT = 8081;
     private static final int NAMESRV_PORT = 9876;
-    private static final Integer[] BROKER_PORTS = {10911, 10914, 10917};
+    private static final int[] BROKER_PORTS = {10911, 10914, 10917};
+    private static final String LOCAL_IMAGE = "rmqkit/serve";
     private static final String TOKEN = "RMQKIT_API_TOKEN";
 
     private final Optional<Rmqkit> sandbox = Rmqkit.fromEnvironment();
@@ -38,19 +41,22 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
 
     /** Uses the image rmqkit/serve that you have built. It is not published, so it is never pulled. */
     public RmqkitContainer() {
-        this(DockerImageName.parse("rmqkit/serve:latest"));
-        withImagePullPolicy(image -> false);
+        this(DockerImageName.parse(LOCAL_IMAGE).withTag("latest"));
     }
 
-    /** Uses another build of that image, for example from your registry. */
+    /** Uses another build of that image. It is pulled only if it has another name, for example in your registry. */
     public RmqkitContainer(DockerImageName image) {
         super(image);
-        withExposedPorts(BROKER_PORTS);
-        addExposedPorts(API_PORT, GRPC_PORT, NAMESRV_PORT);
+        if (image.getUnversionedPart().equals(LOCAL_IMAGE)) {
+            withImagePullPolicy(name -> {
+                requireBuilt(name);
+                return false;
+            });
+        }
+        withExposedPorts(NAMESRV_PORT);
         withEnv(TOKEN, UUID.randomUUID().toString());
         withCreateContainerCmdModifier(this::publishOnLoopback);
-        // The API opens last, and refuses a request without the token.
-        waitingFor(Wait.forHttp("/addresses").forPort(API_PORT).forStatusCode(401));
+        waitingFor(new ApiWaitStrategy());
         withStartupTimeout(Duration.ofMinutes(3));
     }
 
@@ -117,6 +123,13 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
         throw new IllegalArgumentException("rmqkit run maps only port 9876, and 8081 with --proxy, but not " + port);
     }
 
+    /** Not in the constructor, because a later {@code withExposedPorts} would drop these ports. */
+    @Override
+    protected void configure() {
+        addExposedPorts(NAMESRV_PORT, API_PORT, GRPC_PORT);
+        addExposedPorts(BROKER_PORTS);
+    }
+
     /** Routes must name the mapped ports, which are known only now. */
     @Override
     protected void containerIsStarted(InspectContainerResponse container) {
@@ -125,8 +138,23 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
         for (int port : getExposedPorts()) {
             ports.put(String.valueOf(port), getMappedPort(port));
         }
-        rmqkit = new Rmqkit("http://" + host + ":" + getMappedPort(API_PORT), getEnvMap().get(TOKEN));
+        rmqkit = newClient();
         rmqkit.call("POST", "/advertise", "host", host, "ports", ports);
+    }
+
+    private Rmqkit newClient() {
+        String url = "http://" + dockerHost().getHostAddress() + ":" + getMappedPort(API_PORT);
+        return new Rmqkit(url, getEnvMap().get(TOKEN));
+    }
+
+    private void requireBuilt(DockerImageName image) {
+        String name = image.asCanonicalNameString();
+        try {
+            getDockerClient().inspectImageCmd(name).exec();
+        } catch (NotFoundException error) {
+            throw new IllegalStateException("the image " + name + " is not built, and rmqkit does not publish it"
+                    + "\nWhat to do: in a clone of rmqkit, run docker build -f images/serve/Dockerfile -t " + name + " .");
+        }
     }
 
     /** The brokers have no password. Only a remote engine has to publish them on its network. */
@@ -152,5 +180,26 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
 
     private static URI firstOf(String addresses) {
         return URI.create("tcp://" + addresses.split(";")[0]);
+    }
+
+    /** Waits for the API, which opens last. Unlike {@code Wait.forHttp}, it gives up when the container ends. */
+    private final class ApiWaitStrategy extends AbstractWaitStrategy {
+        @Override
+        protected void waitUntilReady() {
+            Instant deadline = Instant.now().plus(startupTimeout);
+            Rmqkit client = newClient();
+            while (isRunning()) {
+                try {
+                    getRateLimiter().doWhenReady(client::namesrvAddr);
+                    return;
+                } catch (IllegalStateException error) {
+                    if (Instant.now().isAfter(deadline) || Thread.currentThread().isInterrupted()) {
+                        throw new IllegalStateException("rmqkit serve was not ready within "
+                                + startupTimeout.getSeconds() + " s:\n" + getLogs(), error);
+                    }
+                }
+            }
+            throw new IllegalStateException("rmqkit serve ended before it was ready:\n" + getLogs());
+        }
     }
 }

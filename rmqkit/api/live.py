@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
-from operator import attrgetter
 from typing import Any, Final
 
 from rmqkit.api.window import API_SENDER, KEPT_EVENTS, Dropped, Window
 from rmqkit.checks import Role, Trace, Verdict, judge_clients
 from rmqkit.checks.client_rules import CLIENT_RULES
+from rmqkit.checks.traffic import follow_messages
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
@@ -43,9 +43,6 @@ _PAUSE_FACTOR: Final = 10
 """The findings are reused for this multiple of the time that they took."""
 _MAX_PAUSE_S: Final = 10.0
 _ROLES: Final = {EventKind.SEND: Role.SENDER, EventKind.DELIVER: Role.HANDLER}
-_NOT_ON_PATHS: Final = frozenset(
-    {EventKind.HIT, EventKind.ROUTE, EventKind.SUBSCRIBE, EventKind.LEAVE, EventKind.START, EventKind.REJECTED}
-)
 _SHOWN_RULES: Final = {rule.kind: rule for rule in CLIENT_RULES}
 
 
@@ -353,7 +350,8 @@ class Live:
     def _find(self, matches: Callable[[ClientEvent], bool], limit: int) -> list[Message]:
         history = self._sandbox.history
         messages = []
-        for events in _newest_paths(self._window.events(), matches, limit):
+        for trace in _newest_traces(self._window.events(), matches, limit):
+            events = trace.events
             first = events[0]
             kinds = Counter(event.kind for event in events)
             is_due = EventKind.DELIVER in kinds or EventKind.MADE_DUE in kinds
@@ -364,35 +362,21 @@ class Live:
                 deliveries=kinds[EventKind.DELIVER],
                 is_delayed=not is_due and any(event.delay.holds_back and event.offset >= 0 for event in events),
                 can_redeliver=any(map(_is_in_topic, events)),
-                trace=Trace(first.message_id, first.topic, first.keys, first.body, tuple(events), first.at_ns),
+                trace=replace(trace, since_ns=first.at_ns),
             )
             messages.append(message)
         return messages
 
 
-def _newest_paths(
-    events: Sequence[ClientEvent], matches: Callable[[ClientEvent], bool], limit: int
-) -> list[list[ClientEvent]]:
-    """Return the events of the messages that were sent or delivered last. ``traces`` is too slow for polling."""
-    paths: dict[tuple[str, int], list[ClientEvent]] = {}
+def _newest_traces(events: Sequence[ClientEvent], matches: Callable[[ClientEvent], bool], limit: int) -> list[Trace]:
+    """Return the messages that were sent or delivered last. The query of ``traces`` is too slow for polling."""
+    newest: dict[tuple[str, int], None] = {}
     for event in reversed(events):
-        if len(paths) == limit:
+        if len(newest) == limit:
             break
         if event.kind in _ROLES and matches(event):
-            paths[event.message_id, event.checksum] = []
-    uncommitted: dict[tuple[str, str, str, int], list[ClientEvent]] = {}
-    for event in events:
-        queue = event.client_group, event.broker_group, event.topic, event.queue
-        if event.kind is EventKind.COMMIT:
-            deliveries = uncommitted.get(queue, [])
-            for identity in {(item.message_id, item.checksum) for item in deliveries if item.offset < event.offset}:
-                paths[identity].append(event)
-            uncommitted[queue] = [item for item in deliveries if item.offset >= event.offset]
-        elif (event.message_id, event.checksum) in paths and event.kind not in _NOT_ON_PATHS:
-            paths[event.message_id, event.checksum].append(event)
-            if event.kind is EventKind.DELIVER and not event.is_copy:
-                uncommitted.setdefault(queue, []).append(event)
-    return [sorted(path, key=attrgetter("at_ns")) for path in paths.values()]
+            newest[event.message_id, event.checksum] = None
+    return follow_messages(newest, events)
 
 
 def _id_of(event: ClientEvent) -> str:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import asdict, dataclass, fields, replace
-from itertools import groupby
-from operator import itemgetter
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass
+from operator import attrgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, TransactionEnd, execute, open_database
+from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, execute, open_database
 from rmqkit.protocol.codes import ResponseCode, response_name
 
 
@@ -174,26 +174,16 @@ def _describe_send_back(event: ClientEvent) -> str:
     return "sent back"
 
 
-_COLUMNS = ", ".join("queue_offset" if item.name == "offset" else item.name for item in fields(ClientEvent))
-_TRACES = f"""
--- Some messages have no id, and some share one. The checksum of the body tells them apart.
-WITH chosen AS (
+_NOT_ON_PATHS = frozenset(
+    {EventKind.HIT, EventKind.ROUTE, EventKind.SUBSCRIBE, EventKind.LEAVE, EventKind.START, EventKind.REJECTED}
+)
+_MATCHING_MESSAGES = """
+SELECT message_id, checksum FROM (
   SELECT message_id, checksum, min(seq) AS first_seq FROM client_events WHERE kind IN ('send', 'deliver')
   GROUP BY ALL
   HAVING bool_or($topic IN ('', topic)) AND bool_or(regexp_matches(concat_ws(' ', message_id, keys, body), $pattern))
-  ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit),
-own AS (
-  FROM client_events JOIN chosen USING (message_id, checksum)
-  WHERE kind NOT IN ('hit', 'route', 'subscribe', 'leave', 'start', 'commit', 'rejected')),
-commits AS (
-  SELECT first_seq, min(later.seq) AS seq
-  FROM own JOIN client_events later USING (client_group, broker_group, topic, queue)
-  WHERE own.kind = 'deliver' AND NOT own.is_copy AND later.kind = 'commit'
-    AND later.seq > own.seq AND later.queue_offset > own.queue_offset
-  GROUP BY first_seq, own.seq)
-SELECT first_seq, {_COLUMNS}
-FROM (SELECT first_seq, seq FROM own UNION FROM commits) JOIN client_events USING (seq)
-ORDER BY first_seq, at_ns, seq
+  ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit)
+ORDER BY first_seq
 """
 
 
@@ -206,15 +196,33 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
     escaped = re.sub(r"[!-/:-@\[-`{-~]", r"\\\g<0>", key or "")
     pattern = f"(^|[^[:alnum:]]){escaped}($|[^[:alnum:]])" if key else ""
     with open_database(history) as db:
-        rows = execute(db, _TRACES, {"topic": topic or "", "pattern": pattern, "limit": limit})
+        messages = execute(db, _MATCHING_MESSAGES, {"topic": topic or "", "pattern": pattern, "limit": limit})
+    return follow_messages(messages, history.client_events(), since_ns=history.start_ns)
+
+
+def follow_messages(
+    messages: Iterable[tuple[str, int]], events: Iterable[ClientEvent], *, since_ns: int = 0
+) -> list[Trace]:
+    """Return the trace of each message, which must be sent or delivered in ``events``.
+
+    A message is given by its id and the checksum of its body, because some messages have no id, and some share one.
+    """
+    paths: dict[tuple[str, int], list[ClientEvent]] = {message: [] for message in messages}
+    uncommitted: dict[tuple[str, str, str, int], list[ClientEvent]] = {}
+    for event in events:
+        queue = event.client_group, event.broker_group, event.topic, event.queue
+        if event.kind is EventKind.COMMIT:
+            deliveries = uncommitted.get(queue, [])
+            for message in {(item.message_id, item.checksum) for item in deliveries if item.offset < event.offset}:
+                paths[message].append(event)
+            uncommitted[queue] = [item for item in deliveries if item.offset >= event.offset]
+        elif (event.message_id, event.checksum) in paths and event.kind not in _NOT_ON_PATHS:
+            paths[event.message_id, event.checksum].append(event)
+            if event.kind is EventKind.DELIVER and not event.is_copy:
+                uncommitted.setdefault(queue, []).append(event)
     found = []
-    for _, group in groupby(rows, key=itemgetter(0)):
-        events = tuple(_event_of(row[1:]) for row in group)
-        first = events[0]
-        found.append(Trace(first.message_id, first.topic, first.keys, first.body, events, history.start_ns))
+    for path in paths.values():
+        path.sort(key=attrgetter("at_ns"))
+        first = path[0]
+        found.append(Trace(first.message_id, first.topic, first.keys, first.body, tuple(path), since_ns))
     return found
-
-
-def _event_of(row: tuple[Any, ...]) -> ClientEvent:
-    event = ClientEvent(*row)
-    return replace(event, kind=EventKind(event.kind), delay=Delay(event.delay), decision=TransactionEnd(event.decision))

@@ -121,22 +121,19 @@ class Content:
 class Live:
     """Follows the traffic of a sandbox until it is closed. Any thread may use it.
 
-    If it is ``bounded``, the sandbox's histories get no events of clients meanwhile.
+    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all.
     """
 
-    def __init__(self, sandbox: Sandbox, *, bounded: bool) -> None:
+    def __init__(self, sandbox: Sandbox) -> None:
         self._sandbox = sandbox
         self._interceptor = sandbox.interceptor
-        self._bounded = bounded
         self._window = Window()
         self._findings: list[LiveFinding] = []
         self._judged_events = 0
         self._judge_at = 0.0
         self._judging = threading.Lock()
         self._closing = threading.Event()
-        self._interceptor.watch(self._add, keep_history=not bounded)
-        if bounded:
-            self._interceptor.limit_deliveries(KEPT_EVENTS)
+        self._watch()
         self._thread = threading.Thread(target=self._keep_trimming, name="rmqkit-window", daemon=True)
         self._thread.start()
 
@@ -153,6 +150,12 @@ class Live:
             self._judged_events = 0
             self._judge_at = 0.0
 
+    def _watch(self) -> None:
+        self._interceptor.watch(self._add)
+
+    def _trim(self) -> None:
+        self._window.trim(keep_findings=False)
+
     def _add(self, event: ClientEvent) -> None:
         self._window.add(event)
 
@@ -160,7 +163,7 @@ class Live:
         pause_s = _TRIM_INTERVAL_S
         while not self._closing.wait(pause_s):
             try:
-                self._window.trim(keep_findings=self._bounded)
+                self._trim()
                 pause_s = _TRIM_INTERVAL_S
             except RmqkitError as error:
                 logger.warning("warning: old events cannot be dropped: %s", error)
@@ -170,7 +173,7 @@ class Live:
 
     @property
     def dropped_from_history(self) -> Dropped:
-        return self._window.dropped if self._bounded else Dropped()
+        return Dropped()
 
     @property
     def dropped(self) -> Dropped:
@@ -178,16 +181,10 @@ class Live:
 
     def history(self) -> History:
         """Return a history with the events of clients since the reset, as far as they were kept."""
-        if not self._bounded:
-            return self._sandbox.history
-        history = self._window.history()
-        history.start_ns = self._sandbox.history.start_ns
-        return history
+        return self._sandbox.history
 
     def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
         """Judge the clients since the reset."""
-        if self._bounded:
-            return self._window.verdict(fault_events)
         history = copy(self._sandbox.history)
         history.fault_events = list(fault_events)
         return judge_clients(history)
@@ -366,6 +363,29 @@ class Live:
             )
             messages.append(message)
         return messages
+
+
+class BoundedLive(Live):
+    """Keeps only the newest events, for ``rmqkit serve``. The sandbox's histories get no events of clients."""
+
+    def _watch(self) -> None:
+        self._interceptor.watch(self._add, keep_history=False)
+        self._interceptor.limit_deliveries(KEPT_EVENTS)
+
+    def _trim(self) -> None:
+        self._window.trim()
+
+    @property
+    def dropped_from_history(self) -> Dropped:
+        return self.dropped
+
+    def history(self) -> History:
+        history = self._window.history()
+        history.start_ns = self._sandbox.history.start_ns
+        return history
+
+    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
+        return self._window.verdict(fault_events)
 
 
 def _newest_traces(events: Sequence[ClientEvent], matches: Callable[[ClientEvent], bool], limit: int) -> list[Trace]:

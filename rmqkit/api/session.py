@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
-from rmqkit.api.live import Live
+from rmqkit.api.live import BoundedLive, Live
 from rmqkit.checks import Verdict
 from rmqkit.errors import FaultError, NotFoundError
 from rmqkit.faults import Injection, Kill, Step
@@ -69,7 +69,7 @@ class Session:
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
-        self.live = Live(sandbox, bounded=bounded)
+        self.live = BoundedLive(sandbox) if bounded else Live(sandbox)
 
     def addresses_for(self, client_host: str, own_host: str) -> Addresses:
         """Return the addresses for a client, given both ends of its connection."""

@@ -316,11 +316,14 @@ class Live:
         """Deliver a delayed message now. Raises NotFoundError, FaultError and NotSupportedError."""
         trace = self.message(message).trace
         if not trace.message_id:
-            raise FaultError("the message has no message id", hint="use POST /messages/due with one of its keys")
+            what = "cannot make the message due: its sender gave it no message id"
+            raise FaultError(what, hint="use POST /messages/due with one of its keys")
         try:
             self._sandbox.make_due(trace.topic, key=trace.message_id, timeout_s=_TIMEOUT_S)
         except WaitTimeoutError as error:
-            raise FaultError(f"the message cannot be made due: {error.last_seen}", hint="is it due already?") from error
+            what = "cannot make the message due: it is not waiting for a delay"
+            hint = "if it has not arrived, check that a consumer is running, and subscribes to its topic and tag"
+            raise FaultError(what, hint=hint) from error
 
     def _add_send(self, at_ns: int, **fields: Any) -> None:
         event = ClientEvent(at_ns, EventKind.SEND, client_group=API_SENDER, **fields)
@@ -342,7 +345,8 @@ class Live:
             for stored in found.messages:
                 if identity_of(fields_of(stored)) == (event.message_id, event.checksum):
                     return event.broker_group, stored
-        raise FaultError("the message is not in its topic", hint="it may be delayed, uncommitted, refused or deleted")
+        hint = "if it is delayed or in a transaction, wait for its first delivery; otherwise, send a new message"
+        raise FaultError("the broker does not have the message in its topic", hint=hint)
 
     def _find(self, matches: Callable[[ClientEvent], bool], limit: int) -> list[Message]:
         history = self._sandbox.history

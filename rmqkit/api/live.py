@@ -6,7 +6,7 @@ import hashlib
 import logging
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any, Final
 
-from rmqkit.api.window import API_SENDER, KEPT_EVENTS, Dropped, Window
+from rmqkit.api.window import API_SENDER, KEPT_EVENTS, Dropped, Totals, Window
 from rmqkit.checks import Role, Trace, Verdict, judge_clients
 from rmqkit.checks.client_rules import CLIENT_RULES
 from rmqkit.checks.traffic import follow_messages
@@ -29,6 +29,7 @@ from rmqkit.history import ClientEvent, Delay, EventKind, History
 from rmqkit.history.history import Event
 from rmqkit.interceptor.delays import schedule_of
 from rmqkit.interceptor.deliveries import fields_of, identity_of
+from rmqkit.interceptor.exchange import is_internal
 from rmqkit.interceptor.producers import BODY_CHARACTERS, message_fields
 from rmqkit.protocol.messages import KEYS, UNIQUE_KEY, StoredMessage
 from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC, store_copy
@@ -42,7 +43,7 @@ _TIMEOUT_S: Final = 1.0
 _PAUSE_FACTOR: Final = 10
 """The findings are reused for this multiple of the time that they took."""
 _MAX_PAUSE_S: Final = 10.0
-_ROLES: Final = {EventKind.SEND: Role.SENDER, EventKind.DELIVER: Role.HANDLER}
+_TRANSFERS: Final = frozenset({EventKind.SEND, EventKind.DELIVER})
 _SHOWN_RULES: Final = {rule.kind: rule for rule in CLIENT_RULES}
 
 
@@ -190,39 +191,60 @@ class Live:
         return judge_clients(history)
 
     def overview(self) -> Overview:
-        """Return who sends and receives what, the consumer groups, and the findings, which may be seconds old."""
+        """Return who sends and receives what, the consumer groups, and the findings."""
         totals = self._interceptor.call(self._window.totals.copy)
         flows = sorted(
-            Flow(topic, _ROLES[kind], group, count)
-            for (kind, group, topic), count in totals.items()
-            if kind in _ROLES and not topic.startswith(RETRY_PREFIX)
+            Flow(topic, role, group, total.messages)
+            for (role, group, topic), total in totals.items()
+            if not topic.startswith(RETRY_PREFIX)
         )
-        return Overview(flows, self._consumer_groups(flows), self._recent_findings(), self.dropped)
+        return Overview(flows, self._consumer_groups(flows, totals), self.findings(), self.dropped)
 
-    def _consumer_groups(self, flows: Iterable[Flow]) -> list[GroupStatus]:
-        def members_and_broadcasts() -> tuple[Counter[str], set[str]]:
-            groups = self._interceptor.dispatcher.groups
-            members = Counter(group.name for group in groups for _ in group.client_ids)
-            return members, {group.name for group in groups if group.is_broadcast}
+    def _consumer_groups(self, flows: Iterable[Flow], totals: Totals) -> list[GroupStatus]:
+        """Return the groups that were active since the reset, and earlier ones that have a lag."""
+        members: Counter[str] = Counter()
+        topics: defaultdict[str, set[str]] = defaultdict(set)
+        broadcasts = set()
 
-        members, broadcasts = self._interceptor.call(members_and_broadcasts)
-        handlers = [flow for flow in flows if flow.role is Role.HANDLER]
+        def read_groups() -> None:
+            for group in self._interceptor.dispatcher.groups:
+                if is_internal(group.name):
+                    continue
+                members[group.name] += len(group.client_ids)
+                topics[group.name].update(group.topics())
+                if group.is_broadcast:
+                    broadcasts.add(group.name)
+
+        self._interceptor.call(read_groups)
+        for flow in flows:
+            if flow.role is Role.HANDLER:
+                topics[flow.group].add(flow.topic)
         lags: Mapping[str, int] = {}
         with suppress(RmqkitError):
-            lags = self._lags([flow for flow in handlers if flow.group not in broadcasts])
-        window = self._window
+            lags = self._lags({name: topics[name] for name in topics.keys() - broadcasts})
+        retries: Counter[str] = Counter()
+        dead_letters: Counter[str] = Counter()
+        for (_, name, _), total in totals.items():
+            retries[name] += total.retries
+            dead_letters[name] += total.dead_letters
         return [
-            GroupStatus(name, members[name], lags.get(name), window.retries[name], window.dead_letters[name])
-            for name in sorted({*members, *(flow.group for flow in handlers)})
+            GroupStatus(name, members[name], lags.get(name), retries[name], dead_letters[name])
+            for name in sorted(topics)
+            if members[name] or topics[name] or lags.get(name)
         ]
 
-    def _lags(self, handlers: Sequence[Flow]) -> Counter[str]:
+    def _lags(self, topics: Mapping[str, set[str]]) -> Counter[str]:
+        """Return the lag of each consumer group, in its ``topics`` and in those for which it has stored offsets."""
         lags: Counter[str] = Counter()
-        for group in self._sandbox.cluster.peer_set.groups:
-            master = self._master(group)
-            for handler in handlers:
-                for end, committed in master.consume_stats(handler.group, topic=handler.topic).values():
-                    lags[handler.group] += max(0, end - committed)
+        for broker_group in self._sandbox.cluster.peer_set.groups:
+            master = self._master(broker_group)
+            for name, subscribed in topics.items():
+                queues = dict(master.consume_stats(name))
+                for topic in subscribed - {topic for topic, _, _ in queues}:
+                    queues.update(master.consume_stats(name, topic=topic))
+                for (topic, _, _), (end, committed) in queues.items():
+                    if not topic.startswith(RETRY_PREFIX):
+                        lags[name] += max(0, end - committed)
         return lags
 
     def _master(self, group: str) -> BrokerClient:
@@ -234,7 +256,8 @@ class Live:
                     return BrokerClient(cluster.pool, broker.master, timeout_s=_TIMEOUT_S)
         raise FaultError(f"{group} has no master", hint="undo the fault, or wait for the failover")
 
-    def _recent_findings(self) -> list[LiveFinding]:
+    def findings(self) -> list[LiveFinding]:
+        """Return the findings since the reset. They may be seconds old."""
         with self._judging:
             began = time.monotonic()
             added = self._window.added
@@ -268,7 +291,7 @@ class Live:
         """Read a message from its broker. Raises NotFoundError for an unknown id."""
         trace = self.message(message).trace
         try:
-            _, stored = self._read(event for event in trace.events if event.kind in _ROLES and event.offset >= 0)
+            _, stored = self._read(event for event in trace.events if event.kind in _TRANSFERS and event.offset >= 0)
             body = stored.body
         except RmqkitError:
             return Content(trace.body, is_complete=len(trace.body) < BODY_CHARACTERS, properties={})
@@ -398,7 +421,7 @@ def _newest_traces(events: Sequence[ClientEvent], matches: Callable[[ClientEvent
     for event in reversed(events):
         if len(newest) == limit:
             break
-        if event.kind in _ROLES and matches(event):
+        if event.kind in _TRANSFERS and matches(event):
             newest[event.message_id, event.checksum] = None
     return follow_messages(newest, events)
 
@@ -409,7 +432,7 @@ def _id_of(event: ClientEvent) -> str:
 
 def _is_in_topic(event: ClientEvent) -> bool:
     """Return whether an event has the position of its message in the topic that consumers subscribe to."""
-    if event.kind not in _ROLES or event.offset < 0:
+    if event.kind not in _TRANSFERS or event.offset < 0:
         return False
     return not (event.is_half or event.delay.holds_back or event.attempt > 1)
 

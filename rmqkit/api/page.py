@@ -56,7 +56,7 @@ def show_traffic(request: Request, topic: str = "") -> Response:
 
 @router.get("/page/findings")
 def show_findings(request: Request) -> Response:
-    return _part("findings", findings=_session(request).live.overview().findings)
+    return _part("findings", findings=_session(request).live.findings())
 
 
 @router.get("/page/faults")

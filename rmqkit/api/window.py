@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import threading
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Hashable, Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from typing import Final
 
-from rmqkit.checks import Verdict, judge_clients
+from rmqkit.checks import Role, Verdict, judge_clients
 from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES, TRANSACTION_RULES
 from rmqkit.checks.rules import DOUBT, Finding, Severity
 from rmqkit.checks.verdict import conclude, describe_finding
+from rmqkit.client.message import retry_topic
 from rmqkit.errors import plural
 from rmqkit.history import ClientEvent, EventKind, History, TransactionEnd
 from rmqkit.history.history import Event
 
 KEPT_EVENTS: Final = 10_000
+KEPT_FLOWS: Final = 1000
+"""Some services take a new group for each start, or even for each send."""
 API_SENDER: Final = "rmqkit API"
 """The producer group in the events of the API's own sends, which are not judged. No client can have this name."""
 _RULES: Final = {rule.kind: rule for rule in (*CLIENT_RULES, *EVIDENCE_RULES)}
@@ -28,27 +31,39 @@ _MAX_BACKLOG: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Dropped:
-    """A summary of the data dropped since the reset. ``text`` is empty if nothing was dropped."""
+    """A summary of the data dropped since the reset. ``text`` is empty if no event was dropped."""
 
     events: int = 0
     sends: int = 0
     deliveries: int = 0
     text: str = ""
+    flows: int = 0
+
+
+@dataclass(slots=True)
+class Total:
+    """The counts of a flow, which is one group as a sender or a handler of one topic."""
+
+    messages: int = 0
+    retries: int = 0
+    dead_letters: int = 0
+
+
+Totals = OrderedDict[tuple[Role, str, str], Total]
 
 
 class Window:
     """Keeps the newest ``size`` events, and up to as many again. One thread may add events, and any may do the rest."""
 
     def __init__(self, size: int = KEPT_EVENTS) -> None:
-        self.totals: Counter[tuple[EventKind, str, str]] = Counter()
-        """The number of all events by kind, client group and topic. Only for the thread that adds events."""
-        self.retries: Counter[str] = Counter()
-        self.dead_letters: Counter[str] = Counter()
+        self.totals = Totals()
+        """The counts by role, client group and topic, in the order of use. Only for the thread that adds events."""
         self.added = 0
         self._size = size
         self._events: list[ClientEvent] = []
         self._context: list[ClientEvent] = []
         self._dropped: Counter[EventKind] = Counter()
+        self._dropped_flows = 0
         self._findings: dict[tuple[str, str], Finding] = {}
         self._blind_rules: frozenset[str] = frozenset()
         self._lock = threading.Lock()
@@ -58,13 +73,26 @@ class Window:
         with self._lock if is_flooded else nullcontext():
             self._events.append(event)
         self.added += 1
-        self.totals[event.kind, event.client_group, event.topic] += 1
-        if event.kind is EventKind.DELIVER and event.attempt > 1:
-            self.retries[event.client_group] += 1
-        if event.kind is EventKind.DEAD_LETTER:
-            self.dead_letters[event.client_group] += 1
+        if event.kind is EventKind.SEND:
+            self._total(Role.SENDER, event.client_group, event.topic).messages += 1
+        elif event.kind is EventKind.DELIVER:
+            total = self._total(Role.HANDLER, event.client_group, event.topic)
+            total.messages += 1
+            if event.attempt > 1:
+                total.retries += 1
+        elif event.kind is EventKind.DEAD_LETTER:
+            self._total(Role.HANDLER, event.client_group, retry_topic(event.client_group)).dead_letters += 1
         for topic in event.topics.split():
-            self.totals[EventKind.DELIVER, event.client_group, topic] += 0  # a handler without messages
+            self._total(Role.HANDLER, event.client_group, topic)  # a handler without messages
+
+    def _total(self, role: Role, group: str, topic: str) -> Total:
+        flow = role, group, topic
+        total = self.totals.setdefault(flow, Total())
+        self.totals.move_to_end(flow)
+        if len(self.totals) > KEPT_FLOWS:
+            self.totals.popitem(last=False)
+            self._dropped_flows += 1
+        return total
 
     def events(self) -> list[ClientEvent]:
         return list(self._events)
@@ -77,13 +105,13 @@ class Window:
     def dropped(self) -> Dropped:
         counts = self._dropped
         if not counts:
-            return Dropped()
+            return Dropped(flows=self._dropped_flows)
         sends = counts[EventKind.SEND]
         deliveries = counts[EventKind.DELIVER]
         text = f"rmqkit dropped the oldest {plural(counts.total(), 'event')} ({sends} sent, {deliveries} delivered)"
         if self._blind_rules:
             text += f"; no longer checked: {', '.join(sorted(self._blind_rules))}"
-        return Dropped(counts.total(), sends, deliveries, text)
+        return Dropped(counts.total(), sends, deliveries, text, self._dropped_flows)
 
     def trim(self, *, keep_findings: bool = True) -> None:
         """Drop the oldest events if the window is full."""

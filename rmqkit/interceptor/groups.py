@@ -185,7 +185,7 @@ class ConsumerGroup:
         return self.commits_in_pulls and not self.is_orderly and languages <= {"JAVA", "GO", "CPP"}
 
     def reads(self, topic: str) -> bool:
-        return topic in self._topics() or any(queue.topic == topic for own in self.assigned.values() for queue in own)
+        return topic in self.topics() or any(queue.topic == topic for own in self.assigned.values() for queue in own)
 
     def is_busy_with(self, queue: Queue) -> bool:
         """Return whether messages of a queue, or their copies, are still to be delivered or handled."""
@@ -262,7 +262,7 @@ class ConsumerGroup:
     def leave(self, connection: Connection) -> None:
         was_connected = self.is_connected
         if not self.is_broadcast and (connection in self.members or connection in self.assigned):
-            self._left_behind.update(self._queues([*self._topics(), retry_topic(self.name)]))
+            self._left_behind.update(self._queues([*self.topics(), retry_topic(self.name)]))
         self.assigned.pop(connection, None)
         for progress in self._progress.values():
             progress.pulls.pop(connection, None)
@@ -279,7 +279,7 @@ class ConsumerGroup:
 
     def note_own_queue(self, connection: Connection, queue: Queue) -> None:
         """Note a pull that carries its own subscription. Unless the group divides the topic, the client chose it."""
-        if queue.topic not in self._topics() and not queue.topic.startswith(RETRY_PREFIX):
+        if queue.topic not in self.topics() and not queue.topic.startswith(RETRY_PREFIX):
             self.assigned.setdefault(connection, set()).add(queue)
 
     def drop_copies(self, trigger: Trigger | None = None) -> None:
@@ -360,7 +360,7 @@ class ConsumerGroup:
         count = len(self.client_ids) + max(anonymous.values(), default=0)
         if count < members:
             yield f"{self.name} has {plural(count, 'member')}"
-        topics = self._topics()
+        topics = self.topics()
         if not topics and not self.assigned and not self.is_push:
             yield f"{self.name} has neither subscribed to a topic nor pulled a queue"
         for topic in topics:
@@ -378,7 +378,7 @@ class ConsumerGroup:
 
     def undelivered(self, ends: dict[Queue, int]) -> Iterator[str]:
         """Describe the queues in which the group has not received everything before ``ends``."""
-        for queue, progress in self._queues(self._topics()):
+        for queue, progress in self._queues(self.topics()):
             behind = ends.get(queue, 0) - max(progress.position, progress.committed, 0)
             if behind > 0:
                 yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
@@ -387,7 +387,7 @@ class ConsumerGroup:
         """Describe the copies that are still due, and a rebalance that is not over."""
         if self.is_rebalancing:
             yield f"{self.name} is rebalancing"
-        for queue, progress in self._queues(self._topics()):
+        for queue, progress in self._queues(self.topics()):
             if progress.copies or progress.rewind:
                 yield f"messages in {queue} are still to be delivered to {self.name} again"
         if self.busy_until > self._shared.clock.time():
@@ -400,7 +400,7 @@ class ConsumerGroup:
         else:
             yield from self._uncommitted_after_end()
         yield from self.undelivered(dict(self._shared.ends))
-        for queue, progress in self._queues([*self._topics(), retry_topic(self.name)]):
+        for queue, progress in self._queues([*self.topics(), retry_topic(self.name)]):
             if progress.is_handling:
                 yield self._describe_handling(queue, progress)
         if self.retrying:
@@ -422,7 +422,7 @@ class ConsumerGroup:
             return f"it cannot be known when {self.name} is done: its client reports nothing about a broadcast"
         return f"{self.name} is handling messages of {queue}"
 
-    def _topics(self) -> list[str]:
+    def topics(self) -> list[str]:
         topics = {item.topic for data in self.members.values() for item in data.subscriptions}
         return sorted(topics - {retry_topic(self.name)})
 

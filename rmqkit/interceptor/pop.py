@@ -131,10 +131,10 @@ class PopGroup(ConsumerGroup):
             yield f"{self.name} has {plural(len(self.client_ids), 'member')}"
         read = {queue.topic for queue, _ in self.recent_pops}
         if self.is_push:  # a simple consumer reads one topic at a time, whenever it likes
-            yield from (f"no member of {self.name} reads {topic}" for topic in self._topics() if topic not in read)
+            yield from (f"no member of {self.name} reads {topic}" for topic in self.topics() if topic not in read)
 
     def undelivered(self, ends: dict[Queue, int]) -> Iterator[str]:
-        for topic in self._topics():
+        for topic in self.topics():
             for queue in self._shared.queues.get(topic, ()):
                 behind = ends.get(queue, 0) - self.positions.get(queue, 0)
                 if behind > 0:
@@ -154,7 +154,7 @@ class PopGroup(ConsumerGroup):
             yield f"{self.name} has not acknowledged {plural(count, 'message')}"
         yield from super().unfinished()
 
-    def _topics(self) -> list[str]:
+    def topics(self) -> list[str]:
         return sorted({topic for client in self.client_ids for topic in self.subscribed.get(client, ())})
 
 

@@ -12,6 +12,7 @@ from official_clients import CPP, GO, JAVA, SEND_OK, Client
 
 from rmqkit.api import ApiServer, serve_api
 from rmqkit.api.window import KEPT_EVENTS
+from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.producer import Producer
 from rmqkit.services.sandbox import Sandbox
@@ -46,8 +47,8 @@ def find(api: ApiServer, key: str) -> Any:
 
 def wait_for_group(api: ApiServer, name: str, **expected: object) -> None:
     def probe() -> bool | Pending:
-        (group,) = [each for each in call(api, "GET /overview")["consumer_groups"] if each["name"] == name]
-        return group.items() >= expected.items() or Pending(str(group))
+        groups = {group["name"]: group for group in call(api, "GET /overview")["consumer_groups"]}
+        return groups.get(name, {}).items() >= expected.items() or Pending(str(groups))
 
     wait_until(probe, label=f"{name} has {expected}", timeout_s=30)
 
@@ -95,6 +96,16 @@ def test_an_official_client_gets_a_message_early_and_again(
     wait_for_group(api, topic, members=0)
     call(api, "POST /messages", topic=topic, body="unread")
     wait_for_group(api, topic, lag=1)
+    call(api, "POST /reset")
+    wait_for_group(api, topic, members=0, lag=1)
+
+
+def test_a_consumer_that_is_stuck_from_its_start_has_a_lag(api: ApiServer, rmq_sandbox: Sandbox, topic: str) -> None:
+    call(api, "POST /messages", topic=topic, body="unread")
+    with GroupConsumer(rmq_sandbox.namesrv_addr.split(";"), topic, topics={topic: "*"}, timeout_s=60):
+        wait_for_group(api, topic, members=1, lag=1)
+        call(api, "POST /reset")
+        wait_for_group(api, topic, members=1, lag=1)
 
 
 @pytest.mark.parametrize("bounded", [True, pytest.param(False, marks=pytest.mark.long)])

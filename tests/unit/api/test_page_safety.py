@@ -28,7 +28,7 @@ def hostile_session() -> Mock:
     session = Mock()
     session.addresses_for.return_value = Addresses(EVIL, EVIL, EVIL, {}, {})
     session.faults.return_value = [FaultStatus(1, EVIL, EVIL, EVIL, active=True, hits=None)]
-    session.live.dropped = Dropped(events=7, text="7 events were dropped")
+    session.live.dropped = Dropped(events=7, text="7 events were dropped", flows=8)
     session.live.messages.return_value = [message]
     session.live.message.return_value = message
     session.live.content.return_value = Content(EVIL, is_complete=False, properties={EVIL: EVIL})
@@ -38,6 +38,7 @@ def hostile_session() -> Mock:
         [LiveFinding("violation", EVIL, EVIL, (EVIL,), EVIL)],
         session.live.dropped,
     )
+    session.live.findings.return_value = session.live.overview().findings
     return session
 
 
@@ -62,6 +63,7 @@ def test_a_part_needs_the_token_and_escapes_every_value(api: ApiServer, path: st
 
 def test_the_page_says_what_was_dropped(api: ApiServer) -> None:
     assert "7 events were dropped" in get(api, "/page/messages").text
+    assert "dropped the 8 that" in get(api, "/page/traffic").text
 
 
 @pytest.mark.parametrize("path", page.PUBLIC_PATHS)

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from rmqkit.api.window import Window
-from rmqkit.checks import VerdictStatus
+from rmqkit.api.window import KEPT_FLOWS, Window
+from rmqkit.checks import Role, VerdictStatus
 from rmqkit.history import ClientEvent, EventKind, TransactionEnd
 
 SIZE = 50
@@ -56,6 +56,16 @@ def test_memory_does_not_grow_with_the_messages() -> None:
     gc.collect()
     assert sys.getallocatedblocks() - before < 5000
     assert window.dropped.events == window.added - SIZE
+
+
+def test_only_the_counts_of_idle_groups_are_dropped() -> None:
+    window = Window()
+    for number in range(KEPT_FLOWS + 5):
+        window.add(event("deliver"))
+        window.add(event("send", client_group=f"sender-{number}"))
+    assert len(window.totals) == KEPT_FLOWS
+    assert window.dropped.flows == 6
+    assert window.totals[Role.HANDLER, "billing", "orders"].messages == KEPT_FLOWS + 5
 
 
 @pytest.mark.parametrize(

@@ -11,10 +11,9 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
-import requests
+from http_api import call
 from projects import copy_project, run_trials
 from serve_image import serve_image
 
@@ -41,14 +40,6 @@ NO_IMAGE = {"TESTCONTAINERS_HUB_IMAGE_NAME_PREFIX": "127.0.0.1:1/"}
 def api(rmq_sandbox: Sandbox) -> Iterator[ApiServer]:
     with serve_api(rmq_sandbox) as server:
         yield server
-
-
-def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> Any:
-    method, path = request.split()
-    headers = {"Authorization": f"Bearer {api.token}"}
-    answer = requests.request(method, api.url + path, json=body or None, headers=headers, timeout=120)
-    assert answer.status_code == status, answer.text
-    return answer.json()
 
 
 def is_sent(sandbox: Sandbox, topic: str, body: bytes = b"x") -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import requests
+from http_api import call
 from official_clients import CPP, GO, JAVA, SEND_OK, Client
 
 from rmqkit.api import ApiServer, serve_api
@@ -30,14 +30,6 @@ def topic() -> str:
 def api(rmq_sandbox: Sandbox) -> Iterator[ApiServer]:
     with serve_api(rmq_sandbox, bounded=True) as server:
         yield server
-
-
-def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> Any:
-    method, path = request.split()
-    headers = {"Authorization": f"Bearer {api.token}"}
-    answer = requests.request(method, api.url + path, json=body or None, headers=headers, timeout=120)
-    assert answer.status_code == status, answer.text
-    return answer.json()
 
 
 def find(api: ApiServer, key: str) -> Any:

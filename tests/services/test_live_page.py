@@ -1,17 +1,21 @@
-"""The live page in a real browser, with a real broker and the official Java client."""
+"""The live page of the command ``rmqkit serve``, in a real browser and with the official Java client."""
 
 from __future__ import annotations
 
+import json
 import secrets
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
+from http_api import call
 from official_clients import JAVA, SEND_OK, Client
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from rmqkit.api import ApiServer, serve_api
-from rmqkit.services.sandbox import Sandbox
+from rmqkit.api import ApiServer
+from rmqkit.api.session import Addresses
 
 pytestmark = pytest.mark.cluster
 TIMEOUT_MS = 60_000
@@ -42,20 +46,30 @@ def page(browser: Browser) -> Iterator[Page]:
     assert not errors
 
 
-@pytest.fixture
-def api(rmq_sandbox: Sandbox, page: Page) -> Iterator[ApiServer]:
-    with serve_api(rmq_sandbox, bounded=True) as server:
-        page.goto(f"{server.url}/#token={server.token}")
-        yield server
+@pytest.fixture(scope="module")
+def server(rmq_version: str) -> Iterator[ApiServer]:
+    options = [f"--version={rmq_version}", "--backend=process", "--mode=single", "--until-stdin-closes"]
+    command = [sys.executable, "-m", "rmqkit", "serve", *options]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        printed = json.loads(process.stdout.readline())
+        yield ApiServer(printed.pop("url"), printed.pop("token"), Addresses(**printed))
+    assert process.returncode == 0
 
 
 @pytest.fixture
-def client(api: ApiServer, rmq_sandbox: Sandbox) -> Iterator[Client]:
+def api(server: ApiServer, page: Page) -> Iterator[ApiServer]:
+    page.goto(f"{server.url}/#token={server.token}")
+    yield server
+    call(server, "POST /reset")
+
+
+@pytest.fixture
+def client(api: ApiServer, rmq_version: str) -> Iterator[Client]:
     name = f"page-{secrets.token_hex(4)}"
-    rmq_sandbox.create_topic(name, queues=1)
-    with Client(JAVA, rmq_sandbox.namesrv_addr, name, version=rmq_sandbox.cluster.spec.version) as client:
+    call(api, "POST /topics", name=name, queues=1)
+    with Client(JAVA, api.addresses.namesrv_addr, name, version=rmq_version) as client:
         client.consume(max_retries=1)
-        rmq_sandbox.wait_consuming(name)
+        call(api, "POST /wait/consuming", consumer_group=name)
         yield client
 
 
@@ -87,7 +101,7 @@ def test_a_message_is_sent_found_and_delivered_again(page: Page, client: Client)
     client.wait_handled("paid", "paid")
     expect(page.locator(".path").get_by_text(f"delivered to {client.name}")).to_have_count(2)
     expect(rows).to_contain_text(f"to {client.name} × 2")
-    first, second = (call.message_id for call in client.handled if call.body == "paid")
+    first, second = (each.message_id for each in client.handled if each.body == "paid")
     assert first == second
     expect(page.locator("#message")).to_contain_text(first)
     expect(page.locator("#traffic")).to_contain_text(f"to {client.name} 3")
@@ -103,14 +117,14 @@ def test_markup_is_shown_as_text_and_could_not_run(page: Page, api: ApiServer) -
     assert api.token not in page.url
 
 
-def test_the_page_needs_its_host_its_token_and_its_server(page: Page, rmq_sandbox: Sandbox) -> None:
-    with serve_api(rmq_sandbox) as api:
-        assert page.goto(api.url.replace("127.0.0.1", "rebound.example")).status == 403
-        page.goto(f"{api.url}/#token=wrong")
-        page.get_by_label("Token").fill(api.token)
-        click(page, "Open")
-        expect(page.get_by_text("No messages yet")).to_be_visible()
-        expect(page.get_by_role("alert")).to_be_hidden()
+def test_the_page_needs_its_host_its_token_and_its_server(page: Page, server: ApiServer) -> None:
+    assert page.goto(server.url.replace("127.0.0.1", "rebound.example")).status == 403
+    page.goto(f"{server.url}/#token=wrong")
+    page.get_by_label("Token").fill(server.token)
+    click(page, "Open")
+    expect(page.get_by_text("No messages yet")).to_be_visible()
+    expect(page.get_by_role("alert")).to_be_hidden()
+    page.context.set_offline(True)
     expect(page.get_by_role("alert")).to_contain_text("rmqkit cannot be reached")
 
 

@@ -21,6 +21,10 @@ from rmqkit.history.history import Event
 KEPT_EVENTS: Final = 10_000
 KEPT_FLOWS: Final = 1000
 """Some services take a new group for each start, or even for each send."""
+KEPT_FINDINGS: Final = 20
+"""The limit for each rule, which has a finding for each topic or group."""
+_MAX_NAME: Final = 255
+"""The longest valid name of a group (Validators.CHARACTER_MAX_LENGTH). Only clients check that of producers."""
 API_SENDER: Final = "rmqkit API"
 """The producer group in the events of the API's own sends, which are not judged. No client can have this name."""
 _RULES: Final = {rule.kind: rule for rule in (*CLIENT_RULES, *EVIDENCE_RULES)}
@@ -64,11 +68,14 @@ class Window:
         self._context: list[ClientEvent] = []
         self._dropped: Counter[EventKind] = Counter()
         self._dropped_flows = 0
+        self._dropped_findings = 0
         self._findings: dict[tuple[str, str], Finding] = {}
         self._blind_rules: frozenset[str] = frozenset()
         self._lock = threading.Lock()
 
     def add(self, event: ClientEvent) -> None:
+        if max(len(event.client_group), len(event.topic)) > _MAX_NAME:
+            event = replace(event, client_group=event.client_group[:_MAX_NAME], topic=event.topic[:_MAX_NAME])
         is_flooded = len(self._events) >= _MAX_BACKLOG * self._size
         with self._lock if is_flooded else nullcontext():
             self._events.append(event)
@@ -109,6 +116,8 @@ class Window:
         sends = counts[EventKind.SEND]
         deliveries = counts[EventKind.DELIVER]
         text = f"rmqkit dropped the oldest {plural(counts.total(), 'event')} ({sends} sent, {deliveries} delivered)"
+        if self._dropped_findings:
+            text += f" and {plural(self._dropped_findings, 'finding')} like those that it kept"
         if self._blind_rules:
             text += f"; no longer checked: {', '.join(sorted(self._blind_rules))}"
         return Dropped(counts.total(), sends, deliveries, text, self._dropped_flows)
@@ -156,14 +165,21 @@ class Window:
     def _keep_findings(self, before: Iterable[Finding], after: Iterable[Finding]) -> None:
         """Keep what only the dropped events show. The rest may still change, as when a transaction is decided."""
         remaining = {(finding.kind, finding.about): finding.count for finding in after}
+        kinds = Counter(kind for kind, _ in self._findings)
         for finding in before:
             key = finding.kind, finding.about
             lost = finding.count - remaining.get(key, 0)
-            if lost > 0:
-                kept = self._findings.get(key, replace(finding, count=0))
-                count = kept.count + lost
-                text = describe_finding(_RULES[finding.kind], about=finding.about, count=count)
-                self._findings[key] = replace(kept, count=count, text=f"{text} (as of when the events were dropped)")
+            if lost <= 0:
+                continue
+            if key not in self._findings:
+                if kinds[finding.kind] == KEPT_FINDINGS:
+                    self._dropped_findings += 1
+                    continue
+                kinds[finding.kind] += 1
+            kept = self._findings.get(key, replace(finding, count=0))
+            count = kept.count + lost
+            text = describe_finding(_RULES[finding.kind], about=finding.about, count=count)
+            self._findings[key] = replace(kept, count=count, text=f"{text} (as of when the events were dropped)")
 
 
 def _history_of(events: Iterable[ClientEvent]) -> History:

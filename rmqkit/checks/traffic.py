@@ -203,7 +203,7 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
 def follow_messages(
     messages: Iterable[tuple[str, int]], events: Iterable[ClientEvent], *, since_ns: int = 0
 ) -> list[Trace]:
-    """Return the trace of each message, which must be sent or delivered in ``events``.
+    """Return the trace of each message that occurs in ``events``.
 
     A message is given by its id and the checksum of its body, because some messages have no id, and some share one.
     """
@@ -221,7 +221,7 @@ def follow_messages(
             if event.kind is EventKind.DELIVER and not event.is_copy:
                 uncommitted.setdefault(queue, []).append(event)
     found = []
-    for path in paths.values():
+    for path in filter(None, paths.values()):
         path.sort(key=attrgetter("at_ns"))
         first = path[0]
         found.append(Trace(first.message_id, first.topic, first.keys, first.body, tuple(path), since_ns))

@@ -9,7 +9,7 @@ import requests
 from rmqkit.api import ApiServer
 
 
-def call(api: ApiServer, request: str, status: int = 200, /, **body: object) -> Any:
+def call(api: ApiServer, request: str, status: int = 200, /, **body: Any) -> Any:
     """Send a request such as ``GET /faults``, check the status, and return the JSON of the answer."""
     method, path = request.split()
     headers = {"Authorization": f"Bearer {api.token}"}

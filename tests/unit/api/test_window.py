@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.api.window import KEPT_FLOWS, Window
+from rmqkit.api.window import KEPT_FINDINGS, KEPT_FLOWS, Window
 from rmqkit.checks import Role, VerdictStatus
 from rmqkit.history import ClientEvent, EventKind, TransactionEnd
 
@@ -98,6 +98,22 @@ def test_findings_outlast_their_events_and_count_once() -> None:
     verdict = window.verdict()
     assert [violation.kind for violation in verdict.violations] == ["rollback-committed"]
     assert [(note.kind, note.count) for note in verdict.notes] == [("dead-letter", 2)]
+
+
+def test_many_findings_of_one_rule_are_dropped_but_hide_no_other() -> None:
+    letters = [event("dead-letter", client_group=f"group-{number}") for number in range(KEPT_FINDINGS + 3)]
+    window = window_after(letters, transaction("a", "rollback", "commit"))
+    add_messages(window, SIZE)
+    verdict = window.verdict()
+    assert len(verdict.notes) == KEPT_FINDINGS
+    assert "3 findings" in window.dropped.text
+    assert [violation.kind for violation in verdict.violations] == ["rollback-committed"]
+
+
+def test_huge_names_are_cut() -> None:
+    window = Window()
+    window.add(event("send", client_group="g" * 100_000, topic="t" * 100_000))
+    assert len(str(window.events())) < 2000
 
 
 def test_a_new_member_is_compared_with_one_that_joined_long_ago() -> None:

@@ -211,12 +211,11 @@ def test_junit_says_why_it_has_no_cluster(project: Path) -> None:
     assert re.search("--mode odd ended before it was ready:\n.*odd", output)
 
 
-@pytest.fixture(scope="module")
-def examples(java_binding: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture
+def examples(java_binding: None, tmp_path: Path) -> Path:
     """A copy of the examples, beside the bindings."""
-    folder = tmp_path_factory.mktemp("clone")
-    copy_project(ROOT / "bindings", folder)
-    return copy_project(ROOT / "examples", folder)
+    copy_project(ROOT / "bindings", tmp_path)
+    return copy_project(ROOT / "examples", tmp_path)
 
 
 def run_with_container(folder: Path, command: str, *, mistake: str) -> str:
@@ -291,9 +290,9 @@ def test_testcontainers_do_not_pull_a_missing_image(examples: Path, language: st
 
 
 @pytest.mark.long
-def test_testcontainers_for_java_report_a_wrong_option(examples: Path, tmp_path: Path) -> None:
+def test_testcontainers_for_java_report_a_wrong_option(examples: Path) -> None:
     serve_image()
-    folder = copy_project(examples, tmp_path) / "testcontainers-java"
+    folder = examples / "testcontainers-java"
     test = folder / "src/test/java/shop/BillingTest.java"
     options = '.withExposedPorts(9876).withCommand("--mode", "odd")'  # the API's port must stay exposed
     test.write_text(test.read_text().replace('.withTopics("orders")', options))

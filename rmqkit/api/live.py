@@ -27,6 +27,7 @@ from rmqkit.client.pull import pull_once
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, TransportError, WaitTimeoutError
 from rmqkit.history import ClientEvent, Delay, EventKind, History
 from rmqkit.history.history import Event
+from rmqkit.history.table import escape_surrogates
 from rmqkit.interceptor.delays import schedule_of
 from rmqkit.interceptor.deliveries import fields_of, identity_of
 from rmqkit.interceptor.exchange import is_internal
@@ -194,7 +195,7 @@ class Live:
         """Return who sends and receives what, the consumer groups, and the findings."""
         totals = self._interceptor.call(self._window.totals.copy)
         flows = sorted(
-            Flow(topic, role, group, total.messages)
+            Flow(escape_surrogates(topic), role, escape_surrogates(group), total.messages)
             for (role, group, topic), total in totals.items()
             if not topic.startswith(RETRY_PREFIX)
         )
@@ -228,7 +229,7 @@ class Live:
             retries[name] += total.retries
             dead_letters[name] += total.dead_letters
         return [
-            GroupStatus(name, members[name], lags.get(name), retries[name], dead_letters[name])
+            GroupStatus(escape_surrogates(name), members[name], lags.get(name), retries[name], dead_letters[name])
             for name in sorted(topics)
             if members[name] or topics[name] or lags.get(name)
         ]
@@ -366,7 +367,8 @@ class Live:
                 timeout_s=_TIMEOUT_S,
             )
             for stored in found.messages:
-                if identity_of(fields_of(stored)) == (event.message_id, event.checksum):
+                message_id, checksum = identity_of(fields_of(stored))
+                if event.checksum == checksum and event.message_id in (message_id, ""):  # RocketMQ 5 adds a missing id
                     return event.broker_group, stored
         hint = "if it is delayed or in a transaction, wait for its first delivery; otherwise, send a new message"
         raise FaultError("the broker does not have the message in its topic", hint=hint)

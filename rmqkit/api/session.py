@@ -96,6 +96,8 @@ class Session:
 
     def kill_leader(self) -> FaultStatus:
         """Kill the leader until the fault is undone, even in a mode in which no other broker can take over."""
+        if any(fault.active and fault.fault == Kill.kind for fault in self.faults()):
+            raise FaultError("cannot kill the leader: a broker is still killed", hint="undo that fault first")
         has_no_elections = bool(self.sandbox.cluster.peer_set.replication.no_election_reason)
         return self.inject(Step(Kill("leader"), allow_quorum_loss=has_no_elections))
 

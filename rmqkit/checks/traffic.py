@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields, replace
 from operator import attrgetter
 from typing import Any
 
 from rmqkit.errors import printable
 from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, execute, open_database
+from rmqkit.history.table import escape_surrogates
 from rmqkit.protocol.codes import ResponseCode, response_name
 
 
@@ -222,7 +223,17 @@ def follow_messages(
                 uncommitted.setdefault(queue, []).append(event)
     found = []
     for path in filter(None, paths.values()):
-        path.sort(key=attrgetter("at_ns"))
-        first = path[0]
-        found.append(Trace(first.message_id, first.topic, first.keys, first.body, tuple(path), since_ns))
+        steps = tuple(sorted(map(_encodable, path), key=attrgetter("at_ns")))
+        first = steps[0]
+        found.append(Trace(first.message_id, first.topic, first.keys, first.body, steps, since_ns))
     return found
+
+
+def _encodable(event: ClientEvent) -> ClientEvent:
+    """Escape what UTF-8 cannot encode. A client can put half of a surrogate pair into a JSON header."""
+    escaped: dict[str, Any] = {}
+    for field in fields(event):
+        value = getattr(event, field.name)
+        if isinstance(value, str) and not value.isascii():
+            escaped[field.name] = escape_surrogates(value)
+    return replace(event, **escaped)

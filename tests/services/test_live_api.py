@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import secrets
+import socket
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +16,9 @@ from rmqkit.api import ApiServer, serve_api
 from rmqkit.api.window import KEPT_EVENTS
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.producer import Producer
+from rmqkit.protocol.codes import RequestCode
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
@@ -61,6 +65,29 @@ def test_a_message_that_nobody_received_has_its_whole_body(api: ApiServer, topic
     assert call(api, "GET /verdict")["status"] == "INCONCLUSIVE"
     call(api, "POST /reset")
     call(api, f"GET {path}", 404)
+
+
+def test_a_message_without_an_id_is_readable_whatever_its_names(
+    api: ApiServer, rmq_sandbox: Sandbox, topic: str
+) -> None:
+    call(api, "POST /topics", name=topic)
+    nameserver = NameServerClient(rmq_sandbox.cluster.pool, rmq_sandbox.namesrv_addr.split(";")[0])
+    (broker,) = nameserver.cluster_info().brokers.values()
+    fields = {"producerGroup": "\ud800", "topic": topic, "defaultTopic": topic, "defaultTopicQueueNums": "1"}
+    fields |= dict.fromkeys(("queueId", "sysFlag", "bornTimestamp", "flag"), "0")
+    request = {"code": RequestCode.SEND_MESSAGE, "flag": 0, "opaque": 1, "version": 400, "extFields": fields}
+    header = json.dumps(request).encode()
+    frame = len(header).to_bytes(4) + header + b"x" * 300
+    with socket.create_connection(tuple(broker.master.split(":")), timeout=60) as connection:
+        connection.sendall(len(frame).to_bytes(4) + frame)
+        assert connection.recv(1)
+    assert "\\ud800" in [flow["group"] for flow in call(api, "GET /overview")["flows"]]
+    path = f"/messages/{find(api, 'xxx')['id']}"
+    wait_until(
+        lambda: call(api, f"GET {path}")["is_complete"] or Pending("only its beginning"),
+        label="the body is readable",
+        timeout_s=30,
+    )
 
 
 @pytest.mark.parametrize("language", [GO, *(pytest.param(name, marks=pytest.mark.long) for name in (JAVA, CPP))])
@@ -123,6 +150,7 @@ def test_the_api_answers_while_the_leader_is_dead(api: ApiServer, rmq_sandbox: S
     path = f"/messages/{find(api, 'kept')['id']}"
     fault = call(api, "POST /leader/kill")
     assert not rmq_sandbox.cluster.state(leader).running
+    assert "undo" in call(api, "POST /leader/kill", 409)["hint"]
     assert call(api, "GET /overview")["flows"]
     assert call(api, f"GET {path}")["body"] == "kept"
     call(api, f"DELETE /faults/{fault['id']}")

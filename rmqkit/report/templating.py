@@ -26,7 +26,7 @@ COLOURS = {
 }
 """Each colour for light and for dark mode. They are the hues of Okabe and Ito, which colour-blind people can
 distinguish, adjusted so that thin lines are visible. All are different, so that the page can exchange them."""
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff\ufffe\uffff]")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
 TEMPLATE_FOLDER = Path(__file__).parent
 
 
@@ -51,7 +51,7 @@ def style() -> str:
 
 
 def escape_controls(value: Any) -> Any:
-    """Replace control characters in text of the run, because HTML must not contain them."""
+    """Replace control characters in text of the run, which are invalid in HTML or reverse the text after them."""
     return sanitize_text(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 

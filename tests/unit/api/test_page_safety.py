@@ -17,7 +17,7 @@ from rmqkit.api.window import Dropped
 from rmqkit.checks import Role, Trace
 from rmqkit.history import ClientEvent, EventKind
 
-EVIL = '"evil<evil>\x00\ud800'
+EVIL = '"evil<evil>\x00\u202e\ud800'
 PARTS = [route.path for route in page.router.routes if route.path.startswith("/page/")]
 
 
@@ -58,7 +58,7 @@ def test_a_part_needs_the_token_and_escapes_every_value(api: ApiServer, path: st
     assert get(api, path, Authorization=None).status_code == 401
     html = get(api, f"{path}?opened=1&key=<evil>&topic=<evil>").text
     assert "&lt;evil&gt;" in html
-    assert not [text for text in ("<evil", '"evil', "\x00") if text in html]
+    assert not [text for text in ("<evil", '"evil', "\x00", "\u202e") if text in html]
 
 
 def test_the_page_says_what_was_dropped(api: ApiServer) -> None:

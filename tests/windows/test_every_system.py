@@ -16,16 +16,17 @@ import psutil
 import pytest
 import requests
 
-from rmqkit import system
+from rmqkit import start_cluster, system
 from rmqkit.cluster.backends.distribution import Cache, fetch_compiler, find_distribution
 from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
+from rmqkit.errors import MachineError
 from rmqkit.waiting import Pending, wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 RMQKIT = (sys.executable, "-m", "rmqkit")
 VERSION = "4.9.7"
-"""It starts much faster than 5.5.1, which one long test uses."""
+"""It starts much faster than 5.5.1, which some long tests use."""
 
 
 @pytest.fixture(autouse=True)
@@ -54,6 +55,7 @@ def serving(*options: str) -> Iterator[tuple[subprocess.Popen, dict]]:
         addresses = json.loads(process.stdout.readline())
         started = started_since(process)
         assert sum(each.name().startswith("java") for each in started) >= 2
+        assert listening_addresses(started) == {"127.0.0.1"}
         yield process, addresses
     wait_until(lambda: have_ended(started), label="the end of all processes", timeout_s=60)
 
@@ -66,6 +68,11 @@ def started_since(serve: subprocess.Popen) -> list[psutil.Process]:
         if "ListenOn" in (process.info["cmdline"] or ()) and process.info["create_time"] >= owner.create_time():
             found |= {process, process.parent()}
     return list(found)
+
+
+def listening_addresses(processes: list[psutil.Process]) -> set[str]:
+    sockets = [each for process in processes for each in process.net_connections("tcp")]
+    return {each.laddr.ip.removeprefix("::ffff:") for each in sockets if each.status == psutil.CONN_LISTEN}
 
 
 def have_ended(processes: list[psutil.Process]) -> bool | Pending:
@@ -130,12 +137,36 @@ def test_nothing_is_left_after_a_kill(rmq_settings) -> None:
 
 @pytest.mark.long
 @pytest.mark.cluster
-def test_serve_answers_status_and_ends_with_its_input() -> None:
-    with serving("--version=5.5.1") as (process, addresses):
+def test_a_paused_broker_ends_with_its_killed_supervisor() -> None:
+    with serving() as (process, _):
+        jvms = [each for each in started_since(process) if each.name().startswith("java")]
+        parent = jvms[0].parent()
+        jvms[0].suspend()
+        parent.kill()
+        wait_until(lambda: have_ended(jvms), label="the end of the JVMs", timeout_s=30)
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_a_cluster_that_listens_on_another_address_is_refused() -> None:
+    debugger = "-agentlib:jdwp=transport=dt_socket,server=y,suspend=n,address=127.0.0.2:0"
+    with (
+        pytest.raises(MachineError, match="other machines could reach it"),
+        start_cluster(version=VERSION, backend="process", mode="single", timeout_s=180, java_opts=debugger),
+    ):
+        pass
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+@pytest.mark.parametrize("options", [["--proxy"], ["--mode=dledger", "--timing=stock"]], ids=["proxy", "dledger"])
+def test_serve_answers_status_and_ends_with_its_input(options: list[str]) -> None:
+    """No setting binds the proxy or DLedger to loopback. With fast timing, the stable address hides the followers."""
+    with serving("--version=5.5.1", *options) as (process, addresses):
         headers = {"Authorization": f"Bearer {addresses['token']}"}
         for path in ("/", "/addresses"):
             requests.get(addresses["url"] + path, headers=headers, timeout=60).raise_for_status()
-        assert "broker" in run(*RMQKIT, "status", "--namesrv", addresses["namesrv_addr"])
+        assert "V5_5_1" in run(*RMQKIT, "status", "--namesrv", addresses["namesrv_addr"])
     assert process.returncode == 0
 
 

@@ -35,7 +35,7 @@ class Settings:
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
     ``namesrv_port``, ``grpc_port``: the ports of a sandbox for its clients; None for free ones.
     ``auto_create``: whether a sandbox creates topics on first use.
-    ``shortcuts``: whether a sandbox shortens RocketMQ's long waits (docs/shortcuts.md).
+    ``shortcuts``: whether a sandbox shortens RocketMQ's long waits (docs/timing.md).
     ``timeout_s``: the limit of each wait for readiness or recovery.
     ``timing``: the timing profile of new clusters (``rmqkit.timing``); None for the command's own default.
     ``mode``: the replication mode of new clusters (docs/replication-modes.md).

@@ -190,7 +190,7 @@ NO_ANSWER = -1
 
 
 class EventKind(StrEnum):
-    """What a client did. docs/message-faults.md describes the values."""
+    """What a client did."""
 
     ROUTE = "route"
     SEND = "send"

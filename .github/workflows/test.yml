@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
-      - run: scripts/test lint types shellcheck
+      - run: scripts/test lint types shellcheck docs
       # actionlint has no wheel, so it is not among the development dependencies.
       - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 

@@ -27,7 +27,7 @@ engine_stop() { echo 'engine stopped' >>"$NOTES"; }
 PYTHON = f"""#!/bin/bash
 case "$*" in
     '-c '*pick_java*) command -v java >/dev/null ;;
-    '-c '*) exit 0 ;;
+    '-c '* | 'scripts/reference.py '*) exit 0 ;;
     '-m venv '*) mkdir -p "${{@: -1}}/bin" && cp "$0" "${{@: -1}}/bin/python" && touch "${{@: -1}}/pyvenv.cfg" ;;
     '-m pip '*)
         echo pip >>"$NOTES"
@@ -98,6 +98,7 @@ esac
     "ruff": "#!/bin/sh\n",
     "lint-imports": "#!/bin/sh\n",
     "deptry": "#!/bin/sh\n",
+    "mkdocs": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
     "shellcheck": "#!/bin/sh\n",
 }
@@ -206,7 +207,7 @@ class Machine:
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
         (self.venv / "pyvenv.cfg").touch()
-        for name in ("ruff", "lint-imports", "deptry", "mypy", "shellcheck"):
+        for name in ("ruff", "lint-imports", "deptry", "mkdocs", "mypy", "shellcheck"):
             shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self
 

@@ -1,0 +1,100 @@
+site_name: rmqkit
+site_description: Integration and failover tests with real Apache RocketMQ clusters
+site_dir: build/site
+use_directory_urls: false # links also work without a web server
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+hooks:
+  - scripts/lib/site_links.py
+
+theme:
+  name: material
+  font: false # the site loads nothing from other hosts
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate }
+extra_css: [site.css]
+
+plugins:
+  - search:
+      lang: [en, zh]
+      # jieba puts \u200b between Chinese words.
+      separator: '[\s\u200b\-,:!=\[\]()"`/，。、：；（）]+|\.(?!\d)'
+
+markdown_extensions:
+  - sane_lists
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      # The same anchors as on GitHub.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
+
+nav:
+  - Home:
+      - README.md
+  - Tutorials:
+      - test-your-service.md
+      - compose.md
+  - Guides:
+      - Test a service:
+          - audit.md
+          - run.md
+          - service-fixtures.md
+          - serve.md
+          - http-api.md
+          - container.md
+          - testcontainers.md
+          - ci.md
+      - Test a cluster:
+          - fixtures.md
+          - faults.md
+          - workloads.md
+          - topology.md
+          - lost-messages.md
+          - drivers.md
+          - api.md
+      - Operate a cluster:
+          - production.md
+          - kubernetes.md
+          - operations.md
+          - consumer-groups.md
+          - doctor.md
+          - security.md
+          - scaling.md
+          - rehearse.md
+          - migrating-to-controller-mode.md
+      - Set up rmqkit:
+          - backends.md
+          - images.md
+          - platforms.md
+  - Explanations:
+      - verdict.md
+      - message-faults.md
+      - client-behaviour.md
+      - timing.md
+      - replication-modes.md
+      - guarantees.md
+      - limits.md
+  - Reference:
+      - reference/commands.md
+      - reference/fixtures.md
+      - reference/faults.md
+      - reference/rules.md
+      - reference/python-api.md
+      - reference/http-api.md
+      - versions.md
+      - known-bugs.md
+      - measurements.md
+  - Project:
+      - Overview: repository/README.md
+      - 概览: repository/README.zh-CN.md
+      - repository/CHANGELOG.md
+      - repository/SECURITY.md
+      - repository/CONTRIBUTING.md
+      - repository/ARCHITECTURE.md

@@ -30,9 +30,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         if path.is_relative_to(docs):
             return path.relative_to(docs).as_posix()
         name = path.relative_to(root).as_posix()
-        uri = f"repository/{name}".replace("/.", "/dot-")  # web servers hide dot files
-        if path.suffix not in (".md", *IMAGES):
-            uri += ".md"
+        uri = _uri(name)
         if uri not in files.src_uris:
             file = File.generated(config, uri, content=_content(path, name), inclusion=InclusionLevel.NOT_IN_NAV)
             files.append(file)
@@ -41,10 +39,9 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         return uri
 
     def rewrite(source: Path, page: File, match: re.Match[str]) -> str:
-        if match["path"]:
-            target = (source.parent / match["path"]).resolve()
-            if target.exists() and target.is_relative_to(root):
-                return posixpath.relpath(include(target), posixpath.dirname(page.src_uri) or ".")
+        target = (source.parent / (match["path"] or "")).resolve()
+        if match["path"] and target.exists() and target.is_relative_to(root):
+            return posixpath.relpath(include(target), posixpath.dirname(page.src_uri) or ".")
         return match[0]
 
     for path in sorted(root.glob("*.md")):
@@ -53,6 +50,11 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         source, page = ahead.pop()
         page.content_string = CODE_OR_LINK.sub(partial(rewrite, source, page), page.content_string)
     return files
+
+
+def _uri(name: str) -> str:
+    uri = f"repository/{name}".replace("/.", "/dot-")  # web servers hide dot files
+    return uri if name.endswith((".md", *IMAGES)) else f"{uri}.md"
 
 
 def _content(path: Path, name: str) -> str | bytes:

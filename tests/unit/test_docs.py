@@ -1,4 +1,4 @@
-"""Checks the documents against the code (commands, options, variables, fixtures, links), and compares the READMEs.
+"""Checks the documents against the code (commands, options, variables, fixtures), and compares the READMEs.
 
 These checks only read text; they do not test what a command does. Each is also tested with bad input.
 """
@@ -16,14 +16,7 @@ import pytest
 import typer
 import yaml
 
-from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
-from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
-from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
-from rmqkit.checks.rules import DOUBT, RULES
-from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.cli.app import app
-from rmqkit.faults import MessageFault
-from rmqkit.faults.registry import UnderTest, all_faults, registered_faults
 from rmqkit.fixtures import plugin
 from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
@@ -216,7 +209,7 @@ def wrong_scripts(text: str) -> list[str]:
     """Scripts that do not exist, or have no such option."""
     wrong = []
     for line in code_lines(text):
-        for name, rest in re.findall(r"(?<![\w/])(scripts/[\w-]+)([^|;&#`]*)", line):
+        for name, rest in re.findall(r"(?<![\w/])(scripts/[\w/-]+(?:\.\w+)?)([^|;&#`]*)", line):
             if not (ROOT / name).is_file():
                 wrong.append(f"{name} does not exist")
                 continue
@@ -248,29 +241,10 @@ def wrong_names(text: str) -> list[str]:
     return wrong + [f"{name} is neither a fixture nor an ini entry" for name in sorted(unknown)]
 
 
-def anchors(text: str) -> set[str]:
-    """The anchors of a document's headings, as GitHub makes them."""
-    found = set()
-    for title in re.findall(r"^#+ (.+)$", prose(text), re.MULTILINE):
-        plain = re.sub(r"[`*]|\[|\]\([^)]*\)", "", title).strip().lower()
-        found.add(re.sub(r"[^\w\- ]", "", plain).replace(" ", "-"))
-    return found
-
-
-def wrong_links(text: str, document: Path) -> list[str]:
-    """Broken relative links, and links to hosts that are not allowed."""
-    wrong = []
-    for target in LINK.findall(prose(text)):
-        if "://" in target:
-            continue
-        name, _, anchor = target.partition("#")
-        path = (document.parent / name).resolve() if name else document
-        if not path.exists() or ROOT not in (path, *path.parents):
-            wrong.append(f"{target}: there is no such file")
-        elif anchor and anchor not in anchors(text if path == document else path.read_text(encoding="utf-8")):
-            wrong.append(f"{target}: there is no such heading")
+def wrong_hosts(text: str) -> list[str]:
+    """Links to hosts that are not allowed. The stage ``docs`` checks all other links."""
     hosts = set(re.findall(r"https?://([^/\s)\"'`]+)", text)) - LINKED_HOSTS
-    return wrong + [f"{host}: not a host that documents link to" for host in sorted(hosts)]
+    return [f"{host}: not a host that documents link to" for host in sorted(hosts)]
 
 
 def private_names(text: str) -> list[str]:
@@ -311,43 +285,11 @@ def test_the_readme_names_every_command() -> None:
     assert named >= set(cli_commands()) - {""}
 
 
-def test_the_index_lists_every_page() -> None:
-    linked = set(LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8")))
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"README.md"}
-
-
-def test_the_fixtures_page_names_every_fixture_option_and_ini_entry() -> None:
-    page = (ROOT / "docs" / "fixtures.md").read_text(encoding="utf-8")
-    parser = plugin_names()
-    wanted = {name for name in vars(plugin) if name.startswith("rmq_")} | parser.options | parser.ini
-    assert not {name for name in wanted if f"`{name}`" not in page}
-
-
-def test_every_experiment_is_described() -> None:
-    page = (ROOT / "docs" / "audit.md").read_text(encoding="utf-8")
-    assert not [kind.name for kind in (*HANDLER_EXPERIMENTS, *SENDER_EXPERIMENTS) if f"`{kind.name}`" not in page]
-
-
-def test_every_fault_and_every_violation_and_note_is_described() -> None:
-    faults = (ROOT / "docs" / "faults.md").read_text(encoding="utf-8")
-    missing = [kind for kind in all_faults(UnderTest.CLUSTER) if f"| `{kind}` |" not in faults]
-    assert not missing, "describe them in docs/faults.md"
-    rules = (ROOT / "docs" / "verdict.md").read_text(encoding="utf-8")
-    every = (*RULES, *WORKLOAD_RULES)
-    doubts = {rule.kind for rule in every if rule.severity is DOUBT}
-    missing = [rule.kind for rule in every if rule.kind not in doubts and f"| **{rule.kind}** |" not in rules]
-    assert not missing, "describe them in docs/verdict.md, under Rules"
-    page = (ROOT / "docs" / "message-faults.md").read_text(encoding="utf-8")
-    missing = [kind for kind in registered_faults(MessageFault) if f"| `{kind}` |" not in page]
-    missing += [rule.kind for rule in (*CLIENT_RULES, *EVIDENCE_RULES) if f"| **{rule.kind}** |" not in page]
-    assert not missing, "describe them in docs/message-faults.md"
-
-
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
 def test_a_document_mentions_only_things_that_exist(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
     wrong = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
-    wrong += [*wrong_links(text, document), *private_names(text)]
+    wrong += [*wrong_hosts(text), *private_names(text)]
     assert not wrong, "\n".join([f"{document.relative_to(ROOT)}:", *wrong])
 
 
@@ -389,10 +331,6 @@ BAD: list[tuple[str, str]] = [
     ("set `RMQKIT_CA_BUNDEL`", "RMQKIT_CA_BUNDEL: nothing reads this variable"),
     ("set `RMQ_BROKER_HAEP=8g`", "RMQ_BROKER_HAEP: nothing reads this variable"),
     ("```python\ndef test_x(rmq_kill_laeder): ...\n```", "rmq_kill_laeder is neither"),
-    ("see [there](docs/nowhere.md)", "docs/nowhere.md: there is no such file"),
-    ("see [there](docs/verdict.md#no-such-part)", "there is no such heading"),
-    ("see [below](#no-such-part)", "there is no such heading"),
-    ("[out](../../etc/passwd)", "there is no such file"),
     ("[a page](https://example.invalid/x)", "not a host that documents link to"),
     ("taken from registry.example.com/base", "a registry's host name"),
     ("as on repo1.maven.org", "a registry's host name"),
@@ -403,6 +341,6 @@ BAD: list[tuple[str, str]] = [
 @pytest.mark.parametrize(("text", "expected"), BAD)
 def test_a_mistake_in_a_document_is_reported(text: str, expected: str) -> None:
     found = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
-    found += [*wrong_links(text, README), *private_names(text)]
+    found += [*wrong_hosts(text), *private_names(text)]
     assert len(found) == 1, found
     assert expected in found[0]

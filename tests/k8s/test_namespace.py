@@ -52,7 +52,8 @@ def blocks(language: str, text: str) -> list[str]:
 LOOK, BREAK, PYTEST, RUN, RUN_JOB, APPLY_ROLE, ALLOW_DRAIN, LABEL = blocks("bash", TESTING)
 JOB, ROLE = blocks("yaml", TESTING)
 ROLL = blocks("bash", OPERATING.partition("\n## Apply a change\n")[2])[0]
-SERVICE, SERVICE_TEST = blocks("python", (kube.ROOT / "README.md").read_text(encoding="utf-8"))[-2:]
+SERVICE = (kube.ROOT / "examples/order_service/orders.py").read_text(encoding="utf-8")
+SERVICE_TEST = (kube.ROOT / "examples/order_service/test_orders.py").read_text(encoding="utf-8")
 QUICK_START = {"java_opts": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"}
 
 

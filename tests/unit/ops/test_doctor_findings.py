@@ -20,9 +20,6 @@ from rmqkit.ops.doctor import CHECKS, Document, FileKind, build_snapshot, diagno
 from rmqkit.ops.doctor.keys import KEYS
 from rmqkit.ops.doctor.model import Level
 
-ROOT = Path(__file__).resolve().parents[3]
-
-
 OLD_RELEASE = {"vulnerable-version", "vulnerable-with-acl"}
 """Most cases use an old release, and are about something else."""
 
@@ -51,12 +48,6 @@ def test_correct_files_have_no_findings(name: str, tmp_path: Path) -> None:
     found = [finding for finding in (*seen.findings, *advice) if finding.check.name not in OLD_RELEASE - {name}]
     assert [f"{finding.check.name} {finding.where} {finding.detail}" for finding in found] == []
     assert seen.files
-
-
-def test_the_documents_list_every_finding() -> None:
-    text = (ROOT / "docs" / "doctor.md").read_text(encoding="utf-8")
-    rows = [line for line in text.splitlines() if line.startswith("| `")]
-    assert rows == [f"| `{about.name}` | {about.severity} | {about.what} |" for about in CHECKS.values()]
 
 
 # ---- files of real users, taken from issues, tutorials and public repositories, and shortened

@@ -122,7 +122,8 @@ def test_the_result_of_a_query_is_a_table(run_rmqkit: RunRmqkit) -> None:
 
 def test_show_tables_lists_the_documented_tables(run_rmqkit: RunRmqkit) -> None:
     page = (Path(__file__).parents[3] / "docs" / "verdict.md").read_text(encoding="utf-8")
-    documented = re.findall(r"^\| `(\w+)`", page.partition("| Table | Columns |")[2].partition("\n\n")[0], re.MULTILINE)
+    table = page.partition("| Table | Contents |")[2].partition("\n\n")[0]
+    documented = re.findall(r"^\| `(\w+)`", table, re.MULTILINE)
     assert "sends" in documented
     assert run_rmqkit("sql", RECEIVED, "SHOW TABLES;")[1].split() == ["name", *sorted(documented)]
 

@@ -289,7 +289,8 @@ def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() ->
 
 def run_the_commands_of_the_guide() -> None:
     """Run the lines between `up` and `down` in docs/compose.md, without waiting for anything else."""
-    block = (ROOT / "docs" / "compose.md").read_text(encoding="utf-8").split("```")[1]
+    section = (ROOT / "docs" / "compose.md").read_text(encoding="utf-8").partition("\n## One host\n")[2]
+    block = section.split("```")[1]
     commands = [shlex.split(line, comments=True)[1:] for line in block.splitlines() if line.startswith("rmqkit ")]
     assert [words[0] for words in commands] == ["status", "create-topic"]
     for words in commands:

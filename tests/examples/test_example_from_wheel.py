@@ -31,7 +31,7 @@ print(json.dumps(found, default=str))
 """
 
 CLIENT = "rocketmq==0.4.4"
-"""The client of the example's service, as both READMEs install it."""
+"""The client of the example's service, as docs/first-failover-test.md installs it."""
 FAILOVER = {"test_orders_survive_a_dead_leader"}
 OTHERS = {
     "test_a_worker_that_joins_the_clusters_network_ships_orders",

@@ -30,13 +30,13 @@ def engine() -> Iterator[Host]:
 
 @pytest.fixture
 def service(tmp_path: Path) -> Path:
-    """A folder with the example service and the failover test from the README."""
+    """A folder with the example service and its failover test."""
     for name in ("orders.py", "test_orders.py"):
         shutil.copy(ROOT / "examples" / "order_service" / name, tmp_path)
     return tmp_path
 
 
-def test_the_readme_failover_test_passes_with_docker_host(engine: Host, service: Path) -> None:
+def test_the_example_failover_test_passes_with_docker_host(engine: Host, service: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *OPTIONS],
         cwd=service,

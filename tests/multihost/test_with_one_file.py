@@ -42,6 +42,8 @@ def for_host(number: int, hosts: tuple[Host, ...]) -> str:
     lines = []
     for line in example().splitlines():
         name, _, value = line.partition("=")
+        if name in FOR_TESTS:
+            continue
         which = re.fullmatch(r"RMQ_(?:NAMESRV|N)(\d)", name)
         lines.append(f"{name}={int(int(which[1]) == number)}" if which else f"{name}={value}")
     text = "\n".join([*lines, *(f"{name}={value}" for name, value in FOR_TESTS.items()), ""])

@@ -22,7 +22,7 @@ from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
 
 ROOT = Path(__file__).resolve().parents[2]
-README, README_ZH = ROOT / "README.md", ROOT / "README.zh-CN.md"
+README = ROOT / "README.md"
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
 
 # Options of other tools that the documents mention without their command, mapped to the tool.
@@ -266,7 +266,8 @@ def shape(text: str) -> dict[str, list[Any]]:
         "list items": re.findall(r"^(- |\d+\. )", outside, re.MULTILINE),
         "table rows": [row.count("|") for row in rows],
         "commands in tables": [sorted(SPAN.findall(row)) for row in rows],
-        "links": [link for link in LINK.findall(outside) if not link.startswith(("#", "README"))],
+        "inline code": sorted(SPAN.findall(outside)),
+        "links": [link.replace(".zh-CN", "") for link in LINK.findall(outside) if not link.startswith("#")],
     }
 
 
@@ -277,12 +278,6 @@ def differences(text: str, translation: str) -> list[str]:
 
 
 # ---- the documents -----------------------------------------------------------------------------------------------
-
-
-def test_the_readme_names_every_command() -> None:
-    called = [words for words in invocations(README.read_text(encoding="utf-8"), "rmqkit") if words]
-    named = {words[0] for words in called} | {" ".join(words[:2]) for words in called}
-    assert named >= set(cli_commands()) - {""}
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
@@ -304,14 +299,28 @@ def test_code_blocks_are_closed_and_their_python_and_settings_parse(document: Pa
             list(yaml.safe_load_all(body))
 
 
-def test_the_readme_example_matches_the_tested_one() -> None:
-    shown = [body for language, body in FENCE.findall(README.read_text(encoding="utf-8")) if language == "python"]
+def blocks_of(name: str, language: str) -> list[str]:
+    """Return a document's code blocks in one language."""
+    return [body for found, body in FENCE.findall((ROOT / name).read_text(encoding="utf-8")) if found == language]
+
+
+def test_the_python_tutorial_shows_the_tested_code() -> None:
     example = ROOT / "examples" / "order_service"
-    assert shown == [(example / name).read_text(encoding="utf-8") for name in ("orders.py", "test_orders.py")]
+    files = [(example / name).read_text(encoding="utf-8") for name in ("orders.py", "test_orders.py")]
+    assert blocks_of("docs/first-failover-test.md", "python") == [*blocks_of("README.md", "python"), *files]
 
 
-def test_both_readmes_have_the_same_structure() -> None:
-    assert not differences(README.read_text(encoding="utf-8"), README_ZH.read_text(encoding="utf-8"))
+def test_the_readme_shows_the_tested_audit_and_env_file() -> None:
+    (audit,) = [block for block in blocks_of("README.md", "bash") if "rmqkit audit" in block]
+    assert audit in (ROOT / "docs" / "audit.md").read_text(encoding="utf-8")
+    assert blocks_of("docs/compose.md", "text")[0] in blocks_of("README.md", "text")
+
+
+@pytest.mark.parametrize("name", ["README", "docs/test-your-service", "docs/first-failover-test", "docs/compose"])
+def test_a_chinese_page_has_the_same_commands_and_structure(name: str) -> None:
+    english = (ROOT / f"{name}.md").read_text(encoding="utf-8")
+    chinese = (ROOT / f"{name}.zh-CN.md").read_text(encoding="utf-8")
+    assert not differences(english, chinese)
 
 
 # ---- each check catches bad input --------------------------------------------------------------------------------

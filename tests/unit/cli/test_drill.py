@@ -116,7 +116,7 @@ def test_the_history_is_a_folder_that_check_and_sql_read(
 
 def sample_in(name: str) -> str:
     """Return the sample output of a drill in a document."""
-    found = re.search(r"```text\n\$ [^\n]*drill.*?\n…\n(.*?)```", (ROOT / name).read_text("utf-8"), re.DOTALL)
+    found = re.search(r"```text\n(?:\$ [^\n]*drill.*?\n)?…\n(.*?)```", (ROOT / name).read_text("utf-8"), re.DOTALL)
     assert found, name
     return found[1]
 

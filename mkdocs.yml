@@ -74,6 +74,8 @@ nav:
           - images.md
           - platforms.md
   - Explanations:
+      - audit-method.md
+      - audit-data.md
       - verdict.md
       - message-faults.md
       - client-behaviour.md

@@ -1,4 +1,4 @@
-"""Decide whether a disturbed request has done all or nothing. No I/O; docs/audit.md has the rules."""
+"""Decide whether a disturbed request has done all or nothing. No I/O; see docs/audit-method.md."""
 
 from __future__ import annotations
 

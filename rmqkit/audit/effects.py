@@ -1,4 +1,4 @@
-"""Compare what an experiment changed with what an undisturbed run changes. No I/O; docs/audit.md has the rules."""
+"""Compare what an experiment changed with what an undisturbed run changes. No I/O; see docs/audit-method.md."""
 
 from __future__ import annotations
 

@@ -567,8 +567,8 @@ def test_a_row_that_was_taken_back_is_counted_and_the_documented_script_inserts_
     line = gzip.decompress(backup.read_bytes()).decode().splitlines()[0]
     url = db.url.replace("mysql:", "mysql+pymysql:").replace("postgresql:", "postgresql+psycopg:")
     monkeypatch.setattr(sys, "argv", ["script", line.replace('"id": 1, ', ""), url])
-    page = (Path(__file__).parents[2] / "docs" / "audit.md").read_text()
-    exec(page.partition("### Get a row back")[2].split("```")[1].removeprefix("python"), {})
+    page = (Path(__file__).parents[2] / "docs" / "audit-data.md").read_text()
+    exec(page.partition("## Get a row back")[2].split("```")[1].removeprefix("python"), {})
     assert entries(kind, db) == ["own"]
 
 

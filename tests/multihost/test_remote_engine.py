@@ -64,7 +64,7 @@ def test_the_gitlab_recipe_runs(engine: Host, service: Path) -> None:
     Installation commands are skipped, because the container uses this machine's Python.
     """
     page = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8")
-    job = yaml.safe_load(page.partition("\n## GitLab CI\n")[2].partition("```yaml\n")[2].partition("```")[0])[
+    job = yaml.safe_load(page.partition("\n### GitLab CI\n")[2].partition("```yaml\n")[2].partition("```")[0])[
         "failover"
     ]
     variables = {**job["variables"], "RMQKIT_VERSION": VERSION}

@@ -21,7 +21,7 @@ from rmqkit.resources import Closing
 LEASE_S: Final = 5
 """A server frees the locks of an rmqkit that has been silent for this long."""
 LOCK_TIMEOUT_S: Final = 3
-DISPOSABLE: Final = "use a disposable database on this machine that only the audited services use (docs/audit.md)"
+DISPOSABLE: Final = "use a disposable database on this machine that only the audited services use (docs/audit-data.md)"
 
 
 @dataclass(frozen=True, slots=True)

@@ -267,7 +267,7 @@ class Restorer:
         if failed:
             raise UnsafeDatabaseError(
                 f"could not put back {plural(len(failed), 'row')} of {table_names(failed)}",
-                hint=f"take the rows from the backup in {self._catalog.folder} (docs/audit.md)",
+                hint=f"take the rows from the backup in {self._catalog.folder} (docs/audit-data.md)",
             )
 
     def _withheld(self, *, cautious: bool) -> list[Change]:

@@ -34,17 +34,7 @@ FAULTS_S = 20 * 60
 FAULTS = (Kill("leader"), Stop("leader"), Restart("leader"), Pause("leader"), Isolate("leader"), Kill("follower"))
 MIN_FAULTS = 5
 COLUMNS = {"lost": "Lost", "redelivered": "Duplicated", "reordered": "Reordered", "late": "Late"}
-SENDS, DELIVERIES = "message-faults.md#faults-on-sends", "message-faults.md#faults-on-deliveries"
-ADVICE = {
-    "plain": f"send again after a timeout, and ignore copies: [`lost-ack`]({SENDS})",
-    "batch": f"recognize each copy by a business key: [`duplicate-send-new-id`]({SENDS})",
-    "ordered": f"ignore steps that it has already applied: [`rebalance`]({DELIVERIES})",
-    "delayed": f"keep deadlines in its database too, and ignore copies: [`duplicate-send`]({SENDS})",
-    "timer": f"keep deadlines in its database too, and ignore copies: [`duplicate-send`]({SENDS})",
-    "transaction": f"answer check-backs from its database, and ignore copies: [`lost-commit`]({SENDS})",
-    "retry": f"record a failure before it asks for a retry: [`refuse-send-back`]({DELIVERIES})",
-    "pop": f"record a message before it handles it, and ignore copies: [`redeliver`]({DELIVERIES})",
-}
+WORKLOADS = ("plain", "batch", "ordered", "delayed", "timer", "transaction", "retry", "pop")
 
 
 def schedule(seed: int) -> Schedule:
@@ -95,18 +85,11 @@ def totals(runs: Sequence[Run]) -> dict[tuple[str, str], dict[str, int]]:
                 cell[name] = (max if name.startswith("max_") else sum)((cell.get(name, 0), count))
     if few := [key for key, cell in cells.items() if cell["faults"] < MIN_FAULTS]:
         raise SystemExit(f"fewer than {MIN_FAULTS} faults were injected for {few}; raise FAULTS_S")
-    return dict(sorted(cells.items(), key=lambda item: list(ADVICE).index(item[0][0])))
+    return dict(sorted(cells.items(), key=lambda item: WORKLOADS.index(item[0][0])))
 
 
 def result_rows(runs: Sequence[Run]) -> Iterator[Sequence[object]]:
-    yield (
-        "Message",
-        "Cluster",
-        "Faults",
-        "Acknowledged",
-        *COLUMNS.values(),
-        "A service must … (the fault that tests it)",
-    )
+    yield "Message", "Cluster", "Faults", "Acknowledged", *COLUMNS.values()
     for (workload, cluster), cell in totals(runs).items():
         stored = f" ({cell['duplicated']:,} stored up to {cell['max_copies']} times)" if cell["duplicated"] else ""
         yield (
@@ -118,7 +101,6 @@ def result_rows(runs: Sequence[Run]) -> Iterator[Sequence[object]]:
             f"{cell['redelivered']:,}{stored}",
             cell["reordered"] if workload == "ordered" else "no order",
             f"{cell['late']:,} (up to {cell['max_late_ms'] / 1000:.0f} s)" if cell["late"] else 0,
-            ADVICE[workload],
         )
 
 
@@ -154,7 +136,7 @@ def chart(runs: Sequence[Run]) -> Figure:
         for place, cluster in enumerate(clusters):
             shown = {
                 row + (place - (len(clusters) - 1) / 2) * 0.27: cells[workload, cluster]
-                for row, workload in enumerate(ADVICE)
+                for row, workload in enumerate(WORKLOADS)
                 if (workload, cluster) in cells and (name != "reordered" or workload == "ordered")
             }
             shares = [100 * cell[name] / cell["acknowledged"] for cell in shown.values()]
@@ -166,8 +148,8 @@ def chart(runs: Sequence[Run]) -> Figure:
         axes.xaxis.set_major_formatter("{x:g}%")
         axes.locator_params(axis="x", nbins=3)
         axes.grid(axis="x")
-    panels[0].set_yticks(range(len(ADVICE)), list(ADVICE), color=colour("ink"))
-    panels[0].set_ylim(len(ADVICE) - 0.5, -0.5)
+    panels[0].set_yticks(range(len(WORKLOADS)), WORKLOADS, color=colour("ink"))
+    panels[0].set_ylim(len(WORKLOADS) - 0.5, -0.5)
     figure.legend(*panels[0].get_legend_handles_labels(), loc="outside upper center", ncols=len(clusters))
     note = "Bars: share of the acknowledged messages, with a scale for each panel. Numbers: messages."
     figure.supxlabel(note, size=8.5, color=colour("muted"))

@@ -59,7 +59,8 @@ class KnownBug:
     """A bug. A run matches it if its release and mode are affected, and one signature in ``match`` holds.
 
     ``releases`` are ranges without their end, such as ``..5.2.0`` or ``5.4.0..``. Without ``releases`` or ``modes``,
-    any will do. ``section``, ``seen_on`` and the Markdown in ``details`` are for the page. ``test`` is the scenario.
+    any will do. ``test`` is the scenario. Only the page uses ``section``, ``seen_on``, and two texts in Markdown:
+    ``details`` continues the workaround, and ``report`` describes a bug that we found to RocketMQ's maintainers.
     """
 
     id: str
@@ -74,6 +75,7 @@ class KnownBug:
     modes: Sequence[str] = ()
     test: str = ""
     details: str = ""
+    report: str = ""
     match: Sequence[Signature] = ()
 
     def __str__(self) -> str:

@@ -19,31 +19,49 @@ REPOSITORIES = {
 
 
 def render(page: str) -> str:
-    """Return the page with the current table and entries of each section."""
+    """Return the page with the current tables and reports."""
     return GENERATED.sub(lambda match: f"{match[1]}\n{_section(match[2])}\n\n{match[3]}", page)
 
 
 def _section(name: str) -> str:
-    bugs = [bug for bug in known_bugs().values() if bug.section == name]
-    rows = [_row(bug) for bug in bugs]
+    bugs = known_bugs().values()
+    if name == "reports":
+        worst_first = sorted(bugs, key=lambda bug: (bool(bug.fixed_in), not bug.loses_data))
+        return "\n\n".join(_report(bug) for bug in worst_first if bug.report)
+    rows = [_row(bug) for bug in bugs if bug.section == name]
     columns = [column for column in rows[0] if any(row[column] for row in rows)]
     table = [columns, ["---"] * len(columns), *([row[column] for column in columns] for row in rows)]
-    parts = ["\n".join(f"| {' | '.join(cells)} |" for cells in table)]
-    for bug in bugs:
-        workaround = textwrap.fill(f"**Workaround:** {bug.workaround}", 120, break_on_hyphens=False)
-        parts += [f"### {bug.title}", workaround, bug.details.strip()]
-    return "\n\n".join(filter(None, parts))
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in table)
 
 
 def _row(bug: KnownBug) -> dict[str, str]:
+    if bug.report:
+        problem = bug.title
+        workaround = f"[See the report]({bug.anchor})"
+    else:
+        problem = f'<a id="{bug.anchor.removeprefix("#")}"></a>{bug.title}'
+        workaround = _workaround(bug)
+    if bug.loses_data:
+        problem = f"**Data loss:** {problem}"
+    if bug.issues:
+        problem += f" ({_linked(', '.join(bug.issues))})"
     return {
-        "Issue": _linked(", ".join(bug.issues)) or "none found",
-        "Problem": f"{'**data loss:** ' if bug.loses_data else ''}[{bug.title}]({bug.anchor})",
+        "Problem": problem,
         "Seen on": bug.seen_on,
         "Fixed in": _linked(bug.fixed_in),
+        "Workaround": workaround,
         "Recognized": "yes" if bug.match else "no",
-        "Test": bug.test and f"[test](../tests/known_bugs/{bug.test})",
     }
+
+
+def _report(bug: KnownBug) -> str:
+    workaround = textwrap.fill(f"**Workaround:** {_workaround(bug)}", 120, break_on_hyphens=False)
+    command = f"```bash\n.venv/bin/python -m pytest --all tests/known_bugs/{bug.test}\n```"
+    return "\n\n".join([f"### {bug.title}", bug.report.strip(), workaround, command])
+
+
+def _workaround(bug: KnownBug) -> str:
+    return _linked(" ".join([bug.workaround, *bug.details.split()]))
 
 
 def _linked(text: str) -> str:

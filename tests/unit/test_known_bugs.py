@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -88,8 +90,27 @@ def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
     assert render(page) == page, "edit rmqkit/bugs/known_bugs.toml, and run scripts/known-bugs"
     for bug in known_bugs().values():
-        assert page.count(f"### {bug.title}\n") == 1, f"the page has no section {bug.section}"
+        assert f"scripts/known-bugs: {bug.section} " in page, f"the page has no section {bug.section}"
+        targets = page.count(f"### {bug.title}\n") + page.count(f'<a id="{bug.anchor[1:]}">')
+        assert targets == 1, f"a failed run links to {bug.anchor}"
         assert render(page.replace(bug.title, "stale")) == page
+
+
+def test_every_bug_that_we_found_has_a_complete_report() -> None:
+    for bug in known_bugs().values():
+        if bug.report or bug.test.startswith("test_unreported_"):
+            parts = re.findall(r"^\*\*([\w ]+)", bug.report, re.MULTILINE)
+            assert parts == ["Versions", "Steps", "Expected", "Actual", "Cause", "Suggested fix"], bug.id
+
+
+def test_the_command_of_each_report_selects_a_reproduction_and_a_control() -> None:
+    commands = re.findall(r"^\.venv/bin/python -m pytest (.+)", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
+    collect = [sys.executable, "-m", "pytest", "--collect-only", "-q", *" ".join(commands).split()]
+    collected = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    for bug in known_bugs().values():
+        if bug.report:
+            cases = re.findall(rf"/{bug.test}::\w+\[.*\b(red|green)\b", collected)
+            assert set(cases) == {"red", "green"}, bug.id
 
 
 def test_every_scenario_belongs_to_a_bug_and_expects_both_results() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
 import shutil
 import stat
 import subprocess
@@ -13,6 +14,7 @@ import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, chdir, contextmanager, nullcontext, suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Self
 
@@ -61,6 +63,27 @@ def known_bugs_file() -> str:
 def program(name: str) -> str:
     """Return the text of a program in ``programs/``, for example for ``sh -c`` or ``perl -e`` in a container."""
     return (_PACKAGE / "programs" / name).read_text(encoding="utf-8")
+
+
+def install_command(*requirements: str) -> str:
+    """Return the command that installs packages into rmqkit's own environment, which may not be the active one."""
+    installer = [sys.executable, "-m", "pip", "install"]
+    if find_spec("pip") is None and shutil.which("uv"):
+        installer = ["uv", "pip", "install", "--python", sys.executable]
+    if sys.platform == "win32":
+        return " ".join([subprocess.list2cmdline(installer), *(f'"{name}"' for name in requirements)])
+    return shlex.join([*installer, *requirements])
+
+
+def install_extra_command(extra: str) -> str:
+    """Return the command that installs the packages of an extra. It does not ask a package index for rmqkit."""
+    from importlib import metadata  # noqa: PLC0415 - slow, and only needed for an error
+
+    try:
+        declared = metadata.requires("rmqkit") or []
+    except metadata.PackageNotFoundError:  # a checkout that is not installed
+        return install_command(f"{_PACKAGE.parent}[{extra}]")
+    return install_command(*(line.partition(";")[0] for line in declared if re.search(f"extra == .{extra}.$", line)))
 
 
 def _folder(name: str) -> Path:

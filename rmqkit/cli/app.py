@@ -11,6 +11,7 @@ from typer.core import TyperGroup
 
 from rmqkit import __version__
 from rmqkit.cli.commands import COMMANDS, DOCS_HELP, HELP_OPTIONS, VERSION_HELP, Subcommand, help_page
+from rmqkit.cli.help_sections import SectionedCommand
 from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, wrap_lines
 from rmqkit.resources import ignoring_matplotlibrc
@@ -56,6 +57,7 @@ def _load_command(name: str, command: Subcommand) -> Any:
         help_text = "\n\n".join(filter(None, (command.summary, inspect.getdoc(function))))
         application.command(name, help=help_text)(with_option_groups(function))
     for each in application.registered_commands:
+        each.cls = SectionedCommand
         each.epilog = f"\b\n{DOCS_HELP}"  # \b keeps click from breaking the path
     return typer.main.get_command(application)
 

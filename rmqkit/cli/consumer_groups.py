@@ -16,7 +16,7 @@ from rmqkit.transport.pool import ChannelPool
 
 ConsumerGroups = Annotated[
     list[str] | None,
-    typer.Option("--consumer-group", help="also show this group's members, lag and problems; can be repeated"),
+    typer.Option("--consumer-group", help="also show this group's members, lag and problems; repeatable"),
 ]
 
 

@@ -16,6 +16,7 @@ from rmqkit.checks import VerdictStatus
 from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Trust, Verbose
 from rmqkit.cli.output import show, show_json
+from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
@@ -188,7 +189,8 @@ def _run(
                 draw_page(recorder.saved)
 
     saving = {"folder": output.report, "history_folder": output.history, "argv": output.context.obj}
-    return run(**saving, watch=watch).verdict.exit_code
+    with showing_details("rmqkit", enabled=verbose):
+        return run(**saving, watch=watch).verdict.exit_code
 
 
 def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose: bool) -> None:

@@ -371,11 +371,14 @@ _MODULE = re.compile(r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] Building (?!\w+: )(\S.*?)(?
 def script_message(line: str) -> str:
     """Return the message if a line comes from the build's own scripts (common.sh), else "".
 
-    Errors and warnings are left out, because they are shown when the build has ended.
+    Details are left out. So are errors, warnings and the result, because they are shown when the build has ended.
     """
     # BuildKit also prints each command before it runs. In real output, the mark directly follows the time.
     text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _SCRIPT_LINE.match(line) else ""
-    return "" if text.startswith(("ERROR: ", "WARNING: ", " ")) else text.strip()
+    if text.startswith(("ERROR: ", "WARNING: ", " ", "built in ", "trusting ")):
+        return ""
+    text = re.sub(r"^official (source release of .*), by Maven coordinates", r"downloading the \1", text)
+    return re.sub(r"^(\w+): mvn .*", r"compiling \1", text).strip()
 
 
 def module_of(line: str) -> tuple[str, int, int] | None:

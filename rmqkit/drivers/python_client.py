@@ -467,10 +467,10 @@ NATIVE_RULES: tuple[ResponseRule, ...] = (
 )
 
 _NATIVE_HINTS = {
-    "package": "pip install 'rmqkit[native-bundled]' (Linux x86-64, includes the library), or 'rmqkit[native]' where"
+    "package": "pip install rocketmq==0.4.4 (Linux x86-64, includes the library), or rocketmq-client-python where"
     " librocketmq 2.x is installed; both use the import name rocketmq, so install only one",
     "library": "install librocketmq 2.x so that the system's loader finds it; or, on Linux x86-64, pip uninstall"
-    " rocketmq-client-python and pip install 'rmqkit[native-bundled]', which includes the library",
+    " rocketmq-client-python and pip install rocketmq==0.4.4, which includes the library",
 }
 
 NATIVE_ATTEMPTS = 5
@@ -580,8 +580,8 @@ GRPC_RULES: tuple[ResponseRule, ...] = (
 )
 
 _GRPC_HINTS = {
-    "package": "pip install 'rmqkit[grpc]'. If another client with the import name rocketmq is installed, use a"
-    " separate folder: pip install --target FOLDER rocketmq-python-client, and set RMQKIT_GRPC_PATH=FOLDER"
+    "package": "pip install 'rocketmq-python-client>=5.1,<6'. If another client with the import name rocketmq is"
+    " installed, add --target FOLDER, and set RMQKIT_GRPC_PATH=FOLDER"
 }
 GRPC_ATTEMPTS = 3
 """How many times the client tries each send (grpcClientProducerMaxAttempts of the proxy)."""

@@ -451,19 +451,10 @@ def _wait_failover(
 
     Each of ``groups`` needs a new leader; if there are none, any group does.
     """
-    reported = 0
+    logger.info("  fault injected; waiting for a new leader")
     check_alive = throttled(cluster.check_alive, interval_s=1.0)  # more often would disturb the measured times
 
-    def report() -> None:
-        # Called here and not in the watcher threads, because they measure times.
-        nonlocal reported
-        while reported < len(injection.events):
-            event = injection.events[reported]
-            logger.info("  %.3f s: %s", injection.seconds(event), event)
-            reported += 1
-
     def probe() -> bool | Pending:
-        report()
         check_alive()
         views = "; ".join(map(str, watchers))
         elected = injection.elected
@@ -487,7 +478,6 @@ def _wait_failover(
             at_ns=now_ns,
             within_s=(now_ns - began_ns) / 1e9,
         )
-        report()
         return True
 
     try:

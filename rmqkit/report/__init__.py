@@ -11,7 +11,7 @@ from rmqkit.artifacts.run_folder import check_target, write_files
 from rmqkit.artifacts.saved_runs import RunFolder, judge_run, write_artifacts
 from rmqkit.errors import MachineError
 from rmqkit.report import trials
-from rmqkit.resources import ignoring_matplotlibrc
+from rmqkit.resources import ignoring_matplotlibrc, install_extra_command
 
 
 def require_report_libraries() -> None:
@@ -22,7 +22,7 @@ def require_report_libraries() -> None:
                 importlib.import_module(name)
         except ImportError as error:
             raise MachineError(
-                f"a report needs {name}, which cannot be imported: {error}", hint="pip install 'rmqkit[report]'"
+                f"a report needs {name}, which cannot be imported: {error}", hint=install_extra_command("report")
             ) from error
 
 

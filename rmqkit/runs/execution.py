@@ -257,6 +257,8 @@ def _inject_all(
                 failover=step.failover,
             ) as injection:
                 injections.append(injection)
+                if step.failover and injection.elected:
+                    logger.info("  new leader: %s", ", ".join(injection.successors))
                 traffic.run_for(step.hold_s)
         except NotReadyError as error:
             logger.info("%s; no further faults are injected", error.what)
@@ -266,7 +268,8 @@ def _inject_all(
             history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, target=error.what)
             break
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
-        logger.info("%s; %s%s sends acknowledged so far", injection, hits, traffic.acknowledged)
+        fault = f"{step.fault.kind} of {injection.target}"
+        logger.info("  %s is over; %s%s sends acknowledged so far", fault, hits, traffic.acknowledged)
     traffic.run_for(schedule.quiet_s)
     cluster.check_alive()
     return injections, None

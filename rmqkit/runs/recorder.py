@@ -94,8 +94,9 @@ class RunRecorder:
         peers = cluster.peer_set.named(self.plan.group)
         info = cluster.build_info()
         groups = dict.fromkeys(peer.group for peer in peers.values())
+        build = f"RocketMQ {info.short}" if info else cluster.describe_build()
         for group in groups:
-            logger.info("%s (%s)", cluster.status().group(group).summary, cluster.describe_build())
+            logger.info("%s (%s)", cluster.status().group(group).summary, build)
         self.title += f" on {info.short}" if info else ""
         self._cluster = {
             "version": info.version if info else "unknown",
@@ -122,7 +123,7 @@ class RunRecorder:
         self._has_faults = bool(schedule.steps)
         if self.command == "chaos":
             for line in schedule.lines():
-                logger.info("  %s", line)
+                logger.debug("  %s", line)
         with ExitStack() as stack:
             if self.history_folder is not None:
                 self._history = stack.enter_context(recording_history(self.history_folder))

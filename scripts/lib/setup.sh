@@ -32,7 +32,7 @@ SYSTEM=$(uname -s)
 [ "$SYSTEM" = Linux ] || [ "$SYSTEM" = Darwin ] || die "the scripts in scripts/ need Linux or macOS" \
     'run uvx --python 3.13 --from ".[embedded]" rmqkit drill (docs/platforms.md)'
 
-# timed LABEL COMMAND...: runs a command and prints how long it took.
+# timed LABEL COMMAND...: runs a command and prints how long it took, unless it took only a moment.
 timed() {
     local started_at=$SECONDS code=0
     STEP=$1
@@ -41,7 +41,7 @@ timed() {
     "$@" || code=$?
     [ -z "$INTERRUPTED" ] || exit 130
     [ "$code" = 0 ] || return "$code"
-    printf '    %s: %d s\n' "$STEP" $((SECONDS - started_at)) >&2
+    [ $((SECONDS - started_at)) -lt 2 ] || printf '    %s: %d s\n' "$STEP" $((SECONDS - started_at)) >&2
     STEP=
 }
 

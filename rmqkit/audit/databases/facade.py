@@ -23,7 +23,7 @@ from rmqkit.audit.databases.restorer import Restorer
 from rmqkit.audit.databases.writers import Attribution
 from rmqkit.audit.state import Change, Key, State, diff, is_identical
 from rmqkit.errors import DatabaseError, MachineError
-from rmqkit.resources import Closing
+from rmqkit.resources import Closing, install_extra_command
 from rmqkit.signals import signals_deferred
 
 KINDS: Final = {
@@ -55,7 +55,7 @@ def _database_at(url: str) -> Database:
     try:
         kind: Callable[[str], Database] = pkgutil.resolve_name(f"{__package__}.{path}")
     except ImportError as error:
-        raise MachineError(f"an audit needs the package {error.name}", hint="pip install 'rmqkit[audit]'") from None
+        raise MachineError(f"an audit needs the package {error.name}", hint=install_extra_command("audit")) from None
     # Otherwise a part of a password with @ or / would pass for the host, and appear in messages.
     url = _PASSWORD.sub(lambda match: f"{match[1]}{quote(unquote(match[2]), safe='')}@", url)
     address, mark, options = url.partition("?")

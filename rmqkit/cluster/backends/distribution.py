@@ -650,7 +650,7 @@ def unpack_jars(release: str, home: Path, *, request: BuildRequest, downloads: P
     repository = Repository.configured(_maven_settings(request))
     text = jar_list(release).read_bytes()
     files = {path: digest for digest, path in (line.split() for line in text.decode().splitlines())}
-    logger.info("downloading the %s published files of RocketMQ %s", len(files), release)
+    logger.info("downloading the published files of RocketMQ %s", release)
     download(
         {**files, COMPILER[1]: COMPILER[0]},
         into=downloads,

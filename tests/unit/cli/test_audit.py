@@ -3,6 +3,7 @@
 import json
 import logging
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -143,4 +144,7 @@ def test_without_the_extra_there_is_help_and_one_error() -> None:
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert "--allow-writes" in done.stdout
     assert "--kube-context" not in done.stdout
-    assert done.stderr.splitlines()[1:] == ["What to do: pip install 'rmqkit[audit]'"]
+    _, hint = done.stderr.splitlines()
+    assert hint.startswith("What to do: ")
+    assert sys.executable in hint
+    assert re.findall(r"'(\S+)>=", hint) == ["psycopg[binary]", "pymysql[rsa]", "redis", "sqlalchemy"]

@@ -156,7 +156,21 @@ def test_the_current_module_is_logged_regularly(
         monkeypatch.setattr(build, "PROGRESS_INTERVAL_S", 0.0)
         for line in MAVEN[2:]:
             log.add(line)
-    assert caplog.messages == ["RocketMQ: mvn clean install", "module 13 of 19: rocketmq-broker 4.9.8"]
+    assert caplog.messages == ["compiling RocketMQ", "module 13 of 19: rocketmq-broker 4.9.8"]
+
+
+def test_the_details_of_a_build_are_logged_only_on_request(caplog: pytest.LogCaptureFixture) -> None:
+    lines = [
+        "[rmqkit] trusting the JDK's authorities and 144 of the given bundle",
+        "[rmqkit] official source release of RocketMQ 4.9.8, by Maven coordinates",
+        "#15 61.2 [rmqkit] built in 61 s: RocketMQ 4.9.8 with DLedger 0.3.1.2 (central)",
+    ]
+    for level, expected in (("INFO", ["downloading the source release of RocketMQ 4.9.8"]), ("DEBUG", lines)):
+        caplog.clear()
+        with caplog.at_level(level, build.__name__), BuildLog() as log:
+            for line in lines:
+                log.add(line)
+        assert caplog.messages == expected
 
 
 def test_the_process_backend_only_builds_what_is_missing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

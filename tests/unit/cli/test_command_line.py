@@ -84,6 +84,25 @@ def test_the_help_lists_every_command_and_option(run_rmqkit: Callable[..., Resul
     assert run_rmqkit() == (EXIT_USAGE, "", out)
 
 
+@pytest.mark.parametrize(
+    ("command", "option", "heading"),
+    [
+        ("chaos", "--seed", "Options"),
+        ("chaos", "--mode", "New cluster"),
+        ("chaos", "--history", "Output"),
+        ("locate", "--history", "Options"),
+        ("load run", "--namesrv", "Running cluster"),
+        ("doctor", "--version", "Options"),
+    ],
+)
+def test_many_options_are_listed_in_sections(
+    run_rmqkit: Callable[..., Result], command: str, option: str, heading: str
+) -> None:
+    sections = run_rmqkit(*command.split(), "--help")[1].split("\n\n")
+    (section,) = [text for text in sections if re.search(rf"^  (-\w, )?{option} ", text, re.MULTILINE)]
+    assert section.startswith(f"{heading}:\n")
+
+
 def test_the_help_does_not_wait_for_typer_to_be_imported() -> None:
     script = "import sys; from rmqkit.cli import main; main(['--help']); sys.exit('typer' in sys.modules)"
     subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=60)

@@ -194,7 +194,7 @@ def test_an_interpreter_that_is_not_python_is_reported() -> None:
         NativeProducer(TARGET, python="/bin/false")
 
 
-def test_a_missing_package_is_reported_with_the_extra_to_install(tmp_path: Path) -> None:
+def test_a_missing_package_is_reported_with_the_command_to_install_it(tmp_path: Path) -> None:
     bare = tmp_path / "bare"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(bare)], check=True)
     with pytest.raises(DriverMissingError) as caught:
@@ -202,8 +202,8 @@ def test_a_missing_package_is_reported_with_the_extra_to_install(tmp_path: Path)
     text = str(caught.value)
     assert text.startswith("the native driver has no usable client: no package named rocketmq\n")
     assert f"interpreter: {bare}/bin/python" in text
-    assert "rmqkit[native-bundled]" in text
-    assert "rmqkit[native]" in text
+    assert "pip install rocketmq==0.4.4" in text
+    assert "rocketmq-client-python" in text
 
 
 def test_a_missing_library_is_reported_with_the_searched_paths(

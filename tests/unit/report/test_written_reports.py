@@ -208,7 +208,8 @@ def test_a_missing_library_is_reported_before_writing(
     monkeypatch.setitem(sys.modules, name, None)
     with pytest.raises(MachineError, match=name) as caught:
         require_report_libraries()
-    assert "pip install 'rmqkit[report]'" in str(caught.value)
+    assert "pip install" in caught.value.hint
+    assert "'matplotlib>=" in caught.value.hint
     with pytest.raises(MachineError):
         prepare_report(tmp_path)
     with pytest.raises(MachineError):

@@ -23,6 +23,7 @@ from rmqkit.errors import (
     UsageError,
     WaitTimeoutError,
 )
+from rmqkit.resources import install_extra_command
 from rmqkit.waiting import Pending, wait_until
 
 Object = dict[str, Any]
@@ -58,7 +59,7 @@ class Api:
         try:
             from kubernetes import client, config  # noqa: PLC0415 - an extra
         except ImportError as error:
-            hint = "pip install 'rmqkit[kubernetes]'"
+            hint = install_extra_command("kubernetes")
             raise MachineError("the Python client for Kubernetes is not installed", hint=hint) from error
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", namespace):
             raise UsageError(f"{namespace!r} is not the name of a namespace", hint="see `kubectl get namespaces`")

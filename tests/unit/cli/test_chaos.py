@@ -48,11 +48,13 @@ def test_the_result_lists_every_fault_and_its_effect(fake: FakeRuns, run_chaos: 
     code, out, err = run_chaos("--seed", "1", "--duration", "30", "--faults", "nameserver-kill")
     assert code == EXIT_OK
     for line in fake.done[0].schedule.lines():
-        assert line in err
+        assert line not in err, "each step is shown once, when it begins"
     assert out.startswith("PASSED: ")
     assert "fault injected" not in out, "details are for --verbose"
     fake.full_history = True
-    out = run_chaos("--seed", "1", "--duration", "45", "--faults", "nameserver-kill", "--verbose")[1]
+    _, out, err = run_chaos("--seed", "1", "--duration", "45", "--faults", "nameserver-kill", "--verbose")
+    for line in fake.done[1].schedule.lines():
+        assert line in err
     steps = len(fake.done[1].schedule.steps)
     assert steps > 1
     assert len(re.findall("^nameserver-kill +n0 ", out, re.MULTILINE)) == steps

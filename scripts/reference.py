@@ -190,7 +190,10 @@ def faults() -> Iterator[str]:
     built_in = [fault for fault in registered_faults().values() if _is_ours(fault)]
     yield "## Message faults"
     yield "These [act on the requests of your service](../message-faults.md)."
-    yield doc(MessageFault)
+    yield (
+        "A fault hits `times` requests or messages, from the `nth` on. With `times=0`, it hits all until it is undone. "
+        "By default, rmqkit chooses them. `topic`, `producer_group` and `consumer_group` restrict it."
+    )
     for fault in built_in:
         if issubclass(fault, MessageFault):
             yield from _fault(fault)
@@ -320,7 +323,7 @@ def _members(owner: type) -> Iterator[str]:
             usage = name + _signature(getattr(owner, name))
         else:
             continue
-        if text := markdown(getattr(owner, name).__doc__ or ""):
+        if text := markdown(inspect.cleandoc(getattr(owner, name).__doc__ or "")):
             yield f"- `{usage}`<br>{' '.join(text.split())}"
 
 

@@ -52,6 +52,11 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     return files
 
 
+def on_page_content(html: str, **_: object) -> str:
+    """Unescape the pipes in a table's code, as GitHub does."""
+    return re.sub(r"(?s)<table>.*?</table>", lambda table: table[0].replace(r"\|", "|"), html)
+
+
 def _uri(name: str) -> str:
     uri = f"repository/{name}".replace("/.", "/dot-")  # web servers hide dot files
     return uri if name.endswith((".md", *IMAGES)) else f"{uri}.md"

@@ -41,7 +41,11 @@ REGISTRY = re.compile(
 )
 MACHINE_PATH = re.compile(r"(?<![\w.])/(work|root|home|Users|builds?)/|/tmp/")
 
-FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+# A quoted argument can have several lines.
+SHELL_LINE = re.compile(r"""(?:(?<!\S)#.*|"[^"]*"|'[^']*'|.)+""")
+# In a sample of output, or in a step of a CI recipe.
+EMBEDDED_COMMAND = re.compile(r"""(?:^ +|[-$:] |  |\bsh )(['"]?)((?:[\w./]*bin/)?rmqkit [a-z].*)\1$""", re.MULTILINE)
 SPAN = re.compile(r"(?<!`)`([^`\n]+(?:\n[^`\n]+)?)`(?!`)")
 LINK = re.compile(r"\[[^\]\n]*(?:\n[^\]\n]*)?\]\(([^)\s]+)\)")
 
@@ -52,11 +56,14 @@ def prose(text: str) -> str:
 
 
 def code_lines(text: str) -> list[str]:
-    """Every command line that a document shows: lines of bash blocks (continuations joined), and code spans."""
+    """Every command line that a document shows: lines of blocks (continuations joined), and code spans."""
     lines = []
     for language, body in FENCE.findall(text):
-        if language == "bash":
-            lines += body.replace("\\\n", " ").splitlines()
+        joined = re.sub(r"(\\| `)\n", " ", body)
+        if language in ("bash", "sh", "powershell"):
+            lines += SHELL_LINE.findall(joined)
+        else:
+            lines += [command for _, command in EMBEDDED_COMMAND.findall(joined)]
     return lines + [" ".join(span.split()) for span in SPAN.findall(prose(text))]
 
 
@@ -68,16 +75,22 @@ def invocations(text: str, program: str) -> Iterator[list[str]]:
             lexer.whitespace_split = True
             words = list(lexer)
         except ValueError:
+            assert f"{program} " not in line, f"a quote is not closed: {line}"
             continue
         for at, word in enumerate(words):
-            if word.removeprefix(".venv/bin/") == program and (at == 0 or _begins_command(words[:at])):
+            if word.rpartition("bin/")[2] == program and (at == 0 or _begins_command(words[:at])):
                 rest = words[at + 1 :]
                 end = next((i for i, word in enumerate(rest) if set(word) <= set("|&;<>()")), len(rest))
                 yield rest[:end]
 
 
 def _begins_command(before: list[str]) -> bool:
-    """Whether the next word is a command name: at the start of a line, after a separator, or after VAR=value."""
+    """Whether the next word is a command name: after a separator, VAR=value, or a program that runs it."""
+    if before[-1] in ("sudo", "-E", "-m", "exec", "time", "do", "then", "if", "until") or before[-3:-1] == [
+        "uvx",
+        "--from",
+    ]:
+        return True
     return set(before[-1]) <= set("|&;()$") or bool(re.fullmatch(r"[A-Z_]+=.*", before[-1]))
 
 
@@ -124,7 +137,7 @@ def flags() -> set[tuple[str, str]]:
         for name, command in _commands()
         for parameter in command.params
         if getattr(parameter, "is_flag", False)
-        for opt in parameter.opts
+        for opt in (*parameter.opts, *parameter.secondary_opts)
     }
 
 
@@ -280,6 +293,13 @@ def differences(text: str, translation: str) -> list[str]:
 # ---- the documents -----------------------------------------------------------------------------------------------
 
 
+def test_the_reference_and_the_examples_mention_only_commands_that_exist() -> None:
+    for pattern in ("docs/reference/*.md", "examples/README.md", "examples/*/README.md", "images/*/README.md"):
+        pages = list(ROOT.glob(pattern))
+        assert pages
+        assert not [wrong for page in pages for wrong in wrong_commands(page.read_text(encoding="utf-8"))]
+
+
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
 def test_a_document_mentions_only_things_that_exist(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
@@ -333,6 +353,11 @@ BAD: list[tuple[str, str]] = [
     ("`rmqkit load consume --rate 5`", "there is no option --rate"),
     ("```bash\nrmqkit up --version 4.9.8 && rmqkit explode\n```", "there is no command 'explode'"),
     ("```bash\nX=1 .venv/bin/rmqkit drill \\\n    --speed 3\n```", "there is no option --speed"),
+    ("```bash\nsudo venv/bin/rmqkit explode\n```", "there is no command 'explode'"),
+    ("```bash\nrmqkit sql x 'FROM\n sends' --jsn\n```", "there is no option --jsn"),
+    ("```yaml\n- run: rmqkit run --speed 3\n```", "there is no option --speed"),
+    ("```groovy\nsh 'rmqkit run --speed 3'\n```", "there is no option --speed"),
+    ("```console\n$ rmqkit explode\n```", "there is no command 'explode'"),
     ("run `scripts/drll` first", "scripts/drll does not exist"),
     ("```bash\nscripts/test --fast\n```", "scripts/test has no option --fast"),
     ("with `--kepp` it stays", "--kepp is nobody's option"),

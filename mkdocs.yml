@@ -37,7 +37,7 @@ markdown_extensions:
 
 nav:
   - Home:
-      - README.md
+      - Start: README.md
   - Tutorials:
       - test-your-service.md
       - compose.md

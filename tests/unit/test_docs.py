@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -45,7 +46,9 @@ FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 # A quoted argument can have several lines.
 SHELL_LINE = re.compile(r"""(?:(?<!\S)#.*|"[^"]*"|'[^']*'|.)+""")
 # In a sample of output, or in a step of a CI recipe.
-EMBEDDED_COMMAND = re.compile(r"""(?:^ +|[-$:] |  |\bsh )(['"]?)((?:[\w./]*bin/)?rmqkit [a-z].*)\1$""", re.MULTILINE)
+EMBEDDED_COMMAND = re.compile(
+    r"""(?:^ +|[-$:] |  |\bsh )(['"]?)((?:\w+=\S+ )*(?:[\w./]*bin/)?rmqkit [a-z-]+(?: .*)?)\1$""", re.MULTILINE
+)
 SPAN = re.compile(r"(?<!`)`([^`\n]+(?:\n[^`\n]+)?)`(?!`)")
 LINK = re.compile(r"\[[^\]\n]*(?:\n[^\]\n]*)?\]\(([^)\s]+)\)")
 
@@ -86,10 +89,9 @@ def invocations(text: str, program: str) -> Iterator[list[str]]:
 
 def _begins_command(before: list[str]) -> bool:
     """Whether the next word is a command name: after a separator, VAR=value, or a program that runs it."""
-    if before[-1] in ("sudo", "-E", "-m", "exec", "time", "do", "then", "if", "until") or before[-3:-1] == [
-        "uvx",
-        "--from",
-    ]:
+    if before[-1] in ("sudo", "-E", "-m", "exec", "time", "do", "then", "if", "until"):
+        return True
+    if before[0] == "uvx":
         return True
     return set(before[-1]) <= set("|&;()$") or bool(re.fullmatch(r"[A-Z_]+=.*", before[-1]))
 
@@ -314,7 +316,7 @@ def test_code_blocks_are_closed_and_their_python_and_settings_parse(document: Pa
     assert text.count("\n```") % 2 == 0, "a code block is not closed"
     for language, body in FENCE.findall(text):
         if language == "python":
-            compile(body, str(document), "exec")
+            compile(dedent(body), str(document), "exec")
         if language in ("yaml", "yml"):
             list(yaml.safe_load_all(body))
 

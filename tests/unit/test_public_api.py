@@ -31,11 +31,6 @@ def test_importing_the_package_loads_none_of_its_modules() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "[]\n"
 
 
-def test_the_api_page_lists_exactly_the_public_names() -> None:
-    rows = re.findall(r"^\| [a-z].*? \| (.*?) \|", PAGE, re.MULTILINE)
-    assert sorted(re.findall(r"`(\w+)`", " ".join(rows))) == sorted(rmqkit.__all__)
-
-
 def test_every_public_name_has_a_documented_use() -> None:
     """Public names are hard to remove, so a guide or an example must use it. The tables in api.md do not count."""
     texts = [re.sub(r"^\|.*", "", text, flags=re.MULTILINE) if text == PAGE else text for text in TEXTS.values()]

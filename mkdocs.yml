@@ -38,9 +38,15 @@ markdown_extensions:
 nav:
   - Home:
       - Start: README.md
+      - choosing.md
   - Tutorials:
       - test-your-service.md
+      - first-failover-test.md
       - compose.md
+      - 简体中文:
+          - test-your-service.zh-CN.md
+          - first-failover-test.zh-CN.md
+          - compose.zh-CN.md
   - Guides:
       - Test a service:
           - audit.md
@@ -74,9 +80,9 @@ nav:
           - images.md
           - platforms.md
   - Explanations:
+      - verdict.md
       - audit-method.md
       - audit-data.md
-      - verdict.md
       - message-faults.md
       - client-behaviour.md
       - timing.md

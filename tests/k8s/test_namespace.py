@@ -191,7 +191,7 @@ class TestOwnManifests:
             kube.kubectl("delete", "clusterrole,clusterrolebinding", "rmqkit-taint")
             kube.kubectl("-n", user.namespace, "delete", "role,rolebinding", "rmqkit-evict")
 
-    def test_the_readme_test_passes_unchanged(self, user: User) -> None:
+    def test_the_example_test_passes_unchanged(self, user: User) -> None:
         (user.folder / "test_orders.py").write_text(SERVICE_TEST)
         output = user.shell(PYTEST)
         assert f"Kubernetes: namespace {user.namespace} of context" in output

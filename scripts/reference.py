@@ -108,12 +108,11 @@ def commands() -> Iterator[str]:
 def _command(name: str, command: Any) -> Iterator[str]:
     yield f"### {name}"
     yield markdown(command.help or "")
-    groups: dict[str, list[Sequence[str]]] = {}
+    groups: dict[str, list[Sequence[str]]] = {"Arguments": [], "Options": []}
     for parameter in command.params:
         if not parameter.hidden:
-            title = parameter.rich_help_panel or parameter.param_type_name.capitalize()
             row = (_usage(parameter), markdown(parameter.help or ""), _default(parameter))
-            groups.setdefault(title, []).append(row)
+            groups.setdefault(command.heading_of(parameter), []).append(row)
     for title, rows in groups.items():
         yield table((title, "Description", "Default"), rows)
     for word, subcommand in getattr(command, "commands", {}).items():

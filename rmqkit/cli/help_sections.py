@@ -34,13 +34,14 @@ class SectionedCommand(TyperCommand):
         for parameter in self.get_params(ctx):
             record = parameter.get_help_record(ctx)
             if record is not None:
-                sections[self._heading(parameter)].append(record)
+                sections[self.heading_of(parameter)].append(record)
         for heading, records in sections.items():
             if records:
                 with formatter.section(heading):
                     formatter.write_dl(records)
 
-    def _heading(self, parameter: Any) -> str:
+    def heading_of(self, parameter: Any) -> str:
+        """Return the section of an argument or an option."""
         if parameter.param_type_name == "argument":
             return "Arguments"
         option = parameter.opts[0]

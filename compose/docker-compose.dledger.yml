@@ -14,6 +14,7 @@
 #   - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every
 #     interface, without a password: set up a firewall. On RocketMQ up to 4.9.6 (which includes store_with_dledger)
 #     and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
+#     On several hosts, set RMQ_VERSION to avoid these versions.
 #   - Both clients and the other brokers must be able to reach each broker's address (RMQ_N0_HOST, ...). Followers
 #     copy topics and consumer offsets from their leader's address. If only clients can reach it, the cluster seems
 #     to work, but it loses topics and offsets at the first failover.

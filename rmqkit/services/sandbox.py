@@ -334,7 +334,7 @@ class SandboxPlan(NamespaceFaultOptions):
         bool | None, Option("create each topic on its first use (default, except with --namespace)")
     ] = None
     namesrv_port: Annotated[
-        int | None, Option("the NameServer's port, such as 9876 (default: a free one)", metavar="PORT")
+        int | None, Option("the NameServer's port (default: a free one; serve prefers 9876)", metavar="PORT")
     ] = None
     grpc_port: Annotated[
         int | None, Option("add the proxy on this port, such as 8081", metavar="PORT", new_cluster=True)

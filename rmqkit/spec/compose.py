@@ -533,6 +533,7 @@ Notes
   - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every
     interface, without a password: set up a firewall. On RocketMQ up to 4.9.6 (which includes store_with_dledger)
     and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
+    On several hosts, set RMQ_VERSION to avoid these versions.
   - Both clients and the other brokers must be able to reach each broker's address.
   - If you move a store, keep its broker's id (n0, ...) and the user id that owns its files."""
 

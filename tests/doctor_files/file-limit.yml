@@ -9,7 +9,7 @@ good:
 bad:
   files:
     .env: {base: good}
-  at: ['docker-compose.dledger.yml:144']
+  at: ['docker-compose.dledger.yml:145']
   machine:
     engine_nofile: 4096
     nofile_hard: 4096

@@ -329,8 +329,8 @@ class BuildLog(Closing):
         self.last_lines.append(line)
         if logger.isEnabledFor(logging.DEBUG):
             logger.debug(line)
-        elif message := script_message(line):
-            logger.info(message)
+        elif step := step_of(line):
+            logger.info(step)
         elif module := module_of(line):
             name, number, count = module
             self._progress.log(f"module {number} of {count}: {name}")
@@ -362,23 +362,16 @@ class SparseProgress:
             self._logged_at = time.monotonic()
 
 
-# A line of `docker build --progress=plain`: the step's number, the time in seconds, and the output.
-_SCRIPT_LINE = re.compile(r"#\d+ \d+\.\d+ \[rmqkit\] ")
+# `docker build --progress=plain` puts the instruction's number and the time in seconds before each line of output.
+_STEP = re.compile(r"(?:#\d+ \d+\.\d+ )?\[rmqkit\] ==> (.+)")
 # Maven prints this for each module, with a counter unless the project has only one module.
 _MODULE = re.compile(r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] Building (?!\w+: )(\S.*?)(?:\s+\[(\d+)/(\d+)\])?\s*$")
 
 
-def script_message(line: str) -> str:
-    """Return the message if a line comes from the build's own scripts (common.sh), else "".
-
-    Details are left out. So are errors, warnings and the result, because they are shown when the build has ended.
-    """
-    # BuildKit also prints each command before it runs. In real output, the mark directly follows the time.
-    text = line.partition("[rmqkit] ")[2] if line.startswith("[rmqkit] ") or _SCRIPT_LINE.match(line) else ""
-    if text.startswith(("ERROR: ", "WARNING: ", " ", "built in ", "trusting ")):
-        return ""
-    text = re.sub(r"^official (source release of .*), by Maven coordinates", r"downloading the \1", text)
-    return re.sub(r"^(\w+): mvn .*", r"compiling \1", text).strip()
+def step_of(line: str) -> str:
+    """Return the step that a build script announces in this line (``step`` in common.sh), else ""."""
+    match = _STEP.match(line)
+    return match[1] if match else ""
 
 
 def module_of(line: str) -> tuple[str, int, int] | None:

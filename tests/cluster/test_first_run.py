@@ -48,7 +48,7 @@ def version(
     name = f"fa{secrets.token_hex(4)}"  # like a commit: other names are looked up in RocketMQ's repository
     monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)  # pytester uses an empty home directory
     pytester.mkdir("rocketmq").joinpath("Dockerfile").write_text(
-        f'FROM {image_name(rmq_version)}\nARG VERSION\nRUN echo "[rmqkit] building $VERSION"\n'
+        f'FROM {image_name(rmq_version)}\nARG VERSION\nRUN echo "[rmqkit] ==> building $VERSION"\n'
     )
     pytester.makepyfile(quick_build=QUICK_BUILD.format(folder=str(pytester.path)))
     programs = pytester.mkdir("bin")

@@ -151,7 +151,7 @@ def test_the_build_fails_if_maven_substitutes_the_published_dledger(
     shutil.copytree(CONTEXT, tmp_path / "context")
     script = tmp_path / "context/build/compile.sh"
     text = script.read_text()
-    second = 'say "RocketMQ: mvn'
+    second = 'step "compiling RocketMQ"'
     assert text.count(second) == 1
     script.write_text(text.replace(second, f'rm -rf "$RMQKIT_M2/io/openmessaging"\n{second}'))
     swapped = build(

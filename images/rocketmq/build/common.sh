@@ -12,6 +12,8 @@ ROOT=${RMQKIT_ROOT:-}
 without_users() { printf '%s\n' "$*" | sed 's#://[^/[:space:]]*@#://#g'; }
 
 say() { printf '[rmqkit] %s\n' "$(without_users "$*")"; }
+# step TEXT: announces a step. rmqkit shows these lines as progress, and all others only with -v.
+step() { say "==> $*"; }
 die() {
     printf '\n[rmqkit] ERROR: %s\n' "$(without_users "$1")" >&2
     shift
@@ -91,7 +93,7 @@ MVN_NETWORK="-Daether.connector.connectTimeout=20000 -Daether.connector.requestT
 mvn_quiet() {
     mvn_once "$@" && return 0
     grep -Eq 'Could not transfer artifact|Read timed out|Connection reset|Premature end of' "$1" || return 1
-    say "a download failed; retrying"
+    step "a download failed; retrying"
     mvn_once "$@"
 }
 

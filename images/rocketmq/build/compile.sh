@@ -41,7 +41,7 @@ skip="-Dgpg.skip=true -Dspotbugs.skip=true -Dcheckstyle.skip=true -Djacoco.skip=
 started=$(date +%s)
 
 if [ "$kind" != central ]; then
-    say "DLedger: mvn clean install -DskipTests"
+    step "compiling DLedger"
     # shellcheck disable=SC2086
     (cd "$ROOT"/src/dledger && mvn_quiet "$ROOT"/out/dledger-build.log clean install -DskipTests $skip) ||
         mvn_failed DLedger "$ROOT"/out/dledger-build.log
@@ -57,7 +57,7 @@ if [ "$kind" != central ]; then
     built_sum=$(sum "$built")
 fi
 
-say "RocketMQ: mvn -Prelease-all -DskipTests clean install -U"
+step "compiling RocketMQ"
 # shellcheck disable=SC2086
 (cd "$ROOT"/src/rocketmq && mvn_quiet "$ROOT"/out/rocketmq-build.log -Prelease-all -DskipTests clean install -U $skip) ||
     mvn_failed RocketMQ "$ROOT"/out/rocketmq-build.log

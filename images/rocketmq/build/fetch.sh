@@ -45,6 +45,7 @@ take_dledger_from_git() { # WANTED
 }
 
 from_git() {
+    step "fetching $ROCKETMQ_REF from RocketMQ's git repository"
     git_list "$ROCKETMQ_URL"
     git_take "$ROCKETMQ_URL" "$ROCKETMQ_REF" "$RMQ_SRC"
     note source git
@@ -137,7 +138,7 @@ take_dledger_sources_jar() { # WANTED
 # and a path in a Maven repository. scripts/pin-jars writes these lists.
 take_jars() {
     at=$ROOT/src/jars
-    say "RocketMQ $RELEASE has no source release: using its published jars"
+    step "downloading the jars of RocketMQ $RELEASE, which has no source release"
     # shellcheck disable=SC2046  # a word for each file: group:artifact:version:type[:classifier]
     maven_get STRICT "$at/lib" $(awk '{
         n = split($2, part, "/"); group = part[1]; type = part[n]; sub(/.*[.]/, "", type)
@@ -166,7 +167,7 @@ take_jars() {
 
 from_release() {
     zip=$RMQKIT_TMP/zip
-    say "official source release of RocketMQ $RELEASE, by Maven coordinates"
+    step "downloading the sources of RocketMQ $RELEASE"
     maven_get STRICT "$zip" "org.apache.rocketmq:rocketmq-all:$RELEASE:zip:source-release" || {
         not_published || die "cannot get the source release of RocketMQ $RELEASE" "$(maven_words)" \
             "behind a company proxy: use the build secrets ca_bundle and maven_settings"

@@ -23,14 +23,14 @@ from rmqkit.cluster.build import BuildInfo, BuildLog
 from rmqkit.settings import Settings
 
 NOTE = "using release 4.5.1 instead of the branch store_with_dledger: there is no git in the PATH"
-STEP = "official source release of RocketMQ 4.5.1"
+STEP = "downloading the sources of RocketMQ 4.5.1"
 LINES = [
     "#11 [fetch 3/3] RUN /rmqkit/build/fetch.sh",
     f"#11 1.204 [rmqkit] WARNING: {NOTE}",
-    f"#11 1.205 [rmqkit] {STEP}",
+    f"#11 1.205 [rmqkit] ==> {STEP}",
     "#11 2.001 Downloading something",
     "#14 CACHED",
-    '#15 0.1 + echo "[rmqkit] an echoed command"',
+    '#15 0.1 + echo "[rmqkit] ==> an echoed command"',
 ]
 
 
@@ -140,7 +140,7 @@ def test_a_terminated_build_leaves_nothing_behind(
 # ---- progress -----------------------------------------------------------------------------------------------------
 
 MAVEN = [
-    "[rmqkit] RocketMQ: mvn clean install",
+    "[rmqkit] ==> compiling RocketMQ",
     "[INFO] Building Apache RocketMQ 4.9.8                                    [1/19]",
     "[INFO] Building jar: target/rocketmq-common-4.9.8.jar",
     "[INFO] Building rocketmq-broker 4.9.8                                   [13/19]",
@@ -162,10 +162,10 @@ def test_the_current_module_is_logged_regularly(
 def test_the_details_of_a_build_are_logged_only_on_request(caplog: pytest.LogCaptureFixture) -> None:
     lines = [
         "[rmqkit] trusting the JDK's authorities and 144 of the given bundle",
-        "[rmqkit] official source release of RocketMQ 4.9.8, by Maven coordinates",
+        "[rmqkit] ==> downloading the sources of RocketMQ 4.9.8",
         "#15 61.2 [rmqkit] built in 61 s: RocketMQ 4.9.8 with DLedger 0.3.1.2 (central)",
     ]
-    for level, expected in (("INFO", ["downloading the source release of RocketMQ 4.9.8"]), ("DEBUG", lines)):
+    for level, expected in (("INFO", ["downloading the sources of RocketMQ 4.9.8"]), ("DEBUG", lines)):
         caplog.clear()
         with caplog.at_level(level, build.__name__), BuildLog() as log:
             for line in lines:

@@ -138,7 +138,7 @@ def test_the_hint_matches_the_build_error(line: str, advice: str, tmp_path: Path
 
 
 NO_RELEASE = """\
-#12 3.201 [rmqkit] official source release of RocketMQ 9.9.9, by Maven coordinates
+#12 3.201 [rmqkit] ==> downloading the sources of RocketMQ 9.9.9
 #12 9.611
 #12 9.611 [rmqkit] ERROR: there is no source release org.apache.rocketmq:rocketmq-all:9.9.9
 #12 9.611 [rmqkit]   a branch or tag is built with SOURCE=git and ROCKETMQ_REF

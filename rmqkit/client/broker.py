@@ -152,20 +152,23 @@ class BrokerClient(ServerClient):
 
     # -- Topics
 
-    def create_topic(self, name: str, *, queues: int = 8, message_type: str = "") -> TopicConfig:
+    def create_topic(
+        self, name: str, *, queues: int = 8, message_type: str = "", replaces: TopicConfig | None = None
+    ) -> TopicConfig:
         """Create or change a topic on this broker, and wait until the broker lists it.
 
         The broker tells its NameServers a moment later; until then, clients find no route to a new topic.
 
         ``message_type`` is one of :data:`MESSAGE_TYPES`. gRPC clients refuse to send any other type to the topic;
-        without one, it is NORMAL. Brokers before 5.0 ignore it.
+        without one, it is NORMAL. Brokers before 5.0 ignore it. The topic keeps the permission and the order flag of
+        ``replaces``; a new one can be read and written.
 
         4.5.1 reports success before it applies the change, so this checks the broker's topic table (request 21). Raises
         :class:`~rmqkit.errors.WaitTimeoutError` if the topic does not appear within the client's timeout.
         """
         if message_type not in ("", *MESSAGE_TYPES):
             raise UsageError(f"unknown message_type {message_type!r}", hint=f"use one of {', '.join(MESSAGE_TYPES)}")
-        perm = bodies.READ_PERMISSION | bodies.WRITE_PERMISSION
+        perm = replaces.perm if replaces else bodies.READ_PERMISSION | bodies.WRITE_PERMISSION
         deadline = Deadline.after(self._timeout_s)
         self._request(
             RequestCode.UPDATE_AND_CREATE_TOPIC,
@@ -176,7 +179,7 @@ class BrokerClient(ServerClient):
             perm=perm,
             topicFilterType="SINGLE_TAG",
             topicSysFlag=0,
-            order=False,
+            order=replaces.is_ordered if replaces else False,
             attributes=f"+message.type={message_type}" if message_type else None,
         )
 
@@ -381,14 +384,22 @@ class BrokerClient(ServerClient):
         return header_int(answer, "offset", address=self.address)
 
 
-def create_on_leader(leader: BrokerClient, name: str, *, queues: int, message_type: str = "", timeout_s: float) -> None:
+def create_on_leader(
+    leader: BrokerClient,
+    name: str,
+    *,
+    queues: int,
+    message_type: str = "",
+    replaces: TopicConfig | None = None,
+    timeout_s: float,
+) -> None:
     """Create or replace a topic on one leader, without waiting for NameServers or followers.
 
     Raises RemoteError if the leader refuses, and WaitTimeoutError if it does not answer within ``timeout_s``.
     """
     # A broker that has just started can take longer than one request may. Asking again changes nothing.
     wait_until(
-        partial(leader.create_topic, name, queues=queues, message_type=message_type),
+        partial(leader.create_topic, name, queues=queues, message_type=message_type, replaces=replaces),
         label=f"the leader creates topic {name}",
         timeout_s=timeout_s,
         tolerate=(RequestTimeoutError,),

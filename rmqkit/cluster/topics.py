@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import re
+import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -29,6 +31,10 @@ if TYPE_CHECKING:
     from rmqkit.cluster.peers import Peer
     from rmqkit.transport.pool import Requester
 
+logger = logging.getLogger(__name__)
+
+HELD_PULL_S: Final = 21.0
+"""A broker holds a pull for 15 s, and looks for expired ones every 5 s (PullRequestHoldService)."""
 
 DEFAULT_QUEUES: Final = 8
 
@@ -54,7 +60,8 @@ def create_topic(
     """Create the topic ``NAME[:TYPE]`` in ``group`` (None: in every group), and return its number of queues.
 
     TYPE is the message type that gRPC clients may send; brokers before 5.0 ignore it. A new topic gets 8 queues by
-    default. An existing topic is replaced only if ``queues`` is given, or if ``force`` allows another type.
+    default. An existing topic is replaced only if ``queues`` is given, or if ``force`` allows another type. It keeps
+    its permission. A group that lacks the topic takes the type and the number of queues from the others.
 
     Returns when every NameServer and follower that answers has the topic. With ``wait=False`` it does not wait for the
     followers, so a failover can lose the topic. During an election, it waits for the next leader.
@@ -80,8 +87,11 @@ def create_topic(
         leaders = {key: leader for key, leader in leaders.items() if key not in existing or key in retyped}
     elif not force:
         _check_nothing_hidden(leaders, existing, name=name, queues=queues)
-    for leader in leaders.values():
-        create_on_leader(leader, name, queues=queues, message_type=message_type, timeout_s=cluster.timeout_s)
+    usual_type = next((config.message_type for config in existing.values() if config.message_type), "")
+    for key, leader in leaders.items():
+        old = existing.get(key)
+        own_type = message_type or (old.message_type if old else usual_type)
+        create_on_leader(leader, name, queues=queues, message_type=own_type, replaces=old, timeout_s=cluster.timeout_s)
     nameservers = [cluster.nameserver(index) for index in range(len(cluster.nameservers))]
     wait_routed(nameservers, name, groups, timeout_s=cluster.timeout_s)
     if wait:
@@ -338,6 +348,18 @@ def _delete_subscription_group(cluster: Cluster, name: str, *, group: str | None
     for peer in cluster.peers if group is None else cluster.peer_set.of(group):
         with suppress(RmqkitError):
             cluster.broker(peer).delete_subscription_group(name)
+
+
+def delete_consumer_groups_again(cluster: Cluster, names: Collection[str], *, group: str | None = None) -> None:
+    """Wait until the last pulls of deleted consumer groups have expired, and delete the groups once more.
+
+    A broker processes a held pull again when it expires, even if its client is gone. With
+    autoCreateSubscriptionGroup=true, that creates the group. No request tells whether a broker still holds a pull.
+    """
+    logger.info("waiting %g s for the last pulls to expire, which would leave consumer groups behind", HELD_PULL_S)
+    time.sleep(HELD_PULL_S)
+    for name in names:
+        _delete_subscription_group(cluster, name, group=group)
 
 
 def delete_created_consumer_group(cluster: Cluster, name: str, groups: Collection[str]) -> None:

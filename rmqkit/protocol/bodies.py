@@ -149,6 +149,7 @@ class TopicConfig:
     write_queues: int
     perm: int
     message_type: str = ""
+    is_ordered: bool = False
 
 
 @_parser("topic configs")
@@ -156,7 +157,12 @@ def parse_topic_configs(value: Any) -> Mapping[str, TopicConfig]:
     """Parse the body of 21 GET_ALL_TOPIC_CONFIG."""
     table = value.get("topicConfigTable") or {}
     return {
-        name: TopicConfig(name, *_queue_settings(item), str((item.get("attributes") or {}).get("message.type", "")))
+        name: TopicConfig(
+            name,
+            *_queue_settings(item),
+            message_type=str((item.get("attributes") or {}).get("message.type", "")),
+            is_ordered=bool(item.get("order")),
+        )
         for name, item in sorted(table.items())
     }
 

@@ -35,7 +35,9 @@ from rmqkit.cluster.status import find_group_problems, is_term_ahead
 from rmqkit.cluster.topics import (
     create_consumer_group,
     create_topic,
+    creates_consumer_groups,
     delete_consumer_group,
+    delete_consumer_groups_again,
     delete_topic,
     prepare_consumer_group,
     wait_leaders,
@@ -329,6 +331,9 @@ def _workloads(
     kinds = supported_workloads(plan.workload, version, config, driver=plan.driver)
     with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:
         workloads = [kind(prefix, clients=clients, history=history, broker_config=config) for kind in kinds]
+        if plan.consume and creates_consumer_groups(config) and not cluster.is_disposable:
+            names = [workload.consumer_group for workload in workloads]
+            stack.callback(delete_consumer_groups_again, cluster, names, group=group)
         for workload in workloads:
             for topic, queues in workload.topics.items():
                 stack.callback(delete_topic, cluster, topic, group=group)

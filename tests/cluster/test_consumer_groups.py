@@ -144,6 +144,13 @@ def test_mistakes_in_members_and_settings_are_named(
         }
 
 
+def test_more_queues_leave_a_closed_topic_closed(rmq_cluster: Cluster, rmq_topic: str, rmq_admin: RmqAdmin) -> None:
+    update_topic(rmq_cluster, rmq_topic, perm=4)
+    rmq_admin.create_topic(rmq_topic, queues=12, wait=False)
+    config = rmq_cluster.broker(rmq_cluster.leader()).topic_configs()[rmq_topic]
+    assert (config.write_queues, config.perm) == (12, 4)
+
+
 def test_fewer_read_than_write_queues_are_named_by_status(
     rmq_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer
 ) -> None:

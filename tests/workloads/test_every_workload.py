@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -53,12 +54,19 @@ def broker() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_message_faults_cause_no_false_alarm_and_nothing_is_left_behind(broker: Cluster) -> None:
+@pytest.mark.parametrize(
+    "watch_s", [pytest.param(0, marks=pytest.mark.short), pytest.param(30, marks=pytest.mark.long)]
+)
+def test_message_faults_cause_no_false_alarm_and_nothing_is_left_behind(
+    broker: Cluster, watch_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(broker, "is_disposable", False)
     names = ("duplicate-send", "flush-timeout", "deliver-concurrently", "refuse-send-back", "rebalance", "lost-commit")
     steps = tuple(Step(create_fault(name, times=0), gap_s=0, hold_s=1) for name in names)
     result = run_schedule(broker, Schedule(steps), plan=PLAN)
     print(result.verdict)
     assert result.verdict.status is VerdictStatus.PASSED
+    time.sleep(watch_s)  # a pull that the broker still holds would create its group again
     admin = broker.broker(broker.leader())
     assert not [name for name in (*admin.topic_configs(), *admin.subscription_groups()) if "rmqkit_run_" in name]
 

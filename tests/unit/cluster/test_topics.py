@@ -102,6 +102,15 @@ def test_a_type_does_not_overwrite_an_existing_topic(version: str, stored: str, 
     assert broker.create_topic.called == is_refused
 
 
+def test_a_new_group_takes_the_type_and_the_queues_of_a_topic_but_not_its_permission() -> None:
+    old, new = Mock(topic_configs=lambda: {"pay": TopicConfig("pay", 4, 4, 4, "FIFO")}), Mock(topic_configs=dict)
+    cluster = cluster_of(a=old, b=new)
+    cluster.nameservers = []
+    create_topic(cluster, "pay", wait=False)
+    old.create_topic.assert_not_called()
+    new.create_topic.assert_called_once_with("pay", queues=4, message_type="FIFO", replaces=None)
+
+
 def test_deleting_continues_if_a_process_does_not_answer(cluster: Any) -> None:
     """The scripted group has no answer to these requests."""
     delete_topic(cluster, "orders")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections import Counter, defaultdict
@@ -178,6 +179,17 @@ def time_of(column: str, value: str) -> float | None:
     return None
 
 
+def key_of(change: Change) -> str:
+    """Return a row's key as text. A part that is a secret, such as a token, is replaced with a short digest."""
+    row = change.after or change.before or {}
+    secrets = [value for column, value in row.items() if names_password(column)]
+    return ", ".join(_digest(part) if part in secrets else _text(part) for part in change.key)
+
+
+def _digest(secret: object) -> str:
+    return HIDDEN + hashlib.sha256(ascii(secret).encode()).hexdigest()[:8]
+
+
 def edits_of(effect: Effect) -> list[Edit]:
     """Return the edits of a run."""
     edits: list[Edit] = []
@@ -186,7 +198,7 @@ def edits_of(effect: Effect) -> list[Edit]:
         if isinstance(row, RedisRow):
             edits += _redis_edits(change, row, effect)
         else:
-            key = ", ".join(map(_text, change.key))
+            key = key_of(change)
             edits.append(_edit(change.before, change.after, effect, table=change.table, name=change.table, key=key))
     return [edit for edit in edits if edit.new or edit.action is not Action.UPDATE]
 

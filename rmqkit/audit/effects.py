@@ -531,6 +531,8 @@ def _is_suspect(difference: Difference) -> bool:
     edit = difference.edit
     if difference.excuse not in (Excuse.LOG, Excuse.MARK, Excuse.MAILBOX) or edit.local_name in vocabulary.NEVER_WORK:
         return False
+    if _has_only_id_of_mark(edit) and difference.kind in (Kind.DOUBLED, Kind.MISSING):
+        return True
     if difference.kind is Kind.DOUBLED and difference.column in edit.quantities():
         return not _counts_deliveries(edit, difference.column)
     if difference.kind is Kind.DOUBLED:
@@ -561,9 +563,21 @@ def _may_be_mark(edit: Edit) -> bool:
     return is_new_row and not is_valuable(edit) and any(MESSAGE_ID in value for value in edit.new.values())
 
 
+def _has_only_id_of_mark(edit: Edit) -> bool:
+    """Return whether only the message id makes a row look like a duplicate mark. An order may store that id, too."""
+    if edit.is_redis or not _may_be_mark(edit) or vocabulary.TECHNICAL.covers(edit.local_name):
+        return False
+    if all(value in (MESSAGE_ID, edit.key) or column in vocabulary.TIME for column, value in edit.new.items()):
+        return False
+    names = (vocabulary.MARK, vocabulary.LOG, vocabulary.MAILBOX, vocabulary.MESSAGE_LOG)
+    return not any(edit.local_name in words for words in names)
+
+
 def _may_be_generated_id(usual: Edit, seen: Edit, column: str) -> bool:
-    """A number that usually falls is not an id, even with a name such as goods_number."""
-    if column not in vocabulary.IDENTIFIER or column in vocabulary.STATUS or (usual.increase(column) or 0) < 0:
+    """A number that usually falls, or that rose twice, is not an id, even with a name such as goods_number."""
+    once = usual.increase(column) or 0
+    has_risen_twice = usual.action is Action.UPDATE and once > 0 and seen.increase(column) == 2 * once
+    if column not in vocabulary.IDENTIFIER or column in vocabulary.STATUS or once < 0 or has_risen_twice:
         return False
     return NULL not in (usual.new.get(column, NULL), seen.new.get(column, NULL))
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from rmqkit.audit.callers import Callers
 from rmqkit.audit.databases import Block, Databases
-from rmqkit.audit.edits import SENDS, Effect
+from rmqkit.audit.edits import SENDS, Effect, key_of
 from rmqkit.audit.effects import Kind, Scope, Usual
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services, Traffic
@@ -48,14 +48,22 @@ _POLL_S: Final = 0.01
 _GENERATED: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
 
 
-def place_of(change: Change) -> str:
-    """Return a name that stays the same in each run of a scheduler: a row, a pattern of Redis keys, or a table."""
-    row = change.after or change.before
-    if isinstance(row, RedisRow):
-        return f"{change.table}[{_GENERATED.sub('*', row['key'])}]"
-    if change.before and change.after:
-        return f"{change.table}[{', '.join(map(str, change.key))}]"
-    return change.table
+def places_of(*changes: Change) -> set[str]:
+    """Return names that stay the same in each run of a scheduler: a row's columns, patterns of Redis keys, tables."""
+    places = set()
+    for change in changes:
+        row = change.after or change.before
+        if isinstance(row, RedisRow):
+            places.add(f"{change.table}[{_GENERATED.sub('*', row['key'])}]")
+        elif change.before and change.after:
+            places.update(_place_of_column(change, column) for column in change.columns)
+        else:
+            places.add(change.table)
+    return places
+
+
+def _place_of_column(change: Change, column: str) -> str:
+    return f"{change.table}[{key_of(change)}].{column}"
 
 
 def _sends(state: State) -> dict[str, dict[Key, Row]]:
@@ -83,7 +91,7 @@ class Lab:
         self.resets_data = False
         """Whether a restart has changed the finished work of the traffic."""
         self.background: set[str] = set()
-        """The places (:func:`place_of`) that change without traffic. Effects leave them out."""
+        """The places (:func:`places_of`) that change without traffic. Effects leave them out."""
         self.watched_background: set[str] = set()
         """The places that change without traffic, but count because of ``--watch``."""
         self.limit_s = self.plan.time_limit_s
@@ -136,8 +144,17 @@ class Lab:
             after = self.state()
         if before is self._checkpoint:
             before = self._restored
-        changes = [change for change in diff(before, after) if place_of(change) not in self.background]
+        changes = diff(before, after)
+        if self.background:
+            changes = [self._own_part(each) for each in changes if not places_of(each) <= self.background]
         return Effect(changes, self._began_at, time.time(), self.gate.ids())
+
+    def _own_part(self, change: Change) -> Change:
+        """Return a change without the columns that change without traffic."""
+        if not change.before or not change.after or places_of(change).isdisjoint(self.background):
+            return change
+        by_jobs = [column for column in change.columns if _place_of_column(change, column) in self.background]
+        return replace(change, before={**change.before, **{column: change.after[column] for column in by_jobs}})
 
     def restore(self, checkpoint: State) -> State:
         """Put the rows back, forget later sends, and return the state. No handler or request runs meanwhile."""
@@ -223,6 +240,7 @@ class Lab:
         self.kill()
         if checkpoint is not None:
             self._put_back(checkpoint)
+        self.databases.release_files()
         self.services.start()
         self.callers.excuse()
         self.wait_quiet(_STARTED_S)

@@ -81,6 +81,7 @@ def _is_port_or_url(text: str) -> bool:
         return 0 < int(text) < 1 << 16
     try:
         url = urlsplit(text)
-        return url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0
+        host = (url.hostname or "").encode("idna")  # raises a ValueError for a name such as a..b
+        return url.scheme in ("http", "https") and bool(host) and url.port != 0
     except ValueError:
         return False

@@ -7,8 +7,10 @@ import logging
 import os
 import re
 import socket
+import string
 import threading
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
@@ -52,7 +54,8 @@ def answers(address: str) -> bool:
         if address.isdecimal():
             socket.create_connection(("localhost", int(address)), timeout=2).close()
         else:
-            urllib.request.build_opener(urllib.request.ProxyHandler({})).open(address, timeout=5).close()
+            url = urllib.parse.quote(address, safe=string.punctuation)
+            urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=5).close()
     except (OSError, http.client.HTTPException):
         return False
     return True
@@ -128,7 +131,9 @@ class Services:
                 "check that its command works in a shell, stays in the foreground, and gets the NameServer's address "
                 "(--namesrv-port, --namesrv-env)"
             )
-            if self._port_count is not None:
+            if any("already in use" in line for line in error.details):
+                hint = "stop the program that has its port, or give the service another port"
+            elif self._port_count is not None:
                 hint = "this was a restart: check that it can start with its tables and rows already there"
             raise UsageError(f"{error.what} before it was ready", hint=hint, details=error.details) from error
         self._port_count = len(self._ports())

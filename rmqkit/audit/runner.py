@@ -109,6 +109,7 @@ class Auditor:
             lab = Lab(plan=plan, gate=gate, databases=self._databases, services=services, traffic=traffic)
             self._databases.check_untouched()
             logger.info("starting the service")
+            self._databases.release_files()
             services.start()
             self._databases.excuse_visits(services.pids())
             recorder = self._record(lab)
@@ -136,6 +137,10 @@ class Auditor:
                 self.results += [each for each in untested if plan.selects(each.party)]
         if recorder.failure:
             raise recorder.failure
+        seen = {party for step in recorder.steps for party in step.parties} | {each.party for each in untested}
+        if seen and not any(map(plan.selects, seen)):
+            hint = f"name a group or a topic of these: {listed(sorted(map(str, seen)), 20)}"
+            raise UsageError(f"--only {' '.join(plan.only)} matches no sender or handler", hint=hint)
 
     def _record(self, lab: Lab) -> Recorder:
         recorder = Recorder(lab)

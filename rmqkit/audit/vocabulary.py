@@ -53,6 +53,7 @@ _MARKS: Final = (
 MARK: Final = Words(*_MARKS)
 TECHNICAL: Final = Words(*_MARKS, "consumer event history inbox key message msg record redis request sys t tb tbl")
 """A name with only these words says nothing about the business."""
+MESSAGE_LOG: Final = Words("event inbound incoming message msg received request")
 PLAIN_LOG: Final = Words("log audit trace attempt")
 NEVER_WORK: Final = Words(
     "dedup dedupe deduplication heartbeat idem idempotence idempotency idempotent idgen metric mq mutex outbox",

@@ -22,7 +22,7 @@ _NAME: Final = (
     r"|rediscli_auth)"
 )
 """How the name of a password ends. PWD is the current folder."""
-_OPTION: Final = rf"[\w.-]{{0,100}}(?:{_NAME}|cookie|(?:{SECRET_NAME.pattern})[\w.-]{{0,100}})"
+_OPTION: Final = rf"[\w.-]{{0,100}}(?:{_NAME}|cookie|requirepass|bearer|(?:{SECRET_NAME.pattern})[\w.-]{{0,100}})"
 _ARGUMENT: Final = re.compile(
     rf"(?:(?<![\w-])-{_OPTION}[ \0](?!-)|(?<![^\s\0=]){_OPTION}="
     r"|\0(?:-u|--user)[\0=]?[\w.@-]+:(?!//))(?P<secret>[^\0]+)",
@@ -41,7 +41,9 @@ _PLACES: Final = [
         r"(?<![\w./=-])(?:mysql|mariadb)(?:-?admin|-?dump)?(?:[ \0][^\s\0;&|]+){0,12}?[ \0](?-i:-p)" + _VALUE,
         r"\bredis-cli(?:[ \0][^\s\0;&|]+){0,12}?[ \0]-a[ \0]" + _VALUE,
         r"\w:(?P<secret>[^\s\0:]{1,200})@(?:tcp|unix)\(",  # Go's driver for MySQL
-        rf"{_NAME}={_VALUE}",
+        r"\bcurl(?:[ \0][^\s\0;&|]+){0,24}?[ \0](?-i:-b)[ \0]" + _VALUE,
+        rf"{_NAME}(?:=| = ){_VALUE}",
+        rf'{_NAME}\\?" ?: ?(?P<secret>\d+)',
         rf'(?:{_NAME}|{_HEADER})\\?" ?: ?\\?"(?P<secret>[^"\\\n\0]+)',
         rf"(?:{_NAME}|{_HEADER})': ?'(?P<secret>[^'\n\0]+)",
         rf"(?<![\w-])-[\w.-]{{0,100}}{_NAME}[ \0](?!-|\\\n){_VALUE}",
@@ -52,7 +54,7 @@ _PLACES: Final = [
     )
 ]
 """Where a text has a password. A null character separates the arguments of a command."""
-_DATABASE: Final = re.compile(r"://(?P<user>[^:/]*):(?P<secret>.+)@[^/]*/?(?P<name>[^?]*)")
+_DATABASE: Final = re.compile(r"://(?P<user>[^:/@]*)(?::(?P<secret>.+))?@[^/]*/?(?P<name>[^?]*)")
 _VARIABLE: Final = re.compile(r"\$\{?[A-Z_][A-Z0-9_]*\}?")
 _MIN_LENGTH: Final = 4
 _UNMISTAKABLE_LENGTH: Final = 8
@@ -71,7 +73,7 @@ class Passwords:
         known.update(match["secret"] for place in _PLACES for match in place.finditer(text))
         ordinary = {"true", "false", "password", "rocketmq"}
         for match in filter(None, map(_DATABASE.search, urls)):
-            known.add(match["secret"])
+            known.add(match["secret"] or "")
             ordinary.update((match["user"], match["name"]))
         known = {word for word in known - ordinary if len(word) >= _MIN_LENGTH and not _VARIABLE.fullmatch(word)}
         self._spellings = sorted(known | set(map(unquote, known)), key=len, reverse=True)
@@ -163,7 +165,7 @@ class Passwords:
 
 def names_password(name: str) -> bool:
     """Return whether a column or field with this name probably holds a password or its hash."""
-    return re.search(rf"{_NAME}(_?hash)?$", name, re.IGNORECASE) is not None
+    return re.search(rf"{_NAME}(_?(hash|digest|md5|sha\d*|salt))?$", name, re.IGNORECASE) is not None
 
 
 def _hide_in_arguments(words: Sequence[str]) -> list[str]:

@@ -158,7 +158,7 @@ def test_endless_chains_and_schedulers_end_and_are_named(shop: Shop) -> None:
     assert Outcome.SURVIVED in shop.outcomes("once")
     assert Outcome.FAILED not in shop.outcomes("once")
     notes = "\n".join(shop.auditor.notes)
-    assert f"without traffic: account[2], send:ticks-{shop.name}" in notes
+    assert f"without traffic: account[2].balance, send:ticks-{shop.name}" in notes
     assert f"echo-{shop.name} ← {shop.name} got only its first messages" in notes
 
 
@@ -168,7 +168,13 @@ def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.M
     shop.audit("once later beat", shop.order)
     assert shop.outcomes("once") == {Outcome.SURVIVED}
     assert shop.outcomes("later") == {Outcome.FAILED}
-    assert "ignored, because they change without traffic: account[2]" in shop.auditor.notes
+    assert "ignored, because they change without traffic: account[2].balance" in shop.auditor.notes
+
+
+@pytest.mark.long
+def test_a_pattern_that_matches_nothing_is_an_error(shop: Shop) -> None:
+    with pytest.raises(UsageError, match=r"(?s)--only onse matches no sender or handler.*once-"):
+        shop.audit("once", shop.order, only=("onse",))
 
 
 @pytest.mark.long

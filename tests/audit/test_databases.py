@@ -774,6 +774,23 @@ def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the right RESTORE")
 
 
+def test_a_service_may_replace_a_file_with_a_write_ahead_log(tmp_path):
+    path = tmp_path / "shop.db"
+    service = """if True:
+        import os, pathlib, sqlite3, sys
+        pathlib.Path(sys.argv[1]).unlink(missing_ok=True)
+        db = sqlite3.connect(sys.argv[1], isolation_level=None)
+        db.executescript("PRAGMA journal_mode=wal; CREATE TABLE run (id INT PRIMARY KEY)")
+        db.execute("INSERT INTO run VALUES (?)", sys.argv[2:])
+        os._exit(0)  # as after a kill, the log stays
+    """
+    with Databases([f"sqlite:///{path}"], allow_writes=True, folder=tmp_path) as databases:
+        for number in range(3):
+            databases.release_files()
+            subprocess.run([sys.executable, "-c", service, path, str(number)], check=True)
+            assert list(databases.snapshot().tables["run"]) == [(number,)]
+
+
 def test_a_file_that_the_service_never_creates_is_an_error(sqlite, tmp_path):
     with (
         Databases([sqlite.url], allow_writes=False, folder=tmp_path) as databases,

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from rmqkit.audit.databases.database import DISPOSABLE, Database, append_to_backup, pack
 from rmqkit.audit.databases.writers import Visitors
+from rmqkit.audit.edits import key_of
 from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff, is_identical
 from rmqkit.errors import DatabaseError, LockBusyError, UnsafeDatabaseError, plural
 
@@ -23,7 +24,7 @@ def table_names(changes: Iterable[Change]) -> str:
 
 def row_names(changes: Iterable[Change]) -> str:
     """Return the first changed rows for a message."""
-    names = sorted({f"{change.table}[{', '.join(map(str, change.key))}]" for change in changes})
+    names = sorted({f"{change.table}[{key_of(change)}]" for change in changes})
     return ", ".join(names[:20]) + (" and more" if names[20:] else "")
 
 

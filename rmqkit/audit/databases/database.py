@@ -66,6 +66,9 @@ class Database(Closing):
     def blocked(self, table: str) -> AbstractContextManager[None]:
         """Make writes to the table wait, for as long as ``renew`` is called. Raises LockBusyError."""
 
+    def release_file(self) -> None:
+        """Close the database's file, if it is one, until the next ``read``."""
+
     def renew(self) -> None:
         """Keep the block for a few more seconds. Called from another thread."""
 

@@ -153,6 +153,12 @@ class Databases(Closing):
             raise other_writer(changes, "before any service was started")
         self.excuse_visits([])
 
+    def release_files(self) -> None:
+        """Call before the services start, because they may replace a SQLite file. The next snapshot opens it again."""
+        with self._mutex:
+            for database in self._catalog.visitors:
+                database.release_file()
+
     def excuse_visits(self, pids: Collection[int]) -> None:
         """Call when the services are ready. Unknown clients are usual if any come between now and ``writing``."""
         if not self._allow_writes:

@@ -53,6 +53,7 @@ class Sqlite(SqlDatabase):
         self._path = Path(self.name).resolve()
         self.name = self._path.stem
         self._inode: int | None = None
+        self._openings = 0
         if not self._path.parent.is_dir():
             raise DatabaseError(f"the folder of {self.label} does not exist", hint=_ADDRESS_HINT)
         if allow_writes:
@@ -68,6 +69,11 @@ class Sqlite(SqlDatabase):
         super().close()
         self._claim.close()
 
+    def release_file(self) -> None:
+        """An open session keeps the old write-ahead log in use, and a new file of the same name then fails."""
+        self.closing.close()
+        self._inode = None
+
     def read(self, *, thorough: bool) -> dict[str, Table]:
         """The service may create or replace the file when it starts."""
         if not self._path.exists():
@@ -78,6 +84,7 @@ class Sqlite(SqlDatabase):
             url = self.url.set(drivername="sqlite", database=str(self._path))
             self.open(url, ["PRAGMA foreign_keys = OFF"], timeout=30, check_same_thread=False)
             self._inode = inode
+            self._openings += 1
             thorough = True
         self._page_digests = self._digest_pages() if thorough else {}
         return super().read(thorough=thorough)
@@ -119,7 +126,7 @@ class Sqlite(SqlDatabase):
 
     def stamps(self) -> dict[str, Hashable]:
         [(by_others, own)] = self.query("SELECT data_version, total_changes() FROM pragma_data_version")
-        version = (self._inode, by_others, own)
+        version = (self._openings, by_others, own)
         return {name: self._page_digests.get(name, version) for (name,) in self.query(_TABLES)}
 
     def checksum(self, layout: Layout) -> Hashable:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from rmqkit.audit.databases.writers import Attribution, without_ids
+from rmqkit.audit.databases.writers import Attribution, without_generated
 from rmqkit.audit.state import Change, Key, State
 
 
@@ -96,7 +96,7 @@ class Surplus:
             else:
                 earlier = [change.before]
             for column in change.columns:
-                text = str if change.before and attribution.is_free(change, column) else without_ids
+                text = str if change.before and attribution.is_free(change, column) else without_generated
                 value = text(change.after[column])
                 if all(text(row.get(column)) != value for row in earlier):
                     traces[Trace(change.table, change.key, column, value)] = change
@@ -139,7 +139,8 @@ class Surplus:
                 fits = (change.before or {}).get(column) == row.get(column)
                 if change.after and fits and table in run.visited_tables and self._attribution.is_free(change, column):
                     updated = updates.get((table, key), Change(table, key, row, row)).after or {}
-                    if without_ids(updated.get(column)) != without_ids(row.get(column)):  # the later value wins
+                    # The later value wins.
+                    if without_generated(updated.get(column)) != without_generated(row.get(column)):
                         undone.append(change)
                     updates[table, key] = Change(table, key, row, {**updated, column: change.after[column]})
                 elif not self._is_random(trace):

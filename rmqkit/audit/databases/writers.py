@@ -111,10 +111,10 @@ def _words(changes: Iterable[Change], *, without: str = "") -> set[str]:
     return words
 
 
-def without_ids(value: object) -> str:
+def without_generated(value: object) -> str:
     """Return a value as text, without its times and long ids."""
     if isinstance(value, frozenset):
-        return str(sorted(map(without_ids, value)))
+        return str(sorted(map(without_generated, value)))
     return _GENERATED.sub("0", str(value))
 
 
@@ -329,7 +329,7 @@ class Attribution:
                         self._masks[table, column] = mask
 
     def _masked(self, table: str, column: str, value: object) -> str:
-        text = without_ids(value)
+        text = without_generated(value)
         mask = self._masks.get((table, column))
         return mask.sub("0", text) if mask else text
 

@@ -43,6 +43,7 @@ def test_a_wrong_message_is_named(tmp_path: Path, text: str, error: str) -> None
         ({}, [], "nothing makes traffic"),
         ({}, ["curl localhost"], "is not a program"),
         ({"messages": "missing.jsonl"}, [], "cannot be read"),
+        ({"ready": ("http://a..b/",)}, ["true"], "--ready takes"),
         ({"ready": ("70000",)}, ["true"], "--ready takes"),
         ({"ready": ("file:///etc/hosts",)}, ["true"], "--ready takes"),
         ({"experiment": ("raze",)}, ["true"], "there is no experiment 'raze'"),

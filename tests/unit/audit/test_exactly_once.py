@@ -386,6 +386,19 @@ def test_only_a_clear_name_or_the_message_id_excuses_a_row(table: str, outcome: 
     assert judge(SameId, [PAID, insert(table, msg=IDS[0])], [insert(table, msg=IDS[1])]).outcome is SURVIVED
 
 
+@pytest.mark.parametrize(("table", "outcome"), [("purchases", REVIEW), ("enrollment", REVIEW), ("received", SURVIVED)])
+def test_a_row_is_not_a_mark_only_because_it_has_the_message_id(table: str, outcome: Outcome) -> None:
+    once = [PAID, insert(table, sku="book", msg_id=IDS[0])]
+    again = insert(table, sku="book", msg_id=IDS[0])
+    assert judge(SameId, once, [again]).outcome is outcome
+    assert judge(Race, once, [*once, again]).outcome is outcome
+    assert judge(FailedWrite, once, [PAID]).outcome is outcome
+
+
+def test_a_number_that_rises_twice_is_not_an_id() -> None:
+    assert judge(Race, [update("goods", sold_number=(5, 6))], [update("goods", sold_number=(5, 7))]).outcome is REVIEW
+
+
 def test_a_mark_may_count_deliveries_but_no_total() -> None:
     once = [PAID, update("consume_record", total=(0, 5), times=(0, 1)), key("seen:order:1", None, "1")]
     assert judge(SameId, once, [update("consume_record", total=(5, 10))]).outcome is REVIEW

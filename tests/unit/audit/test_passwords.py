@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.audit.databases.catalog import row_names
 from rmqkit.audit.edits import Effect, edits_of
 from rmqkit.audit.programs import Log
 from rmqkit.audit.state import Change
@@ -40,6 +41,8 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "env DB_PASS=*** API_KEY=*** git clone https://***@host/shop",
         "curl -H 'Authorization: Token ***' -H 'Authorization:Bearer ***' -H X-Token:*** -d 'user=a&pwd=***&b=1'",
         """sh -c 'curl -H "Cookie: ***" -H "Authorization: Bearer $TOKEN" --token "$TOKEN" localhost'""",
+        "curl -b *** --oauth2-bearer *** localhost",
+        "--service 'redis-server --requirepass *** --port 1'",
         "--ignore redis:token:* --only token-desk --token *** --experiment copy",
         """curl -d '{"password": "***", "item": 1}'""",
     ],
@@ -61,7 +64,7 @@ def test_a_password_lasts_until_the_end_of_its_argument(command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "line", ["password: *** (using password: YES)", "{'password': '***', 'Cookie': '***', 'a': 1}"]
+    "line", ["password: *** (using password: YES)", "password = ***", "{'password': '***', 'Cookie': '***', 'a': 1}"]
 )
 def test_an_unknown_password_in_a_log_is_hidden(line: str) -> None:
     assert passwords().hide(line.replace("***", "hunter2")) == line
@@ -77,7 +80,12 @@ def test_a_long_line_of_addresses_stays_and_takes_little_time() -> None:
 
 @pytest.mark.parametrize(
     ("column", "value"),
-    [("password_hash", "hunter"), ("note", "hunter" * 30), ("note", "x" * 124 + "mysql://a:-hunter@host")],
+    [
+        ("password_hash", "hunter"),
+        ("password_digest", "hunter"),
+        ("note", "hunter" * 30),
+        ("note", "x" * 124 + "mysql://a:-hunter@host"),
+    ],
 )
 def test_a_row_shows_no_password_even_if_it_is_cut_off(column: str, value: str) -> None:
     change = Change("users", (1,), {"id": 1, column: ""}, {"id": 1, column: value})
@@ -116,6 +124,18 @@ def test_pytest_shows_no_password_after_an_unexpected_error(request: pytest.Fixt
     report = str(request.node.repr_failure(raised))
     assert "invalid literal" in report
     assert secret not in report
+
+
+def test_a_secret_key_of_a_row_is_hidden() -> None:
+    changes = [Change("keys", (token,), None, {"api_token": token, "credits": 9}) for token in ("hunter1", "hunter2")]
+    places = {edit.place() for edit in edits_of(Effect(changes, 0, 1))}
+    assert len(places) == 2
+    assert "hunter" not in f"{places} {row_names(changes)}"
+
+
+def test_a_password_in_a_variable_may_equal_the_name_of_its_user() -> None:
+    url = "postgresql://postgres@localhost/shop"
+    assert passwords(url, PGPASSWORD="postgres").hide(url) == url
 
 
 def test_hiding_a_name_does_not_give_the_password_away() -> None:

@@ -54,7 +54,17 @@ def test_a_heartbeat_that_first_inserts_its_row_is_noticed(monkeypatch: pytest.M
     monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", 0.5)
     monkeypatch.setattr("rmqkit.audit.recording._IDLE_ROUND_S", 0.01)
     lab = lab_that_sees(State(), State({"nodes": {(1,): {"beats": 1}}}), State({"nodes": {(1,): {"beats": 2}}}))
-    assert Recorder(lab).watch_idle() == {"nodes[1]"}
+    assert Recorder(lab).watch_idle() == {"nodes[1].beats"}
+
+
+def test_a_job_hides_only_the_columns_that_it_changes() -> None:
+    def account(balance: int, synced: int) -> State:
+        return State({"account": {(1,): {"balance": balance, "synced": synced}}})
+
+    lab = lab_that_sees(State())
+    lab.background = {"account[1].synced"}
+    assert not lab.effect(account(90, 1), account(90, 2)).changes
+    assert [change.columns for change in lab.effect(account(90, 1), account(80, 2)).changes] == [["balance"]]
 
 
 def test_usual_work_that_comes_late_delays_the_step() -> None:

@@ -189,7 +189,7 @@ def stored(cluster: Cluster, topic: str) -> int:
 
 
 def test_an_added_group_shares_a_topic_and_can_be_removed(doc_runner: DocRunner, cluster: Cluster) -> None:
-    update, remove = commands("One more group")
+    update, close, remove = commands("One more group")
     before = doc_runner.containers()
     create_topic(cluster, "orders", queues=8)
     doc_runner.edit("groups: 1\n", "groups: 2\n")
@@ -201,6 +201,15 @@ def test_an_added_group_shares_a_topic_and_can_be_removed(doc_runner: DocRunner,
     assert GROUP in route
     assert "RaftNode01" in route
 
+    for third, second in (("30971", "30941"), ("30981", "30951"), ("30991", "30961")):  # the page has three groups
+        close = close.replace(third, second)
+    doc_runner.check_output(close)
+
+    def closed() -> bool | Pending:
+        permissions = {data.broker_name: data.perm for data in cluster.nameserver().topic_route("orders").queues}
+        return permissions == {GROUP: 6, "RaftNode01": 4} or Pending(str(permissions))
+
+    wait_until(closed, label="producers are sent only to the first group", timeout_s=60)
     doc_runner.edit("groups: 2\n", "groups: 1\n")
     assert doc_runner.run(LOOK).out.count("should not run here") == 3
     doc_runner.check_output(remove)

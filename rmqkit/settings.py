@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Mapping
@@ -158,7 +159,7 @@ def _validated(name: str, source: str, value: object) -> Any:
     """Convert a setting to its type. Raises UsageError, which names the source, for an invalid value."""
     import pydantic  # noqa: PLC0415 - it takes 0.1 s, and every pytest run imports this module
 
-    expanded = pydantic.BeforeValidator(lambda text: Path(text).expanduser())
+    expanded = pydantic.BeforeValidator(os.path.expanduser)  # pathlib raises for an unknown user
     future_path = Annotated[Path, expanded, pydantic.AfterValidator(Path.absolute)]
     types: dict[str, Any] = {
         **get_type_hints(Settings),

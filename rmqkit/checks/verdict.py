@@ -97,7 +97,7 @@ class Verdict:
         plain = None if self.driver else self.workloads.get("plain")
         if plain and len(self.workloads) == 1 and not (plain["redelivered"] or plain["duplicated"] or plain["late"]):
             return []
-        lines = [f"{name}: {describe_counts(counts)}" for name, counts in self.workloads.items()]
+        lines = [f"workload {name}: {describe_counts(counts)}" for name, counts in self.workloads.items()]
         return lines + [note.text for note in self.notes if note.kind in ("driver", "intervals-shortened")]
 
     @property

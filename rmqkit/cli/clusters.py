@@ -114,7 +114,7 @@ def build(
     with sigterm_as_exception(), connect_backend(settings, request.version) as selected_backend:
         without_docker = bool(selected_backend.unsupported_reason(features.CONTAINERS))
         artifact = f"RocketMQ {request.version} for plain processes" if without_docker else request.image
-        logger.info("building %s; a first build takes up to three minutes", artifact)
+        logger.info("building %s; a first build takes a few minutes", artifact)
         started = time.monotonic()
         if without_docker:
             # Images that the environment names are for Docker builds. Only options that were given are refused.
@@ -169,10 +169,9 @@ def up(
     ) as cluster:
         status = cluster.status(metrics=as_json)
         build = str(cluster.build_info())
-    times = cluster.start_times
-    assert times is not None
+    assert cluster.ready_after_s is not None
     if as_json:
-        ready_s = round(times.ready_s, 3)
+        ready_s = round(cluster.ready_after_s, 3)
         answer = {"name": cluster.name, "namesrv": cluster.namesrv_addr, "ready_s": ready_s, "build": build}
         if proxy:
             answer["grpc_endpoint"] = cluster.grpc_endpoint
@@ -182,7 +181,7 @@ def up(
         *(group.summary for group in status.groups),
         build,
         f"timing: {mode_of(settings.mode).describe_timing(cluster.timing)}",
-        f"ready in {times.ready_s:.1f} s (processes {times.up_s:.1f} s, first message {times.first_write_s:.1f} s)",
+        f"ready in {cluster.ready_after_s:.1f} s",
         f"NameServer: {cluster.namesrv_addr}",
         *([f"proxy for gRPC clients: {cluster.grpc_endpoint}"] if proxy else []),
         f"to run tests on it: pytest --rmq-cluster {cluster.name}",
@@ -390,6 +389,8 @@ def _choose_for_removal(
             confirm("Remove all of them?", default=False)
         return list(clusters)
     if cluster_name is None:
+        if not clusters:
+            return []
         question = "" if yes else "Remove it?"
         candidates = started_here((name, owned.owner.started_from, owned.kept) for name, owned in clusters.items())
         if len(candidates) != 1:

@@ -130,6 +130,8 @@ class OutputOptions:
                 raise UsageError(f"{path} already exists", hint="choose a new path")
             if not os.access(path.parent, os.W_OK):
                 raise UsageError(f"{path.parent} is not a folder that you can write to", hint="choose another folder")
+            if self.report is not None and path.resolve().is_relative_to(self.report.resolve()):
+                raise UsageError("--history is inside --report", hint="leave it out: a report includes the history")
         if self.report is not None:
             prepare_report(self.report)
 

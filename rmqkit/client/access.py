@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -117,7 +118,7 @@ def _parse_value(setting: str, text: str, location: str, folder: Path) -> Any:
         return Secret(text)
     if setting not in ("ca", "certificate", "key"):
         return text
-    file = folder / Path(text).expanduser()
+    file = folder / os.path.expanduser(text)  # noqa: PTH111 - pathlib raises for an unknown user
     if not file.is_file():
         raise UsageError(
             f"{location}: there is no file {file}", hint="relative paths are resolved from this file's folder"

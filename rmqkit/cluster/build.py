@@ -332,8 +332,7 @@ class BuildLog(Closing):
         elif step := step_of(line):
             logger.info(step)
         elif module := module_of(line):
-            name, number, count = module
-            self._progress.log(f"module {number} of {count}: {name}")
+            self._progress.log("compiling module {} of {}".format(*module))
 
     def keep(self) -> Path:
         """Close the file and keep it. Returns its path."""
@@ -365,7 +364,7 @@ class SparseProgress:
 # `docker build --progress=plain` puts the instruction's number and the time in seconds before each line of output.
 _STEP = re.compile(r"(?:#\d+ \d+\.\d+ )?\[rmqkit\] ==> (.+)")
 # Maven prints this for each module, with a counter unless the project has only one module.
-_MODULE = re.compile(r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] Building (?!\w+: )(\S.*?)(?:\s+\[(\d+)/(\d+)\])?\s*$")
+_MODULE = re.compile(r"(?:^|^#\d+ \d+\.\d+ )\[INFO\] Building (?!\w+: )\S.*?(?:\s+\[(\d+)/(\d+)\])?\s*$")
 
 
 def step_of(line: str) -> str:
@@ -374,7 +373,7 @@ def step_of(line: str) -> str:
     return match[1] if match else ""
 
 
-def module_of(line: str) -> tuple[str, int, int] | None:
-    """Return the name, number and total of the Maven module that starts with this line; None for any other line."""
+def module_of(line: str) -> tuple[int, int] | None:
+    """Return the number and the total of the Maven module that starts with this line; None for any other line."""
     match = _MODULE.match(line)
-    return (match[1], int(match[2] or 1), int(match[3] or 1)) if match else None
+    return (int(match[1] or 1), int(match[2] or 1)) if match else None

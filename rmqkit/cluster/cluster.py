@@ -8,7 +8,6 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
 
@@ -51,18 +50,6 @@ _ATTACHED_BY_ADDRESS = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class StartTimes:
-    """How long a start took, in seconds since the first container was started.
-
-    ``first_write_s`` is the time until the last group acknowledged its first write.
-    """
-
-    up_s: float
-    first_write_s: float
-    ready_s: float
-
-
 def new_cluster_name() -> str:
     """Return a unique name for a cluster, short enough for a Compose project."""
     return f"rmqkit-{os.getpid()}-{secrets.token_hex(3)}"
@@ -102,7 +89,8 @@ class Cluster:
         self.unnamed_nameservers = tuple(unnamed_nameservers)
         self.nameserver_hosts = {item.name: item.host for item in spec.nameservers} if spec else nameserver_hosts or {}
         self._process_ids = dict(process_ids or {})
-        self.start_times: StartTimes | None = None
+        self.ready_after_s: float | None = None
+        """How long the start took; None if the cluster was attached."""
         self.is_disposable = spec is not None and spec.topology is Topology.LOCAL
         """Whether the cluster exists only for tests. Then a sandbox may create topics and inject message faults."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
@@ -162,20 +150,18 @@ class Cluster:
             security = security_for(spec) if security is None else security
             started_at = time.monotonic()
             process_ids = stack.enter_context(backend.launch(spec, cluster_name=name, keep=keep))
-            up_s = time.monotonic() - started_at
             pool = stack.enter_context(ChannelPool(security=security))
             cluster = cls._from_spec(
                 spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s
             )
-            written: list[float] = []
             cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
-            cluster.wait_ready(on_written=lambda _group: written.append(time.monotonic() - started_at))
+            cluster.wait_ready()
             verify_access_control(spec, security, timeout_s=timeout_s)
             if spec.proxy_port is not None:
                 cluster.start_process(PROXY_SERVICE)
                 cluster.wait_ready()
             backend.check_listeners(name)
-            cluster.start_times = StartTimes(up_s, max(written), time.monotonic() - started_at)
+            cluster.ready_after_s = time.monotonic() - started_at
             yield cluster
 
     @classmethod
@@ -485,15 +471,12 @@ class Cluster:
 
     # ---- waiting ----------------------------------------------------------------------------------------
 
-    def wait_ready(
-        self, *, timeout_s: float | None = None, on_written: Callable[[str], None] = lambda _group: None
-    ) -> ClusterStatus:
+    def wait_ready(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Wait until the cluster is ready.
 
         Every group must have a leader on which all views agree, and that every peer follows. It must also have
         acknowledged a write, unless rmqkit did not start the cluster: such clusters are not written to. A proxy must
-        answer gRPC clients. ``on_written`` is called with the name of each group after its first acknowledged write.
-        Raises NotReadyError.
+        answer gRPC clients. Raises NotReadyError.
         """
         return wait_ready(
             self.pool,
@@ -502,7 +485,6 @@ class Cluster:
             timeout_s=timeout_s or self.timeout_s,
             write=self.spec is not None,
             alive=self.check_alive,
-            on_written=on_written,
             describe=self._last_log_lines,
             restart=self._restart_out_of_sync if self.spec is not None else None,
             proxy=self.spec.grpc_endpoint if self.spec is not None and PROXY_SERVICE not in self.expected_down else "",

@@ -28,8 +28,7 @@ CONFIRM_AFTER_S: Final = 1.0
 SYSTEM_TOPIC: Final = "SELF_TEST_TOPIC"
 """Every broker has this topic, with both permissions (TopicConfigManager), so its route stands for all routes."""
 NEVER_CHECKED: Final = (
-    "an actual send, which also fails after an I/O error in a store, if the account lacks permission, in a burst, or "
-    "if its size or delay is over a limit (docs/operations.md). `rmqkit load produce --topic TOPIC --count 20` tries it"
+    "sending; to try it, run `rmqkit load produce --topic TOPIC --count 20` (docs/operations.md explains the errors)"
 )
 SEND = ("send",)
 RECEIVE = ("receive",)

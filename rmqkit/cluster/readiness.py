@@ -135,17 +135,15 @@ def wait_ready(
     timeout_s: float,
     write: bool,
     alive: Callable[[], None] = lambda: None,
-    on_written: Callable[[str], None] = lambda _group: None,
     describe: Callable[[], Sequence[str]] = tuple,
     proxy: str = "",
     restart: Callable[[Peer], None] | None = None,
 ) -> ClusterStatus:
     """Wait until every group is ready, and the ``proxy`` at this address, if there is one; return the last status.
 
-    ``alive`` is called every second and raises an error if a container has exited. ``on_written`` is called with
-    the name of each group whose probe write was acknowledged. ``describe`` returns further lines for the error.
-    ``restart``: see :class:`SlaveRestarter`. Raises NotReadyError with the condition that failed and the last view of
-    each peer.
+    ``alive`` is called every second and raises an error if a container has exited. ``describe`` returns further lines
+    for the error. ``restart``: see :class:`SlaveRestarter`. Raises NotReadyError with the condition that failed and the
+    last view of each peer.
     """
     out_of_sync = SlaveRestarter(restart)
     written: set[str] = set()
@@ -167,7 +165,6 @@ def wait_ready(
             if isinstance(result, Pending):
                 return result
             written.add(group.name)
-            on_written(group.name)
         unready = [group for group in status.groups if not group.healthy]
         if unready:
             return Pending(unready[0].summary)

@@ -55,11 +55,11 @@ class Step:
         before = f"after {self.gap_s:g} s: " if self.gap_s else ""
         if isinstance(self.fault, upgrade.Upgrade):
             return f"{before}{self.fault}"
-        holds = ["until a new leader serves"] if self.failover else []
-        if self.hold_s or not self.failover:
-            holds.append(f"for {self.hold_s:g} s")
+        hold = f"for {self.hold_s:g} s"
+        if self.failover:
+            hold = f"wait for a new leader, and then {hold}" if self.hold_s else "and wait for a new leader"
         allowed = ", even without a quorum" if self.allow_quorum_loss else ""
-        return f"{before}{self.fault}, {' and then '.join(holds)}{allowed}"
+        return f"{before}{self.fault}, {hold}{allowed}"
 
     def as_dict(self) -> dict[str, Any]:
         flags = {name: True for name in ("failover", "allow_quorum_loss") if getattr(self, name)}

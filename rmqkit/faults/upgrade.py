@@ -37,7 +37,7 @@ class Upgrade(Fault):
     version: str = ""
 
     def unsupported_reason(self, cluster: Cluster) -> str:
-        if cluster.start_times is None:
+        if cluster.ready_after_s is None:
             return "the step is not reverted, so it needs a new cluster"
         builder = cluster.require(features.BUILDS, to=self.describe())
         if not self.version or not builder.is_built(self.version):

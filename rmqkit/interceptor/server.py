@@ -189,6 +189,9 @@ class Interceptor(Closing):
                 yield "no consumer has connected"
             for group in groups:
                 yield from group.unread(members=members)
+            connected = {group.name for group in self._groups.select(None)}
+            if consumer_group and connected and consumer_group not in connected:
+                yield f"these groups have members: {', '.join(sorted(connected))}"
 
         hint = f"check that the topics exist, and that each consumer uses {self.namesrv_addr} and its own client id"
         self._wait(unread, f"{consumer_group or 'every consumer group'} reads its queues", timeout_s, hint)

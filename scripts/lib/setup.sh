@@ -19,7 +19,9 @@ fi
 # The current step. The scripts report it if they exit early.
 STEP=
 
-say() { printf '\033[1m==> %s\033[0m\n' "$*" >&2; }
+say() {
+    if [ -t 2 ]; then printf '\033[1m==> %s\033[0m\n' "$*" >&2; else printf '==> %s\n' "$*" >&2; fi
+}
 
 die() {
     printf 'rmqkit: %s\n' "$1" >&2

@@ -179,10 +179,10 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     )
     if not backend.unsupported_reason(features.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
-    logger.warning("RocketMQ %s is not built yet: this takes up to three minutes", version)
+    logger.warning("RocketMQ %s is not built yet: this takes a few minutes", version)
     started = time.monotonic()
     with sigterm_as_exception():
         info = backend.build(request, only_if_missing=True)
-    logger.info("RocketMQ %s is ready (built in %.0f s)", info.rocketmq_version, time.monotonic() - started)
+    logger.info("RocketMQ %s is ready after %.0f s", info.rocketmq_version, time.monotonic() - started)
     if info.note:
         logger.warning("note: %s", info.note)

@@ -302,7 +302,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         if self.image_id(image) is None:
             raise ImageError(
                 f"there is no image {image} on this engine",
-                hint=f"build it from source (one to three minutes): rmqkit build {image.rpartition(':')[2]}",
+                hint=f"build it from source (a few minutes): rmqkit build {image.rpartition(':')[2]}",
             )
 
     def file_from_image(self, image: str, path: str) -> bytes:

@@ -179,7 +179,7 @@ def test_a_saved_history_has_the_counts_and_the_shortened_intervals(tmp_path: Pa
     run = replace(DELAYED.plus(*COPIES), workloads=(WorkloadRecord("delayed", TOPIC, shortened="key=1"),))
     save_history(history_of(run), tmp_path / "history")
     assert judge(load_history(tmp_path / "history"), ENOUGH).workload_lines == [
-        "delayed: 10 acknowledged, 0 lost, 1 stored more than once (up to 3 copies)",
+        "workload delayed: 10 acknowledged, 0 lost, 1 stored more than once (up to 3 copies)",
         "shorter intervals than RocketMQ's defaults: key=1",
     ]
 

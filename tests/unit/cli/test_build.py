@@ -156,7 +156,7 @@ def test_the_current_module_is_logged_regularly(
         monkeypatch.setattr(build, "PROGRESS_INTERVAL_S", 0.0)
         for line in MAVEN[2:]:
             log.add(line)
-    assert caplog.messages == ["compiling RocketMQ", "module 13 of 19: rocketmq-broker 4.9.8"]
+    assert caplog.messages == ["compiling RocketMQ", "compiling module 13 of 19"]
 
 
 def test_the_details_of_a_build_are_logged_only_on_request(caplog: pytest.LogCaptureFixture) -> None:

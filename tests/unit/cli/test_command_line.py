@@ -173,6 +173,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["drill", "--acked", "0"], "--acked must be positive"),
         (["drill", "--history", "/nonexistent/history"], "/nonexistent is not a folder that you can write to"),
         (["drill", "--history", __file__], "already exists"),
+        (["drill", "--history", "out", "--report", "out"], "--history is inside --report"),
         (["drill", "--report", str(Path(__file__).parent)], "is not empty"),
         (["drill", "--max-outage", "0"], "--max-outage 0 is not between 0 and 1000000 seconds"),
         (["chaos", "--duration", "nan"], "--duration nan is not between 0 and 1000000 seconds"),

@@ -128,11 +128,12 @@ def test_a_machine_without_docker_gets_no_hint_to_start_it(
     monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("DOCKER_HOST", "unix:///nowhere.sock")
     monkeypatch.setenv("PATH", "/nowhere")
-    for argv in (["status"], ["logs"], ["down"], ["kill-leader"]):
+    for argv in (["status"], ["logs"], ["kill-leader"]):
         code, _, err = run_rmqkit(*argv)
         assert code == EXIT_USAGE
         assert "no rmqkit cluster is running" in err
         assert "start one with `rmqkit up`" in err
+    assert run_rmqkit("down")[:2] == (EXIT_OK, "nothing to remove: no rmqkit cluster was found\n")
     assert run_rmqkit("down", "--stale")[0] == EXIT_OK
     monkeypatch.setenv("RMQKIT_BACKEND", "docker")
     assert run_rmqkit("status")[0] == EXIT_MACHINE

@@ -104,10 +104,8 @@ def test_the_status_of_many_busy_groups_takes_no_longer_than_that_of_the_slowest
 
 
 def test_ready_means_that_all_views_agree_and_a_write_was_acknowledged(group: ScriptedGroup) -> None:
-    written: list[str] = []
-    assert ready(group, on_written=written.append).healthy
+    assert ready(group).healthy
     assert group.sends == ["n0"]
-    assert written == [GROUP]
 
 
 def test_an_attached_cluster_is_never_written_to(group: ScriptedGroup) -> None:

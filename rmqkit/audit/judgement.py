@@ -115,7 +115,7 @@ def _findings(party: Party, results: Sequence[Result], repeat: Repeat | None) ->
 def _row(party: Party, results: Mapping[Party, Sequence[Result]], untested: str) -> Row:
     columns = [result.column for other in results if other.role is party.role for result in results[other]]
     if results[party] or not untested:
-        untested = "no such experiment fits it"
+        untested = "this experiment does not apply to its writes and sends"
     cells = {}
     for column in dict.fromkeys(columns or ["any experiment"]):
         own = [result for result in results[party] if result.column == column]

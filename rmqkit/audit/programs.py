@@ -215,7 +215,7 @@ class Services:
         if self._port_count is None and not (ports or handlers or self.expected_ports):
             return ["a listening port or a consumer"]
         if ports < (self._port_count or 0):
-            return ["the ports that it had before"]
+            return ["its listening ports"]
         return [f"port {port}" for port in self.expected_ports if not answers(port)]
 
     def _ports(self) -> set[int]:

@@ -88,6 +88,8 @@ class Recorder:
         self.failure: UsageError | None = None
         """What went wrong with the command."""
         self.idle_changes: list[Change] = []
+        self.useless_requests: set[str] = set()
+        """The requests that should write, such as ``POST /orders``, but have changed and sent nothing."""
         self._lab = lab
         self._held: deque[_Held] = deque()
         self._delayed: deque[_Held] = deque()
@@ -341,6 +343,8 @@ class Recorder:
         step.sent = self._collect(step.after, chain)
         if step.effect.changes or isinstance(step, DeliveryStep):
             self.steps.append(step)
+        elif step.request and step.request.method in ("POST", "PUT", "PATCH", "DELETE"):
+            self.useless_requests.add(str(step.request))
 
     def _wait_for_jobs(self, step: Step) -> None:
         """Wait for the jobs behind an inbox and an outbox. Otherwise, they would run again from later checkpoints."""

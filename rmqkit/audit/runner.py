@@ -39,6 +39,7 @@ _MAX_KINDS: Final = 12
 _LEAST_LIMIT_S: Final = 30
 _SLOWDOWN: Final = 5
 """In experiments, a handler or request gets ``_LEAST_LIMIT_S`` plus this multiple of the slowest recorded step."""
+_NO_MESSAGE: Final = "it got no message"
 
 
 @dataclass(kw_only=True)
@@ -58,6 +59,8 @@ class Auditor:
     def __post_init__(self) -> None:
         self.results: list[Examination] = []
         self.notes: list[str] = []
+        self.doubt = ""
+        """Why the audit cannot pass, even if it has no finding."""
         self.passwords = Passwords(urls=self.plan.db, commands=[*self.plan.service, *self.argv], environ=os.environ)
         self._messages: list[Message] = []
         self._resources = ExitStack()
@@ -141,6 +144,12 @@ class Auditor:
         if seen and not any(map(plan.selects, seen)):
             hint = f"name a group or a topic of these: {listed(sorted(map(str, seen)), 20)}"
             raise UsageError(f"--only {' '.join(plan.only)} matches no sender or handler", hint=hint)
+        if recorder.useless_requests and any(each.untested == _NO_MESSAGE for each in self.results):
+            self.doubt = f"{listed(sorted(recorder.useless_requests))} changed nothing, and a handler got no message"
+            self.notes.append(
+                f"{self.doubt}: reset the data of earlier audits, or use new ids; "
+                "if that is intended, choose the senders and handlers with --only"
+            )
 
     def _record(self, lab: Lab) -> Recorder:
         recorder = Recorder(lab)
@@ -273,7 +282,7 @@ def _cut_short(lab: Lab, task: Restarting[None], reason: str) -> None:
 
 def _without_step(lab: Lab, recorder: Recorder, sent: Sequence[Message]) -> Iterator[Examination]:
     """Name the parties that cannot be examined. What a handler sends is examined with that handler."""
-    reasons = {party_of(handler): handler.obstacle or "it got no message" for handler in lab.gate.handlers()}
+    reasons = {party_of(handler): handler.obstacle or _NO_MESSAGE for handler in lab.gate.handlers()}
     reasons |= dict.fromkeys(map(sender_of, sent), "no request of the command made it send")
     for step in recorder.steps:
         for party in (*step.parties, *map(sender_of, step.sent)):

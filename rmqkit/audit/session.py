@@ -28,6 +28,7 @@ logger = logging.getLogger(__name__)
 
 _BACKUPS: Final = Path("rmqkit-backups")
 """Backups hide nothing, so they stay apart from the saved runs, which CI jobs upload."""
+_ORDER_NOTE: Final = "an audit never changes the order of messages; `rmqkit run --faults reorder` does"
 
 
 class AuditSession:
@@ -110,11 +111,13 @@ class AuditSession:
 
     def _assess(self) -> Assessment:
         """An unfinished audit cannot pass, but a failure that it has seen stays a failure."""
-        notes = [*self._auditor.notes, f"build: {self._build}"]
+        notes = [*self._auditor.notes, _ORDER_NOTE, f"build: {self._build}"]
         if self._auditor.backup_folder.exists():
             notes.append(f"backup of your rows, with nothing hidden: {self._auditor.backup_folder}")
         assessment = assess(self._auditor.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
         if not self._unfinished:
+            if assessment.status is VerdictStatus.PASSED and self._auditor.doubt:
+                return replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._auditor.doubt)
             return assessment
         if assessment.status is VerdictStatus.FAILED:
             return replace(assessment, reason=f"{assessment.reason}; {self._unfinished}")

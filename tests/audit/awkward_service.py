@@ -81,6 +81,7 @@ HANDLERS: dict[str, Callable[[], object]] = {
     "memory2": lambda: charge_unless_remembered("2"),
     "timeout": lambda: execute(f"{CHARGE} AND EXISTS (SELECT 1 FROM orders WHERE status = 'new')"),
     "echo": send,
+    "silent": charge_once,
     "forward": lambda: send(f"next-{NAME}"),
     "hang": hang,
     "hang_on_a_copy": hang_on_a_copy,
@@ -100,7 +101,8 @@ def consume(quirk: str, consumer: GroupConsumer) -> None:
 
 
 def subscribe(quirk: str) -> None:
-    consumer = GroupConsumer(NAMESERVERS, f"{quirk}-{NAME}", topics={NAME: "*"}).__enter__()
+    tags = "never-sent" if quirk == "silent" else "*"
+    consumer = GroupConsumer(NAMESERVERS, f"{quirk}-{NAME}", topics={NAME: tags}).__enter__()
     threading.Thread(target=consume, args=[quirk, consumer]).start()
 
 

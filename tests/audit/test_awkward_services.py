@@ -172,6 +172,13 @@ def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.M
 
 
 @pytest.mark.long
+def test_a_request_that_does_nothing_is_named_if_a_handler_got_no_message(shop: Shop) -> None:
+    """The order is already paid, as after an earlier audit."""
+    shop.audit("once silent", f"{shop.order} && {shop.pay}")
+    assert shop.auditor.doubt == "POST /pay changed nothing, and a handler got no message"
+
+
+@pytest.mark.long
 def test_a_pattern_that_matches_nothing_is_an_error(shop: Shop) -> None:
     with pytest.raises(UsageError, match=r"(?s)--only onse matches no sender or handler.*once-"):
         shop.audit("once", shop.order, only=("onse",))

@@ -132,7 +132,8 @@ class Database(Closing):
         except expected as error:
             raise DatabaseError(
                 f"cannot {action} {self.label}: {error_summary(getattr(error, 'orig', error))}",
-                hint="check that the server runs, and that --db has its address and the service's own account",
+                hint="check that the server runs, and that --db has its address and the service's own account; "
+                "the password can be in MYSQL_PWD, PGPASSWORD or REDISCLI_AUTH",
             ) from None
 
 

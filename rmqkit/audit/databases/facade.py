@@ -46,7 +46,7 @@ _SERVICES_END_S: Final = 11.0
 def _database_at(url: str) -> Database:
     invalid = DatabaseError(
         "the address of a database is invalid",
-        hint=f"write --db KIND://USER@HOST:PORT/NAME, where KIND is one of {', '.join(KINDS)}",
+        hint=f"write --db KIND://USER@HOST:PORT/NAME, without jdbc:, where KIND is one of {', '.join(KINDS)}",
     )
     scheme, separator, _ = url.partition("://")
     path = KINDS.get(scheme.partition("+")[0])

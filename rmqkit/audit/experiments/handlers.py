@@ -505,7 +505,9 @@ class FailedWrite(WriteDisturbance):
     label = "with the failure"
     if_different = _FINISH
     if_doubled = _ONE_TRANSACTION
-    if_lost = f"Return the error to the client, so that the message comes again. {_ONE_TRANSACTION}"
+    if_lost = (
+        f"Let the handler fail, for example with the exception, so that the message comes again. {_ONE_TRANSACTION}"
+    )
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
+import hmac
 import json
 import re
+import secrets
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -34,6 +35,9 @@ _PLAUSIBLE_TIMES_S: Final = range(1_500_000_000, 2_100_000_000)
 """The years 2017 to 2036. Other numbers are not taken for times."""
 _CLOCK_SLACK_S: Final = 5
 _MAX_SHOWN: Final = 140
+_DIGEST_KEY: Final = secrets.token_bytes()
+"""Without it, a short secret could be found by trying all values."""
+_ID: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
 
 Values = Mapping[str, str]
 
@@ -46,6 +50,8 @@ class Effect:
     began_at: float
     ended_at: float
     message_ids: Collection[str] = frozenset()
+    background: Collection[str] = frozenset()
+    """The places (:func:`places_of`) that jobs change. They cause no edits."""
 
     def is_now(self, time_s: float) -> bool:
         """Return whether a time lies within the run, in any time zone."""
@@ -75,6 +81,8 @@ class Edit:
     old: Values
     new: Values
     lifetime_s: float | None = None
+    container: str = ""
+    """The table, or the pattern of the whole Redis key."""
 
     @property
     def is_send(self) -> bool:
@@ -182,12 +190,12 @@ def time_of(column: str, value: str) -> float | None:
 def key_of(change: Change) -> str:
     """Return a row's key as text. A part that is a secret, such as a token, is replaced with a short digest."""
     row = change.after or change.before or {}
-    secrets = [value for column, value in row.items() if names_password(column)]
-    return ", ".join(_digest(part) if part in secrets else _text(part) for part in change.key)
+    hidden = [value for column, value in row.items() if isinstance(value, str | bytes) and names_password(column)]
+    return ", ".join(_digest(part) if part in hidden else _text(part) for part in change.key)
 
 
 def _digest(secret: object) -> str:
-    return HIDDEN + hashlib.sha256(ascii(secret).encode()).hexdigest()[:8]
+    return HIDDEN + hmac.digest(_DIGEST_KEY, ascii(secret).encode(), "sha256").hex()[:8]
 
 
 def edits_of(effect: Effect) -> list[Edit]:
@@ -200,7 +208,55 @@ def edits_of(effect: Effect) -> list[Edit]:
         else:
             key = key_of(change)
             edits.append(_edit(change.before, change.after, effect, table=change.table, name=change.table, key=key))
+    if effect.background:
+        edits = list(_without_background(edits, effect.background))
     return [edit for edit in edits if edit.new or edit.action is not Action.UPDATE]
+
+
+def places_of(changes: Sequence[Change]) -> set[str]:
+    """Return names that stay the same in each run of a job: of updated fields, and of what got or lost an entry."""
+    places = set()
+    for change in _with_keyless_updates(changes):
+        edits = edits_of(Effect([change], 0, 0))
+        if not edits:
+            places.add(_container_of(change))
+        for edit in edits:
+            if edit.action is Action.UPDATE:
+                places.update(_field_of(edit, column) for column in edit.new)
+            else:
+                places.add(edit.container)
+    return places
+
+
+def without_jobs(effect: Effect) -> Effect:
+    """Return an effect without the changes that lie entirely in its background."""
+    rows_of_jobs = set()
+    for change in _with_keyless_updates(effect.changes):
+        if not edits_of(replace(effect, changes=[change])):
+            rows_of_jobs |= {id(change.before), id(change.after)}
+    changes = [change for change in effect.changes if id(change.after or change.before) not in rows_of_jobs]
+    return replace(effect, changes=changes)
+
+
+def _without_background(edits: Sequence[Edit], background: Collection[str]) -> Iterator[Edit]:
+    for edit in edits:
+        is_update = edit.action is Action.UPDATE
+        if edit.container in background and (edit.is_redis or not is_update):
+            continue
+        if is_update:
+            yield edit.only([column for column in edit.new if _field_of(edit, column) not in background])
+        else:
+            yield edit
+
+
+def _container_of(change: Change) -> str:
+    row = change.after or change.before
+    return f"{change.table}[{_ID.sub('*', row['key'])}]" if isinstance(row, RedisRow) else change.table
+
+
+def _field_of(edit: Edit, column: str) -> str:
+    key = _ID.sub("*", edit.key) if edit.is_redis else edit.key
+    return dotted(f"{edit.table}[{key}]", _ID.sub("*", column) if "." in column else column)
 
 
 def _with_keyless_updates(changes: Sequence[Change]) -> Iterator[Change]:
@@ -231,7 +287,7 @@ def _redis_edits(change: Change, row: RedisRow, effect: Effect) -> Iterator[Edit
             key = _masked(dotted(row["key"], element[0]), effect)
             name = f"{change.table}:{without_ids(key)}"
             edit = _edit(old.get(element), new.get(element), effect, table=change.table, name=name, key=key)
-            yield replace(edit, lifetime_s=lifetime_s)
+            yield replace(edit, lifetime_s=lifetime_s, container=_container_of(change))
 
 
 def _elements(row: Row | None) -> dict[tuple[str, ...], Row]:
@@ -266,13 +322,13 @@ def _edit(before: Row | None, after: Row | None, effect: Effect, *, table: str, 
         new = {column: new.get(column, NULL) for column in changed}
     new = {_masked(column, effect): _masked(value, effect) for column, value in new.items()}
     old = {_masked(column, effect): value for column, value in old.items()}
-    return Edit(action=action, table=table, name=name, key=_masked(key, effect), old=old, new=new)
+    return Edit(action=action, table=table, name=name, key=_masked(key, effect), old=old, new=new, container=table)
 
 
 def _flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
     if isinstance(value, str | bytes) and _text(value).startswith(("{", "[", '"')):
-        with suppress(ValueError):
-            yield from _flattened(path, json.loads(value))
+        with suppress(ValueError, RecursionError):
+            yield from list(_flattened(path, json.loads(value)))
             return
     if isinstance(value, Mapping):
         for name, item in value.items():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -13,12 +12,12 @@ from typing import Final
 
 from rmqkit.audit.callers import Callers
 from rmqkit.audit.databases import Block, Databases
-from rmqkit.audit.edits import SENDS, Effect, key_of
+from rmqkit.audit.edits import SENDS, Effect, without_jobs
 from rmqkit.audit.effects import Kind, Scope, Usual
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services, Traffic
 from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
-from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff
+from rmqkit.audit.state import Key, Row, State, diff
 from rmqkit.audit.steps import DeliveryStep, Step, may_be_queued_work
 from rmqkit.errors import ServiceError, SilentConsumerError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
@@ -45,25 +44,6 @@ _RESTLESS_S: Final = 10.0
 """The extra time after which a wait for quiet gives up on data that keeps changing."""
 _MAX_SNAPSHOT_INTERVAL_S: Final = 0.3
 _POLL_S: Final = 0.01
-_GENERATED: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
-
-
-def places_of(*changes: Change) -> set[str]:
-    """Return names that stay the same in each run of a scheduler: a row's columns, patterns of Redis keys, tables."""
-    places = set()
-    for change in changes:
-        row = change.after or change.before
-        if isinstance(row, RedisRow):
-            places.add(f"{change.table}[{_GENERATED.sub('*', row['key'])}]")
-        elif change.before and change.after:
-            places.update(_place_of_column(change, column) for column in change.columns)
-        else:
-            places.add(change.table)
-    return places
-
-
-def _place_of_column(change: Change, column: str) -> str:
-    return f"{change.table}[{key_of(change)}].{column}"
 
 
 def _sends(state: State) -> dict[str, dict[Key, Row]]:
@@ -91,7 +71,7 @@ class Lab:
         self.resets_data = False
         """Whether a restart has changed the finished work of the traffic."""
         self.background: set[str] = set()
-        """The places (:func:`places_of`) that change without traffic. Effects leave them out."""
+        """The places (:func:`~rmqkit.audit.edits.places_of`) that change without traffic. Effects leave them out."""
         self.watched_background: set[str] = set()
         """The places that change without traffic, but count because of ``--watch``."""
         self.limit_s = self.plan.time_limit_s
@@ -144,17 +124,8 @@ class Lab:
             after = self.state()
         if before is self._checkpoint:
             before = self._restored
-        changes = diff(before, after)
-        if self.background:
-            changes = [self._own_part(each) for each in changes if not places_of(each) <= self.background]
-        return Effect(changes, self._began_at, time.time(), self.gate.ids())
-
-    def _own_part(self, change: Change) -> Change:
-        """Return a change without the columns that change without traffic."""
-        if not change.before or not change.after or places_of(change).isdisjoint(self.background):
-            return change
-        by_jobs = [column for column in change.columns if _place_of_column(change, column) in self.background]
-        return replace(change, before={**change.before, **{column: change.after[column] for column in by_jobs}})
+        effect = Effect(diff(before, after), self._began_at, time.time(), self.gate.ids(), self.background)
+        return without_jobs(effect) if self.background else effect
 
     def restore(self, checkpoint: State) -> State:
         """Put the rows back, forget later sends, and return the state. No handler or request runs meanwhile."""

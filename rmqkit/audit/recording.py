@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
-from rmqkit.audit.edits import SENDS
-from rmqkit.audit.lab import JOB_S, QUIET_MARGIN, QUIET_S, Lab, places_of
+from rmqkit.audit.edits import SENDS, places_of
+from rmqkit.audit.lab import JOB_S, QUIET_MARGIN, QUIET_S, Lab
 from rmqkit.audit.programs import named_ports
 from rmqkit.audit.requests import Answer, Call, Relay, open_relay
 from rmqkit.audit.state import Change, Key, State, diff
@@ -122,17 +122,17 @@ class Recorder:
             state = lab.state()
             changes = diff(previous, state)
             self.idle_changes += changes
-            changed.update(places_of(*changes))
+            changed.update(places_of(changes))
             for change in changes:
                 if change.before is None:
                     inserted.add((change.table, change.key))
                 elif (change.table, change.key) in inserted:  # an upsert, whose first run made the row
-                    changed.update(places_of(change))
+                    changed.update(places_of([change]))
             awaits_repetition = 1 in changed.values()
             if first_watch.passed and not awaits_repetition:
                 break
         places = {place for place, count in changed.items() if count > 1}
-        watched = places_of(*filter(lab.scope.watches_row, self.idle_changes))
+        watched = places_of([change for change in self.idle_changes if lab.scope.watches_row(change)])
         lab.watched_background = places & watched
         return places - watched
 

@@ -18,7 +18,7 @@ from rmqkit.report import prepare_report
 from rmqkit.report.trials import save_results
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
-from rmqkit.services.runner import CommandRunner, TrialPlan
+from rmqkit.services.runner import CommandRunner, TrialPlan, without_passwords
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
 from rmqkit.signals import signals_deferred, sigterm_as_exception
 
@@ -71,7 +71,8 @@ def run(
                 if results.build:  # a cluster has started
                     show_results(results, assessment, as_json=as_json, markdown=markdown, tails=not shows_output)
                     if report is not None or assessment.status is not PASSED:
-                        draw_page(save_results(results, assessment, files.folder, preferred=report, argv=context.obj))
+                        argv = without_passwords(context.obj)
+                        draw_page(save_results(results, assessment, files.folder, preferred=report, argv=argv))
     return assessment.status.exit_code
 
 

@@ -19,7 +19,7 @@ from rmqkit.spec.security import HIDDEN, SECRET_NAME
 
 _NAME: Final = (
     r"(?:password|passwd|[._-]pwd|\b(?-i:pwd)|(?<=[._&?-])pass|secret|(?:secret|access|api|private)[._-]?key|token"
-    r"|rediscli_auth)"
+    r"|rediscli_auth|(?-i:Pwd|(?<=[a-z])Pass)|\bpass(?==)|(?:db|ssh)pass)"
 )
 """How the name of a password ends. PWD is the current folder."""
 _OPTION: Final = rf"[\w.-]{{0,100}}(?:{_NAME}|cookie|requirepass|bearer|(?:{SECRET_NAME.pattern})[\w.-]{{0,100}})"
@@ -40,6 +40,7 @@ _PLACES: Final = [
         r'(?:redis|http)s?://(?P<secret>[^\s\0/:@"]+)@',  # as redis-cli and git read it
         r"(?<![\w./=-])(?:mysql|mariadb)(?:-?admin|-?dump)?(?:[ \0][^\s\0;&|]+){0,12}?[ \0](?-i:-p)" + _VALUE,
         r"\bredis-cli(?:[ \0][^\s\0;&|]+){0,12}?[ \0]-a[ \0]" + _VALUE,
+        r"jdbc:oracle:\w+:\w+/(?P<secret>[^\s\0@]+)@",
         r"\w:(?P<secret>[^\s\0:]{1,200})@(?:tcp|unix)\(",  # Go's driver for MySQL
         r"\bcurl(?:[ \0][^\s\0;&|]+){0,24}?[ \0](?-i:-b)[ \0]" + _VALUE,
         rf"{_NAME}(?:=| = ){_VALUE}",
@@ -47,7 +48,7 @@ _PLACES: Final = [
         rf'(?:{_NAME}|{_HEADER})\\?" ?: ?\\?"(?P<secret>[^"\\\n\0]+)',
         rf"(?:{_NAME}|{_HEADER})': ?'(?P<secret>[^'\n\0]+)",
         rf"(?<![\w-])-[\w.-]{{0,100}}{_NAME}[ \0](?!-|\\\n){_VALUE}",
-        rf"""(?<![\w-])(?:-u|--user)[ \0]["']?[\w.@-]+:{_VALUE}""",
+        rf"""(?<![\w-])(?:(?-i:-[fsSkLiv]*u)|--user)[ \0]["']?[\w.@-]+:{_VALUE}""",
         rf"""{_HEADER}: ["']?{_HEADER_VALUE}""",
         rf"""(?:-H|--header)[ \0=]["']?(?:[\w-]*{_HEADER}|token): ?{_HEADER_VALUE}""",
         rf"{_NAME}: (?!YES\)|NO\))(?:bearer )?{_VALUE}",  # MySQL says "(using password: YES)"

@@ -88,9 +88,14 @@ class TrialPlan:
 
 
 def shown_command(argv: Sequence[str]) -> str:
-    """Return a command for results, without the values of options and settings whose names suggest a secret."""
+    """Return a command for results, without its passwords."""
+    return join_command(without_passwords(argv))
+
+
+def without_passwords(argv: Sequence[str]) -> list[str]:
+    """Return a command without the values of options and settings whose names suggest a secret."""
     passwords = Passwords(urls=[], commands=[], environ={})  # a password such as "test" is also an ordinary argument
-    return join_command(passwords.hide_in_command(argv))
+    return passwords.hide_in_command(argv)
 
 
 def repeat_command(

@@ -774,6 +774,20 @@ def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the right RESTORE")
 
 
+def test_a_column_that_hides_the_rowid_is_an_obstacle(sqlite, tmp_path):
+    sqlite.run("CREATE TABLE odd (_rowid_ INT)")
+    with Databases([sqlite.url], allow_writes=True, folder=tmp_path) as databases:
+        before = databases.snapshot()
+        sqlite.run("INSERT INTO odd VALUES (1)")
+        assert databases.obstacle(diff(before, databases.snapshot())).endswith("a column named _rowid_")
+
+
+def test_text_that_is_not_utf_8_is_an_error(sqlite, tmp_path):
+    sqlite.run("CREATE TABLE odd (name TEXT)", "INSERT INTO odd VALUES (CAST(x'e9' AS TEXT))")
+    with pytest.raises(DatabaseError, match="UTF-8"):
+        Databases([sqlite.url], allow_writes=False, folder=tmp_path)
+
+
 def test_a_service_may_replace_a_file_with_a_write_ahead_log(tmp_path):
     path = tmp_path / "shop.db"
     service = """if True:

@@ -44,8 +44,9 @@ def run(options: str, script: str, *, expect: int) -> str:
 
 def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.CaptureFixture[str]) -> None:
     options = "--faults duplicate-send:times=2 --namesrv-env MQ_ADDRESS"
-    out = run(f"{options} --report out --markdown summary.md", BILLING, expect=1)
+    out = run(f"{options} --report out --markdown summary.md", f": curl -u app:hunter2; {BILLING}", expect=1)
     assert out.startswith("FAILED: 1 finding; senders and handlers tested: 1 of 2\n")
+    assert not [path for path in Path("out").rglob("*") if path.is_file() and b"hunter2" in path.read_bytes()]
     assert "billing ← orders fails if a message comes twice\n   BillingTest.chargesOnce: " in out
     assert "hits: duplicate-send:times=2 2\n" in out
     assert f" {options} -- sh -c " in out

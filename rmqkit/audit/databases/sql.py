@@ -137,7 +137,7 @@ class _Reading:
 class SqlDatabase(Database):
     """A table is read again only if first its stamp, which is cheap, and then its checksum have changed."""
 
-    errors = (sa.exc.SQLAlchemyError,)
+    errors: ClassVar[tuple[type[Exception], ...]] = (sa.exc.SQLAlchemyError,)
     begin_write: ClassVar[str] = "BEGIN"
     for_update: ClassVar[str] = " FOR UPDATE"
     insert_option: ClassVar[str] = ""

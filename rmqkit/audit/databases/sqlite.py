@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import marshal
 import re
+import sqlite3
 import sys
 import zlib
 from collections.abc import Hashable, Iterator
@@ -37,6 +38,7 @@ _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpa
 
 
 class Sqlite(SqlDatabase):
+    errors = (*SqlDatabase.errors, sqlite3.Error)  # checksum reads with the driver's own cursor
     can_fail = False
     begin_write = "BEGIN IMMEDIATE"
     for_update = ""
@@ -178,6 +180,8 @@ class Sqlite(SqlDatabase):
         virtual = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND rootpage = 0 AND name = ?"
         if self.query(virtual, table.rpartition("_")[0]):  # one leftover row would corrupt a full-text index
             return "it is part of a virtual table"
+        if self.query("SELECT 1 FROM pragma_table_xinfo(?) WHERE lower(name) = '_rowid_'", table):
+            return "it has a column named _rowid_"
         return "it has a trigger" if self.has_trigger(table) else ""
 
     @contextmanager

@@ -7,9 +7,9 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from rmqkit.audit.edits import Effect
+from rmqkit.audit.edits import Effect, places_of
 from rmqkit.audit.effects import Usual
-from rmqkit.audit.lab import Lab, places_of
+from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.steps import Step
 from rmqkit.errors import LockBusyError, ServiceError, SilentConsumerError
@@ -144,7 +144,7 @@ class Experiment(ABC):
     def _allow_for_jobs(self, lab: Lab, finding: Result, observation: Observation) -> Result:
         """Downgrade a finding to a review if a job may have written some of its rows."""
         changes = [*self.step.effect.changes, *observation.effect.changes]
-        places = sorted(place for place in places_of(*changes) if place in lab.watched_background)
+        places = sorted(place for place in places_of(changes) if place in lab.watched_background)
         if not places:
             return finding
         remark = f"watched, but also changed without traffic: {', '.join(places)}"

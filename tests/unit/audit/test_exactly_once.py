@@ -395,6 +395,11 @@ def test_a_row_is_not_a_mark_only_because_it_has_the_message_id(table: str, outc
     assert judge(FailedWrite, once, [PAID]).outcome is outcome
 
 
+def test_a_value_that_is_nested_too_deeply_is_plain_text() -> None:
+    once = [CHARGE, update("notes", text=("", "[" * 3000))]
+    assert judge(Race, once, once).outcome is SURVIVED
+
+
 def test_a_number_that_rises_twice_is_not_an_id() -> None:
     assert judge(Race, [update("goods", sold_number=(5, 6))], [update("goods", sold_number=(5, 7))]).outcome is REVIEW
 

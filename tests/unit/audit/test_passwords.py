@@ -41,6 +41,8 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "env DB_PASS=*** API_KEY=*** git clone https://***@host/shop",
         "curl -H 'Authorization: Token ***' -H 'Authorization:Bearer ***' -H X-Token:*** -d 'user=a&pwd=***&b=1'",
         """sh -c 'curl -H "Cookie: ***" -H "Authorization: Bearer $TOKEN" --token "$TOKEN" localhost'""",
+        "curl -fsSu app:*** -d pass=*** localhost",
+        "env DBPASS=*** java -DdbPwd=*** -DdbPass=*** -Durl=jdbc:oracle:thin:app/***@host",
         "curl -b *** --oauth2-bearer *** localhost",
         "--service 'redis-server --requirepass *** --port 1'",
         "--ignore redis:token:* --only token-desk --token *** --experiment copy",
@@ -130,6 +132,7 @@ def test_a_secret_key_of_a_row_is_hidden() -> None:
     changes = [Change("keys", (token,), None, {"api_token": token, "credits": 9}) for token in ("hunter1", "hunter2")]
     places = {edit.place() for edit in edits_of(Effect(changes, 0, 1))}
     assert len(places) == 2
+    assert row_names([Change("users", (1,), None, {"id": 1, "has_password": 1})]) == "users[1]"
     assert "hunter" not in f"{places} {row_names(changes)}"
 
 

@@ -1,18 +1,21 @@
 """A scheduler's writes do not count as the work of a step."""
 
 import itertools
+import json
 import time
+from collections.abc import Callable
 from unittest.mock import Mock
 
 import pytest
 
+from rmqkit.audit.edits import edits_of, places_of
 from rmqkit.audit.effects import Effect, Scope, Usual
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Race
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.recording import Recorder
-from rmqkit.audit.state import Change, State
+from rmqkit.audit.state import Change, RedisRow, State, Table, diff
 from rmqkit.audit.steps import DeliveryStep, Step
 from rmqkit.interceptor.gate import Handler, Message
 from rmqkit.services.assessment import Outcome
@@ -53,18 +56,30 @@ def test_only_a_queued_row_is_a_reason_to_wait_for_a_job(work: Change, is_awaite
 def test_a_heartbeat_that_first_inserts_its_row_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", 0.5)
     monkeypatch.setattr("rmqkit.audit.recording._IDLE_ROUND_S", 0.01)
-    lab = lab_that_sees(State(), State({"nodes": {(1,): {"beats": 1}}}), State({"nodes": {(1,): {"beats": 2}}}))
+    lab = lab_that_sees(
+        State(), State({"nodes": {(1,): {"id": 1, "beats": 1}}}), State({"nodes": {(1,): {"id": 1, "beats": 2}}})
+    )
     assert Recorder(lab).watch_idle() == {"nodes[1].beats"}
 
 
-def test_a_job_hides_only_the_columns_that_it_changes() -> None:
-    def account(balance: int, synced: int) -> State:
-        return State({"account": {(1,): {"balance": balance, "synced": synced}}})
+RECORDS: dict[str, Callable[[int, int], Table]] = {
+    "columns": lambda balance, seen: {(1,): {"id": 1, "balance": balance, "seen": seen}},
+    "no key": lambda balance, seen: {(f"{balance} {seen}", 0): {"balance": balance, "seen": seen}},
+    "JSON": lambda balance, seen: {(1,): {"id": 1, "doc": json.dumps({"balance": balance, "seen": seen})}},
+    "hash": lambda balance, seen: {("u:1",): RedisRow(key="u:1", value={"balance": balance, "seen": seen})},
+}
+
+
+@pytest.mark.parametrize("record", RECORDS.values(), ids=RECORDS)
+def test_a_job_hides_only_the_fields_that_it_changes(record: Callable[[int, int], Table]) -> None:
+    def state(balance: int, seen: int) -> State:
+        return State({"accounts": record(balance, seen)})
 
     lab = lab_that_sees(State())
-    lab.background = {"account[1].synced"}
-    assert not lab.effect(account(90, 1), account(90, 2)).changes
-    assert [change.columns for change in lab.effect(account(90, 1), account(80, 2)).changes] == [["balance"]]
+    lab.background = places_of(diff(state(90, 1), state(90, 2)))
+    assert not lab.effect(state(90, 2), state(90, 3)).changes
+    (edit,) = edits_of(lab.effect(state(90, 2), state(80, 3)))
+    assert list(edit.new.values()) == ["80"]
 
 
 def test_usual_work_that_comes_late_delays_the_step() -> None:

@@ -223,6 +223,8 @@ def _consumption_lines(stats: ConsumerSummary) -> list[str]:
         if not stats.drained:
             behind = sum(map(bool, stats.lag.values()))
             lines.append(f"not drained: {sum(stats.lag.values())} behind in {plural(behind, 'queue')}")
+        elif stats.unique and not stats.missing:
+            lines.append("no acknowledged message was lost")
     return lines
 
 

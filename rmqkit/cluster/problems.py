@@ -199,7 +199,7 @@ def _unregistered(master: PeerStatus, nameserver: str) -> BrokerProblem:
     used = master.config.get("namesrvAddr") or "not set"
     remedy = (
         f"a broker registers every 30 s. If this lasts, check that the namesrvAddr of {name} ({used}) includes this "
-        f"NameServer, and that {name} can reach it"
+        f"NameServer, that {name} can reach it, and that no second host runs {name}"
     )
     if _is_on(master, "enableSlaveActingMaster") and _setting(master, "totalReplicas", 1) > 1:
         # BrokerController.start, BrokerPreOnlineService

@@ -219,11 +219,14 @@ class Load:
         if self._workers is not None:
             recent = self._recent.summarize_sends(interval_s)
             yield f"{recent.acked_per_s:.0f} acked/s"
-            yield f"p50 {recent.latency.p50_ms:.1f} p99 {recent.latency.p99_ms:.1f} max {recent.latency.max_ms:.1f} ms"
+            if recent.acknowledged:
+                latency = recent.latency
+                yield f"p50 {latency.p50_ms:.1f} p99 {latency.p99_ms:.1f} max {latency.max_ms:.1f} ms"
             if recent.errors:
                 yield f"{recent.refused} refused, {recent.unknown} unknown"
         if self._consumers is not None:
-            yield f"{self._recent.received / interval_s:.0f} received/s, lag {sum(self._consumers.lag.values())}"
+            lag = "unknown" if self._consumers.problem else sum(self._consumers.lag.values())
+            yield f"{self._recent.received / interval_s:.0f} received/s, lag {lag}"
             if self._consumers.problem:
                 yield self._consumers.problem
 

@@ -172,6 +172,7 @@ class Statistics:
 
     def _add_error(self, status: SendStatus, reason: str) -> None:
         kind = _ERROR_KINDS[status]
+        reason = re.sub(r", after [\d.]+ s", "", reason)  # the same error takes a different time in each attempt
         if (kind, reason) not in self._errors and len(self._errors) >= MAX_REASONS:
             reason = "other reasons"
         self._errors[kind, reason] += 1

@@ -66,9 +66,16 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
         raise UsageError(
             f"nothing to check in {names}", hint="expected a cluster.yaml, .env, Compose file or broker.conf"
         )
+    # Each `.env` is a host, but in clones of rmqkit their folders all have the name "compose".
+    counts = Counter(document.host for document in documents if document.kind is FileKind.ENV)
+    for index, document in enumerate(documents):
+        if document.kind is FileKind.ENV and counts[document.host] > 1:
+            documents[index] = replace(document, host=document.path)
     # To check a `.env` file on its own, read the Compose file in the same folder.
     composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
-    return documents + [_document(file, FileKind.COMPOSE) for file in composes if file and file not in kinds]
+    return documents + [
+        _document(file, FileKind.COMPOSE) for file in dict.fromkeys(composes) if file and file not in kinds
+    ]
 
 
 def _kinds_in(folder: Path) -> dict[Path, FileKind]:

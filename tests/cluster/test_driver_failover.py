@@ -72,7 +72,6 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     copied_topic: str,
     rmq_producer: RmqProducer,
     rmq_make_consumer: Callable[..., RmqConsumer],
-    record_property: Callable[[str, object], None],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     consumers = [rmq_make_consumer(driver=driver, topic=copied_topic) for driver in drivers_of(healthy_cluster)]
@@ -88,8 +87,6 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     for consumer in consumers:
         consumer.assert_received(after, timeout_s=75)
     seen = audit(healthy_cluster, traffic)
-    for result in seen:
-        record_property(f"outage_s[{result.driver}]", round(result.outage.gap_s, 2))
     with capsys.disabled():
         print(f"\n\n{HEAD}", *seen, f"(the group itself: {failover.failover_s:.1f} s)", sep="\n")
     for result in seen:

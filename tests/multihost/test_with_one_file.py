@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from commands import VERSION, compose, compose_up, rmqkit, ship
+from doc_runner import commands
 from hosts import Host
 from loads import under_load
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.topics import create_topic
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.spec.layout import TEST_JAVA_OPTS
+from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -79,6 +85,8 @@ def test_each_host_runs_its_part_of_a_healthy_cluster(running: Path, three_hosts
         assert names == {f"{PROJECT}-namesrv{number}-1", f"{PROJECT}-n{number}-1"}
         found = rmqkit("doctor", running / host.name / ".env")
         assert found.code == 0, str(found)
+    together = rmqkit("doctor", *(running / host.name / ".env" for host in three_hosts))
+    assert together.code == 0, str(together)
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
         (group,) = cluster.wait_ready().groups
         addresses = {view.peer.address for view in group.peers}
@@ -105,3 +113,25 @@ def test_one_of_three_nameservers_is_enough_for_existing_and_new_clients(
             cluster.wait_ready()
             load.note("nameservers-kill", "caught-up", "two of three")
         assert load.outage_s("RaftNode00") < 5, "clients that had a route need no NameServer"
+
+
+def test_the_load_of_the_tutorial_loses_nothing_when_a_host_dies(running: Path, three_hosts: tuple[Host, ...]) -> None:
+    (command,) = commands("Test a dead host", of="compose.md")
+    argv = [sys.executable, "-m", *shlex.split(command.replace("$NAMESRV_ADDR", namesrv_addr(three_hosts)))]
+    with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
+        cluster.wait_ready()
+        create_topic(cluster, "orders")
+        leader = cluster.leader()
+        host = next(host for host in three_hosts if str(leader.address).startswith(f"{host.address}:"))
+        with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as load:
+            wait_until(
+                lambda: cluster.broker(leader).max_offset("orders", 0) > 50 or Pending("few messages"),
+                label="the load runs",
+                timeout_s=60,
+            )
+            host.power_off()
+            summary = load.communicate(timeout=300)[0]
+        host.power_on()
+        assert "no acknowledged message was lost" in summary
+        assert load.returncode == 1, "some sends must have failed"
+        cluster.wait_ready()

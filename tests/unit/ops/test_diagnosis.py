@@ -14,8 +14,8 @@ import pytest
 from scripted_pool import ScriptedPool
 
 from rmqkit.errors import MachineError
-from rmqkit.ops.diagnosis import brokers_on_this_machine, clock_offset, local_facts, network_facts
-from rmqkit.ops.doctor import diagnose
+from rmqkit.ops.diagnosis import brokers_on_this_machine, clock_offset, local_facts, network_facts, read_documents
+from rmqkit.ops.doctor import build_snapshot, diagnose
 from rmqkit.ops.doctor.model import ConfigSnapshot, ProcessConfig, Setting, Source
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -143,3 +143,21 @@ def test_a_privileged_engine_can_exceed_its_own_file_limit(tmp_path: Path, able:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="ascii")
     assert local_facts([], proc=tmp_path, engine_pid=tmp_path / "docker.pid").engine_nofile == limit
+
+
+@pytest.mark.parametrize("pattern", ["host{}/compose/.env", "host{}.env"])
+def test_each_env_file_is_a_host_whatever_its_folder_is_called(pattern: str, tmp_path: Path) -> None:
+    page = (Path(__file__).parents[3] / "docs/compose.md").read_text(encoding="utf-8")
+    sample = page.partition("```text\n")[2].partition("```")[0].replace("1=1", "1=0")
+    files = [tmp_path / pattern.format(number) for number in range(3)]
+    for number, file in enumerate(files):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(sample.replace(f"{number}=0", f"{number}=1"), encoding="utf-8")
+
+    def errors() -> set[str]:
+        findings = diagnose(build_snapshot(read_documents(files)))
+        return {finding.check.name for finding in findings if finding.check.severity == "error"}
+
+    assert not errors()
+    files[2].write_text(files[1].read_text(encoding="utf-8"), encoding="utf-8")
+    assert "runs-twice" in errors()

@@ -35,6 +35,7 @@ _PLAUSIBLE_TIMES_S: Final = range(1_500_000_000, 2_100_000_000)
 """The years 2017 to 2036. Other numbers are not taken for times."""
 _CLOCK_SLACK_S: Final = 5
 _MAX_SHOWN: Final = 140
+_NO_KEY: Final = "no key"
 _DIGEST_KEY: Final = secrets.token_bytes()
 """Without it, a short secret could be found by trying all values."""
 _ID: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
@@ -83,6 +84,8 @@ class Edit:
     lifetime_s: float | None = None
     container: str = ""
     """The table, or the pattern of the whole Redis key."""
+    is_shared: bool = False
+    """Whether a job updates other fields of the row or key. This edit may then be the job's, too."""
 
     @property
     def is_send(self) -> bool:
@@ -218,7 +221,7 @@ def places_of(changes: Sequence[Change]) -> set[str]:
     places = set()
     for change in _with_keyless_updates(changes):
         edits = edits_of(Effect([change], 0, 0))
-        if not edits:
+        if not edits and isinstance(change.after, RedisRow):  # such as the groups of a stream
             places.add(_container_of(change))
         for edit in edits:
             if edit.action is Action.UPDATE:
@@ -241,12 +244,15 @@ def without_jobs(effect: Effect) -> Effect:
 def _without_background(edits: Sequence[Edit], background: Collection[str]) -> Iterator[Edit]:
     for edit in edits:
         is_update = edit.action is Action.UPDATE
-        if edit.container in background and (edit.is_redis or not is_update):
+        if edit.container in background and (edit.is_redis or not is_update or edit.key == _NO_KEY):
             continue
-        if is_update:
-            yield edit.only([column for column in edit.new if _field_of(edit, column) not in background])
-        else:
+        if not is_update:
             yield edit
+            continue
+        record = (edit.container if edit.is_redis else _field_of(edit, "")).removesuffix("]")
+        is_shared = any(place.startswith((f"{record}]", f"{record}.")) for place in background)
+        own = edit.only([column for column in edit.new if _field_of(edit, column) not in background])
+        yield replace(own, is_shared=is_shared)
 
 
 def _container_of(change: Change) -> str:
@@ -256,7 +262,7 @@ def _container_of(change: Change) -> str:
 
 def _field_of(edit: Edit, column: str) -> str:
     key = _ID.sub("*", edit.key) if edit.is_redis else edit.key
-    return dotted(f"{edit.table}[{key}]", _ID.sub("*", column) if "." in column else column)
+    return dotted(f"{edit.table}[{key}]", _ID.sub("*", column) if edit.is_redis or "." in column else column)
 
 
 def _with_keyless_updates(changes: Sequence[Change]) -> Iterator[Change]:
@@ -272,7 +278,7 @@ def _with_keyless_updates(changes: Sequence[Change]) -> Iterator[Change]:
         new_rows = [change for change in own if change.before is None]
         for change in own:
             if change.after is None and new_rows:
-                yield Change(table, ("no key",), change.before, new_rows.pop(0).after)
+                yield Change(table, (_NO_KEY,), change.before, new_rows.pop(0).after)
             elif change.before is not None:
                 yield change
         yield from new_rows

@@ -285,6 +285,7 @@ class Usual:
         if has_other_work and _may_be_mark(edit):
             return replace(difference, excuse=Excuse.MARK)
         is_doubtful = bool(purpose) and not (purpose is Excuse.LOG and is_valuable(edit))
+        is_doubtful |= edit.is_shared and not is_valuable(edit)
         if difference.kind is Kind.DOUBLED:
             is_doubtful |= difference.name in self.doubtful or self._may_be_outbox(edit)
         if difference.kind is Kind.MISSING and has_other_work:

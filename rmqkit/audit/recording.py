@@ -112,6 +112,7 @@ class Recorder:
         """Let the work of the start end, and return the unwatched places that keep changing without traffic."""
         lab = self._lab
         changed: Counter[str] = Counter()
+        watched: set[str] = set()
         inserted: set[tuple[str, Key]] = set()
         state = lab.state(thorough=True)
         first_watch = Deadline.after(IDLE_S)
@@ -123,6 +124,7 @@ class Recorder:
             changes = diff(previous, state)
             self.idle_changes += changes
             changed.update(places_of(changes))
+            watched |= places_of([change for change in changes if lab.scope.watches_row(change)])
             for change in changes:
                 if change.before is None:
                     inserted.add((change.table, change.key))
@@ -132,7 +134,6 @@ class Recorder:
             if first_watch.passed and not awaits_repetition:
                 break
         places = {place for place, count in changed.items() if count > 1}
-        watched = places_of([change for change in self.idle_changes if lab.scope.watches_row(change)])
         lab.watched_background = places & watched
         return places - watched
 

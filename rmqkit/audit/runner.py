@@ -148,7 +148,7 @@ class Auditor:
             self.doubt = f"{listed(sorted(recorder.useless_requests))} changed nothing, and a handler got no message"
             self.notes.append(
                 f"{self.doubt}: reset the data of earlier audits, or use new ids; "
-                "if that is intended, choose the senders and handlers with --only"
+                "if the request only reads, choose the senders and handlers with --only"
             )
 
     def _record(self, lab: Lab) -> Recorder:

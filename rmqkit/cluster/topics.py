@@ -61,7 +61,7 @@ def create_topic(
 
     TYPE is the message type that gRPC clients may send; brokers before 5.0 ignore it. A new topic gets 8 queues by
     default. An existing topic is replaced only if ``queues`` is given, or if ``force`` allows another type. It keeps
-    its permission. A group that lacks the topic takes the type and the number of queues from the others.
+    its permission. Without ``group``, a group that lacks the topic takes its type and queues from the others.
 
     Returns when every NameServer and follower that answers has the topic. With ``wait=False`` it does not wait for the
     followers, so a failover can lose the topic. During an election, it waits for the next leader.

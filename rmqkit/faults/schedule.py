@@ -57,7 +57,7 @@ class Step:
             return f"{before}{self.fault}"
         hold = f"for {self.hold_s:g} s"
         if self.failover:
-            hold = f"wait for a new leader, and then {hold}" if self.hold_s else "and wait for a new leader"
+            hold = f"and wait {self.hold_s:g} s after the election" if self.hold_s else "and wait for a new leader"
         allowed = ", even without a quorum" if self.allow_quorum_loss else ""
         return f"{before}{self.fault}, {hold}{allowed}"
 

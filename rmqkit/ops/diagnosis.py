@@ -73,9 +73,8 @@ def read_documents(paths: Sequence[Path]) -> list[Document]:
             documents[index] = replace(document, host=document.path)
     # To check a `.env` file on its own, read the Compose file in the same folder.
     composes = [_compose_beside(Path(env.path).parent, env.text) for env in documents if env.kind is FileKind.ENV]
-    return documents + [
-        _document(file, FileKind.COMPOSE) for file in dict.fromkeys(composes) if file and file not in kinds
-    ]
+    unread = dict.fromkeys(file for file in composes if file and file not in kinds)
+    return documents + [_document(file, FileKind.COMPOSE) for file in unread]
 
 
 def _kinds_in(folder: Path) -> dict[Path, FileKind]:

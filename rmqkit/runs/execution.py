@@ -331,9 +331,6 @@ def _workloads(
     kinds = supported_workloads(plan.workload, version, config, driver=plan.driver)
     with ExitStack() as stack, open_clients(plan.driver, cluster, servers) as clients:
         workloads = [kind(prefix, clients=clients, history=history, broker_config=config) for kind in kinds]
-        if plan.consume and creates_consumer_groups(config) and not cluster.is_disposable:
-            names = [workload.consumer_group for workload in workloads]
-            stack.callback(delete_consumer_groups_again, cluster, names, group=group)
         for workload in workloads:
             for topic, queues in workload.topics.items():
                 stack.callback(delete_topic, cluster, topic, group=group)
@@ -355,6 +352,8 @@ def _workloads(
         for workload in filter(clients.group_settings, workloads):
             create_consumer_group(cluster, workload.consumer_group, group=group)  # it exists, so this only waits
         yield traffic
+    if plan.consume and creates_consumer_groups(config) and not cluster.is_disposable:
+        delete_consumer_groups_again(cluster, [workload.consumer_group for workload in workloads], group=group)
 
 
 def _read_all_back(

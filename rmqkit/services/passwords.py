@@ -19,7 +19,7 @@ from rmqkit.spec.security import HIDDEN, SECRET_NAME
 
 _NAME: Final = (
     r"(?:password|passwd|[._-]pwd|\b(?-i:pwd)|(?<=[._&?-])pass|secret|(?:secret|access|api|private)[._-]?key|token"
-    r"|rediscli_auth|(?-i:Pwd|(?<=[a-z])Pass)|\bpass(?==)|(?:db|ssh)pass)"
+    r"|rediscli_auth|(?-i:Pwd)|(?<![\w-])pass(?==)|(?:db|ssh|user|admin)pass)"
 )
 """How the name of a password ends. PWD is the current folder."""
 _OPTION: Final = rf"[\w.-]{{0,100}}(?:{_NAME}|cookie|requirepass|bearer|(?:{SECRET_NAME.pattern})[\w.-]{{0,100}})"

@@ -65,7 +65,7 @@ def assert_fails(built: BuildResult, *expected: str) -> None:
     """Assert that the build failed with this text, and did not fall back to a release."""
     assert not built.ok
     text = "\n".join(built.script_lines())
-    assert "source release" not in text, text
+    assert "downloading the sources" not in text, text
     for fragment in expected:
         assert fragment in text, text
 

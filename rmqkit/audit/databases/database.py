@@ -39,6 +39,10 @@ class Session:
 class Database(Closing):
     """One ``--db``. To add a kind, write a subclass and list it in ``KINDS``. Calls come one at a time."""
 
+    error_hint: ClassVar[str] = (
+        "check that the server runs, and that --db has its address and the service's own account; "
+        "the password can be in MYSQL_PWD, PGPASSWORD or REDISCLI_AUTH"
+    )
     errors: ClassVar[tuple[type[Exception], ...]]
     """The exceptions of the driver."""
     can_fail: ClassVar[bool] = True
@@ -132,8 +136,7 @@ class Database(Closing):
         except expected as error:
             raise DatabaseError(
                 f"cannot {action} {self.label}: {error_summary(getattr(error, 'orig', error))}",
-                hint="check that the server runs, and that --db has its address and the service's own account; "
-                "the password can be in MYSQL_PWD, PGPASSWORD or REDISCLI_AUTH",
+                hint=self.error_hint,
             ) from None
 
 

@@ -39,6 +39,7 @@ _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpa
 
 class Sqlite(SqlDatabase):
     errors = (*SqlDatabase.errors, sqlite3.Error)  # checksum reads with the driver's own cursor
+    error_hint = "check that --db names a SQLite file that you may read and write, with text in UTF-8"
     can_fail = False
     begin_write = "BEGIN IMMEDIATE"
     for_update = ""

@@ -183,6 +183,6 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     started = time.monotonic()
     with sigterm_as_exception():
         info = backend.build(request, only_if_missing=True)
-    logger.info("RocketMQ %s is ready after %.0f s", info.rocketmq_version, time.monotonic() - started)
+    logger.info("RocketMQ %s was built in %.0f s", info.rocketmq_version, time.monotonic() - started)
     if info.note:
         logger.warning("note: %s", info.note)

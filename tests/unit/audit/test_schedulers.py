@@ -82,6 +82,20 @@ def test_a_job_hides_only_the_fields_that_it_changes(record: Callable[[int, int]
     assert list(edit.new.values()) == ["80"]
 
 
+@pytest.mark.parametrize(("column", "outcome"), [("balance", Outcome.FAILED), ("scanned", Outcome.REVIEW)])
+def test_only_an_amount_in_a_row_of_a_job_is_surely_the_handlers_work(column: str, outcome: Outcome) -> None:
+    def effect(value: int) -> Effect:
+        change = Change("state", (1,), {"id": 1, column: 0}, {"id": 1, column: value})
+        return Effect([SHIPMENT, change], 0, 0, background={"state[1].beat"})
+
+    step = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=Message("orders", b"7"))
+    assert Race(step, Usual([effect(5)], Scope())).judge([Observation(effect=effect(10))]).outcome is outcome
+
+
+def test_a_job_that_only_reformats_a_value_hides_nothing() -> None:
+    assert not places_of([Change("orders", (1,), {"id": 1, "doc": '{"a":1}'}, {"id": 1, "doc": '{"a": 1}'})])
+
+
 def test_usual_work_that_comes_late_delays_the_step() -> None:
     step = Step(before=State(), effect=Effect([SHIPMENT], 0, 0), delays_s={"shipment": 0})
     began = time.monotonic()

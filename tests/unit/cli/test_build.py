@@ -87,7 +87,7 @@ def test_a_missing_image_is_built_unless_turned_off(
     assert first.startswith("RocketMQ 5.3.2 is not built yet")
     assert caplog.records[0].levelname == "WARNING", "a program without a handler shows it, too"
     assert second == STEP
-    assert "(built in 0 s)" in last
+    assert "was built in 0 s" in last
 
 
 def test_an_unknown_release_is_refused_before_the_build(

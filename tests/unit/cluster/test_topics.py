@@ -41,7 +41,7 @@ def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leade
         broker=brokers.__getitem__,
     )
     create_topic(cluster, "orders:fifo", wait=False)
-    brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="FIFO")
+    brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="FIFO", replaces=None)
 
 
 def test_a_leader_that_answers_too_late_is_asked_again() -> None:

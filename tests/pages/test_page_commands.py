@@ -122,4 +122,4 @@ def test_the_commands_for_a_running_cluster_work(rmq_cluster: Cluster, tmp_path:
     assert "shop" in run_here("consumer-groups", "rmqkit create-consumer-group")
     assert "consumer group shop: 0 members" in run_here("consumer-groups", "rmqkit status")
     run(f"rmqkit create-topic TopicTest --namesrv {rmq_cluster.namesrv_addr}", tmp_path)
-    assert re.search(PASSED, run_here("scaling", "rmqkit load run"), re.MULTILINE)
+    assert "no acknowledged message was lost" in run_here("scaling", "rmqkit load run")

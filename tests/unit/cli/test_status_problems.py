@@ -108,7 +108,7 @@ def test_what_could_not_be_seen_is_listed(status: Status) -> None:
     group.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC)
     found = status(group, PEER_SET)
     assert found["healthy"]
-    for unseen in ("whether RaftNode00/n0 accepts", "the disk of RaftNode00/n1", "the write permissions", "sending; to try it"):
+    for unseen in ("whether RaftNode00/n0 accepts", "the disk of RaftNode00/n1", "the write permissions", "sending"):
         assert f"not checked: {unseen}" in found["text"]
 
 

@@ -193,7 +193,8 @@ def time_of(column: str, value: str) -> float | None:
 def key_of(change: Change) -> str:
     """Return a row's key as text. A part that is a secret, such as a token, is replaced with a short digest."""
     row = change.after or change.before or {}
-    hidden = [value for column, value in row.items() if isinstance(value, str | bytes) and names_password(column)]
+    texts = {column: value for column, value in row.items() if isinstance(value, str | bytes) and value in change.key}
+    hidden = [value for column, value in texts.items() if names_password(column)]
     return ", ".join(_digest(part) if part in hidden else _text(part) for part in change.key)
 
 
@@ -334,7 +335,7 @@ def _edit(before: Row | None, after: Row | None, effect: Effect, *, table: str, 
 def _flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
     if isinstance(value, str | bytes) and _text(value).startswith(("{", "[", '"')):
         with suppress(ValueError, RecursionError):
-            yield from list(_flattened(path, json.loads(value)))
+            yield from list(_flattened(path, json.loads(value)))  # all fields or none
             return
     if isinstance(value, Mapping):
         for name, item in value.items():

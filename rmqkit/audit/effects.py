@@ -570,8 +570,9 @@ def _has_only_id_of_mark(edit: Edit) -> bool:
         return False
     if all(value in (MESSAGE_ID, edit.key) or column in vocabulary.TIME for column, value in edit.new.items()):
         return False
-    names = (vocabulary.MARK, vocabulary.LOG, vocabulary.MAILBOX, vocabulary.MESSAGE_LOG)
-    return not any(edit.local_name in words for words in names)
+    purposes = (vocabulary.MARK, vocabulary.LOG, vocabulary.MAILBOX, vocabulary.MESSAGE_LOG)
+    has_technical_name = any(edit.local_name in purpose for purpose in purposes)
+    return not has_technical_name
 
 
 def _may_be_generated_id(usual: Edit, seen: Edit, column: str) -> bool:

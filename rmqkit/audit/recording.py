@@ -88,7 +88,7 @@ class Recorder:
         self.failure: UsageError | None = None
         """What went wrong with the command."""
         self.idle_changes: list[Change] = []
-        self.useless_requests: set[str] = set()
+        self.requests_without_effect: set[str] = set()
         """The requests that should write, such as ``POST /orders``, but have changed and sent nothing."""
         self._lab = lab
         self._held: deque[_Held] = deque()
@@ -345,7 +345,7 @@ class Recorder:
         if step.effect.changes or isinstance(step, DeliveryStep):
             self.steps.append(step)
         elif step.request and step.request.method in ("POST", "PUT", "PATCH", "DELETE"):
-            self.useless_requests.add(str(step.request))
+            self.requests_without_effect.add(str(step.request))
 
     def _wait_for_jobs(self, step: Step) -> None:
         """Wait for the jobs behind an inbox and an outbox. Otherwise, they would run again from later checkpoints."""

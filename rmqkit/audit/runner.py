@@ -144,8 +144,9 @@ class Auditor:
         if seen and not any(map(plan.selects, seen)):
             hint = f"name a group or a topic of these: {listed(sorted(map(str, seen)), 20)}"
             raise UsageError(f"--only {' '.join(plan.only)} matches no sender or handler", hint=hint)
-        if recorder.useless_requests and any(each.untested == _NO_MESSAGE for each in self.results):
-            self.doubt = f"{listed(sorted(recorder.useless_requests))} changed nothing, and a handler got no message"
+        if recorder.requests_without_effect and any(each.untested == _NO_MESSAGE for each in self.results):
+            requests = listed(sorted(recorder.requests_without_effect))
+            self.doubt = f"{requests} changed nothing, and a handler got no message"
             self.notes.append(
                 f"{self.doubt}: reset the data of earlier audits, or use new ids; "
                 "if the request only reads, choose the senders and handlers with --only"

@@ -90,7 +90,8 @@ def create_topic(
     usual_type = next((config.message_type for config in existing.values() if config.message_type), "")
     for key, leader in leaders.items():
         old = existing.get(key)
-        own_type = message_type or (old.message_type if old else usual_type)
+        inherited_type = old.message_type if old else usual_type
+        own_type = message_type or inherited_type
         create_on_leader(leader, name, queues=queues, message_type=own_type, replaces=old, timeout_s=cluster.timeout_s)
     nameservers = [cluster.nameserver(index) for index in range(len(cluster.nameservers))]
     wait_routed(nameservers, name, groups, timeout_s=cluster.timeout_s)

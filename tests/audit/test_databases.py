@@ -784,7 +784,7 @@ def test_a_column_that_hides_the_rowid_is_an_obstacle(sqlite, tmp_path):
 
 def test_text_that_is_not_utf_8_is_an_error(sqlite, tmp_path):
     sqlite.run("CREATE TABLE odd (name TEXT)", "INSERT INTO odd VALUES (CAST(x'e9' AS TEXT))")
-    with pytest.raises(DatabaseError, match="UTF-8"):
+    with pytest.raises(DatabaseError, match="Could not decode"):
         Databases([sqlite.url], allow_writes=False, folder=tmp_path)
 
 

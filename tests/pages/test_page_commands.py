@@ -101,7 +101,9 @@ def run(script: str, folder: Path) -> str:
 
 @pytest.mark.parametrize("command", COMMANDS, ids=str)
 def test_a_command_gives_the_result_that_its_page_describes(command: Command, clone: Path) -> None:
-    assert re.search(command.output, run(command.script(), clone / command.folder), re.MULTILINE)
+    output = run(command.script(), clone / command.folder)
+    assert re.search(command.output, output, re.MULTILINE)
+    assert "no known bug explains the rest" not in " ".join(output.split())
 
 
 def test_the_commands_for_a_saved_run_work(tmp_path: Path) -> None:

@@ -210,7 +210,10 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
         [fault["fault"] for fault in answer["faults"]] == [step.fault.kind for step in drawn.steps] == ["kill", "pause"]
     )
     killed, frozen = (timeline["events"] for timeline in answer["timelines"])
-    assert killed[-1]["step"] == frozen[-1]["step"] == "caught-up"
+    # The clients' events can come at any time, also after the replicas have caught up.
+    for events in (killed, frozen):
+        steps = [event["step"] for event in events if event["step"] in ("injected", "undone", "caught-up")]
+        assert steps == ["injected", "undone", "caught-up"]
     assert {"leader-lost", "elected", "serving", "registered"} <= {event["step"] for event in killed}
     # A resumed peer may call an election before it reads the heartbeats queued in its socket.
     thawed_s = next(event["at_s"] for event in frozen if event["step"] == "undone")

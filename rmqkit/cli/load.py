@@ -187,7 +187,16 @@ def summary_lines(summary: Summary) -> list[str]:
         lines += _production_lines(summary.produced)
     if summary.consumed is not None:
         lines += _consumption_lines(summary.consumed)
+    if _all_arrived(summary):
+        lines.append("no acknowledged message was lost")
     return [*lines, *summary.notes]
+
+
+def _all_arrived(summary: Summary) -> bool:
+    produced, consumed = summary.produced, summary.consumed
+    if produced is None or consumed is None:
+        return False
+    return produced.acknowledged > 0 and consumed.drained and consumed.missing == 0
 
 
 def _production_lines(produced: ProducerSummary) -> list[str]:
@@ -223,8 +232,6 @@ def _consumption_lines(stats: ConsumerSummary) -> list[str]:
         if not stats.drained:
             behind = sum(map(bool, stats.lag.values()))
             lines.append(f"not drained: {sum(stats.lag.values())} behind in {plural(behind, 'queue')}")
-        elif stats.unique and not stats.missing:
-            lines.append("no acknowledged message was lost")
     return lines
 
 

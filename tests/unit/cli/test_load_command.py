@@ -188,6 +188,22 @@ def test_the_exit_code_reports_failed_loads(produced: dict[str, Any], consumed: 
     assert exit_code(summary_with(produced, consumed), has_limit=True) == code
 
 
+@pytest.mark.parametrize(
+    ("produced", "consumed", "is_proven"),
+    [
+        ({}, {}, True),
+        ({"sent": 3}, {}, True),
+        ({"acknowledged": 0, "unknown": 2}, {}, False),
+        ({}, {"drained": False}, False),
+        ({}, {"missing": 1}, False),
+    ],
+)
+def test_only_a_load_that_proves_it_says_that_nothing_was_lost(
+    produced: dict[str, Any], consumed: dict[str, Any], is_proven: bool
+) -> None:
+    assert ("no acknowledged message was lost" in summary_lines(summary_with(produced, consumed))) == is_proven
+
+
 def test_the_summary_text_explains_failures() -> None:
     errors = tuple(ErrorCount(kind="unknown", reason=f"reason {number}", count=9 - number) for number in range(12))
     produced = {"errors": errors, "unsent": 5, "refused": 1, "unknown_busy": 3}

@@ -37,6 +37,7 @@ _PLACES: Final = [
     re.compile(pattern, re.IGNORECASE)
     for pattern in (
         r"""://[^\s\0/:@"]*:(?!\d+[/'])(?P<secret>(?:(?!://)[^\s\0"])+)[@…]""",
+        r'(?:mysql|mariadb|postgres(?:ql)?|rediss?)://\w*:(?P<secret>\d+/[^\s\0"?@]*)@',  # begins like a port
         r'(?:redis|http)s?://(?P<secret>[^\s\0/:@"]+)@',  # as redis-cli and git read it
         r"(?<![\w./=-])(?:mysql|mariadb)(?:-?admin|-?dump)?(?:[ \0][^\s\0;&|]+){0,12}?[ \0](?-i:-p)" + _VALUE,
         r"\bredis-cli(?:[ \0][^\s\0;&|]+){0,12}?[ \0]-a[ \0]" + _VALUE,

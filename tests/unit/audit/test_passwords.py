@@ -33,6 +33,7 @@ def passwords(*urls: str, **environ: str) -> Passwords:
     [
         "--db mysql://app:***@127.0.0.1/shop --db redis://:***@localhost",
         "--db postgresql://localhost/shop?password=***&user=app",
+        "env URL=jdbc:mysql://localhost:3306/shop?user=app@host&password=***",
         "--service 'DB_PASSWORD=*** java -jar shop.jar --spring.redis.password=*** --port 1'",
         "--service 'MYSQL_PWD=*** ./shop --db-password *** -v'",
         "--service './shop app:***@tcp(127.0.0.1)/shop'",
@@ -101,6 +102,10 @@ def test_a_row_shows_no_password_even_if_it_is_cut_off(column: str, value: str) 
 )
 def test_other_text_stays(text: str) -> None:
     assert passwords(ALLOW_EMPTY_PASSWORD="true", TOKEN_TTL="1000").hide(text) == text
+
+
+def test_a_password_that_begins_like_a_port_is_hidden() -> None:
+    assert passwords().hide("mysql://app:12345/X@localhost/shop") == "mysql://app:***@localhost/shop"
 
 
 def test_a_known_password_is_hidden_anywhere_and_in_both_spellings() -> None:

@@ -244,16 +244,27 @@ def without_jobs(effect: Effect) -> Effect:
 
 def _without_background(edits: Sequence[Edit], background: Collection[str]) -> Iterator[Edit]:
     for edit in edits:
-        is_update = edit.action is Action.UPDATE
-        if edit.container in background and (edit.is_redis or not is_update or edit.key == _NO_KEY):
+        if _is_among_entries_of_job(edit, background):
             continue
-        if not is_update:
+        if edit.action is Action.UPDATE:
+            own = edit.only([column for column in edit.new if _field_of(edit, column) not in background])
+            yield replace(own, is_shared=_shares_record_with_job(edit, background))
+        else:
             yield edit
-            continue
-        record = (edit.container if edit.is_redis else _field_of(edit, "")).removesuffix("]")
-        is_shared = any(place.startswith((f"{record}]", f"{record}.")) for place in background)
-        own = edit.only([column for column in edit.new if _field_of(edit, column) not in background])
-        yield replace(own, is_shared=is_shared)
+
+
+def _is_among_entries_of_job(edit: Edit, background: Collection[str]) -> bool:
+    """Return whether a job adds or deletes entries there. An update of a row with a key is never one of those."""
+    updates_known_row = edit.action is Action.UPDATE and not edit.is_redis and edit.key != _NO_KEY
+    return edit.container in background and not updates_known_row
+
+
+def _shares_record_with_job(edit: Edit, background: Collection[str]) -> bool:
+    """Return whether a job updates a field of the same row or Redis key."""
+    record = edit.container if edit.is_redis else _field_of(edit, "")
+    # A column follows the bracket, as in account[2].balance. A field of a hash is inside it: redis[cart.total].
+    prefixes = (record, record.removesuffix("]") + ".")
+    return any(place.startswith(prefixes) for place in background)
 
 
 def _container_of(change: Change) -> str:

@@ -172,10 +172,13 @@ def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.M
 
 
 @pytest.mark.long
-def test_a_request_that_does_nothing_is_named_if_a_handler_got_no_message(shop: Shop) -> None:
+def test_an_audit_cannot_pass_if_a_request_did_nothing_and_a_handler_got_no_message(shop: Shop, rmq_audit) -> None:
     """The order is already paid, as after an earlier audit."""
-    shop.audit("once silent", f"{shop.order} && {shop.pay}")
-    assert shop.auditor.doubt == "POST /pay changed nothing, and a handler got no message"
+    traffic = shlex.join(["sh", "-c", f"{shop.order} && {shop.pay}"])
+    options = {"db": DATABASE, "allow_writes": True, "experiment": "copy"}
+    reason = "INCONCLUSIVE: POST /pay changed nothing, and a handler got no message"
+    with pytest.raises(pytest.fail.Exception, match=reason):
+        rmq_audit(traffic, service=shop.service("once silent"), **options)
 
 
 @pytest.mark.long

@@ -130,8 +130,11 @@ def test_the_load_of_the_tutorial_loses_nothing_when_a_host_dies(running: Path, 
                 timeout_s=60,
             )
             host.power_off()
-            summary = load.communicate(timeout=300)[0]
-        host.power_on()
+            try:
+                summary = load.communicate(timeout=300)[0]
+            finally:
+                load.kill()
+                host.power_on()
         assert "no acknowledged message was lost" in summary
         assert load.returncode == 1, "some sends must have failed"
         cluster.wait_ready()

@@ -20,6 +20,7 @@ from rmqkit.errors import RmqkitError
 from rmqkit.history import Event, History, Outcome, SendRecord
 from rmqkit.history.history import ELECTED, PROBE_ACKED
 from rmqkit.spec.broker_conf import broker_config
+from rmqkit.spec.spec import PROXY_SERVICE
 
 _MARGIN_NS = 3e9
 """How long before or after a fault an acknowledgement counts as made during it."""
@@ -47,6 +48,9 @@ def read_circumstances(
             for _, content in read_log_tails(files):
                 by_group[peer.group] += search(content.decode(errors="replace"))
         logged |= by_group[peer.group]
+    if cluster.backend and PROXY_SERVICE in cluster.services:
+        with suppress(RmqkitError):
+            logged |= search("\n".join(cluster.backend.logs(cluster.process_id_of(PROXY_SERVICE), tail=MAX_LINES)))
     upgrades = (event.version for event in history.fault_events)
     return Circumstances(
         releases=tuple(dict.fromkeys(re.findall(r"\d+\.\d+\.\d+", " ".join([version, *upgrades])))),

@@ -28,8 +28,8 @@ class Signature:
     * ``hits``: ``faults`` hit each replica that lacks the message at least this often.
     * ``together``: one of these faults hit at least this many brokers of one group.
     * ``config``: these keys of ``broker.conf`` match these regular expressions.
-    * ``log``: a broker or the user's command logged a match of this regular expression. The brokers of one group logged
-      the same text at least ``log_times`` times.
+    * ``log``: a broker, the proxy or the user's command logged a match of this regular expression. The brokers of one
+      group logged the same text at least ``log_times`` times.
     * ``sql``: this query of the history returns a row, as in ``rmqkit sql``.
 
     For a lost message, the faults and logs of other broker groups do not count.

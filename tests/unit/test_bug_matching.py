@@ -267,6 +267,34 @@ def test_a_match_explains_only_its_own_workload(workloads: list[str], rest: tupl
     assert ([each.id for each in found.matches], found.unexplained) == (["pop-retries-dropped"], rest)
 
 
+REVIVE_FAILED, NO_HANDLE = "revive error, msg is", "Parse failed, dataList size 1"
+
+
+@pytest.mark.parametrize(
+    ("workload", "driver", "logged", "has_stopped", "expected"),
+    [
+        ("pop", "grpc", REVIVE_FAILED, False, "pop-retries-dropped"),
+        ("pop", "grpc", "", False, ""),
+        ("retry", "grpc", REVIVE_FAILED, False, "pop-retries-dropped"),
+        ("retry", "java", REVIVE_FAILED, False, "retries-not-replicated"),
+        ("retry", "grpc", NO_HANDLE, True, "receipt-handle-erased"),
+        ("retry", "grpc", NO_HANDLE, False, ""),
+        ("retry", "grpc", "", True, ""),
+    ],
+)
+def test_a_lost_retry_is_blamed_on_the_way_that_its_client_retries(
+    workload: str, driver: str, logged: str, expected: str, *, has_stopped: bool
+) -> None:
+    history = history_of(["kill"])
+    history.add_fault_event("kill", "elected", "n1", at_ns=107 * SECOND)
+    history.workloads.append(WorkloadRecord(workload, "T", driver=driver))
+    verdict = Verdict(VerdictStatus.FAILED, (fail(history, "lost", "T", 106),), (), (), {})
+    if has_stopped:
+        history.add_send(SendRecord("later", "T", 0, 0, Outcome.ACKNOWLEDGED, -1, -1, "", ""))
+    found = match_bugs(verdict, history, Circumstances(mode="controller", logged={logged: 1}))
+    assert [each.id for each in found.matches] == expected.split()
+
+
 def test_a_line_counts_once_for_each_broker_even_if_several_bugs_look_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, line = fake_cluster(), "[ChangeRoleToLeader] from term: 4"
     monkeypatch.setattr(cluster, "build_info", lambda: None)

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
+from contextlib import suppress
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders
@@ -26,6 +27,7 @@ from known_bug import BugFinding, Check, raw_fault, red_and_green
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
 from rmqkit.replication.controller import ControllerClient
@@ -51,6 +53,10 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
         state = controllers.state(master.group)
         return state.master == successor.address or Pending(f"the master is {state.master}")
 
+    def rejoined() -> bool | Pending:
+        in_sync = sum(replica.in_sync for replica in controllers.state(master.group).replicas)
+        return in_sync == len(cluster.peers) or Pending(f"{in_sync} in sync")
+
     with senders(cluster, topic, master, history) as acked:
         wait_until(lambda: acked() >= 100 or Pending(f"{acked()}"), label="100 messages", timeout_s=60)
         history.add_fault_event("isolate", "injected", master.id, companion.id)
@@ -58,6 +64,9 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
             history.add_fault_event("isolate", "elected", successor.id)
         history.add_fault_event("isolate", "undone", master.id, companion.id)
+    # On 5.3.2, a truncation can take 100 s (#9811). wait_ready would restart the broker, which can trigger other bugs.
+    with suppress(WaitTimeoutError):
+        wait_until(rejoined, label="the brokers rejoin by themselves", timeout_s=120, interval_s=0.5)
     cluster.wait_ready()
     send_acked(cluster, topic, history)
     verdict = judge_topic(cluster, topic, history, Thresholds(min_replicas=3))

@@ -15,6 +15,7 @@ from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.readiness import probe_write
 from rmqkit.cluster.topics import create_topic, prepare_consumer_group
 from rmqkit.drivers import GRPC, Target, open_consumer
 from rmqkit.errors import WaitTimeoutError
@@ -29,13 +30,18 @@ NO_HANDLE = "Parse failed, dataList size 1"
 
 @pytest.fixture
 def spec_overrides() -> Mapping[str, object]:
-    return {"mode": "single", "proxy": True}
+    return {"mode": "controller", "proxy": True}
 
 
-def answer_while_the_broker_is_down(cluster: Cluster, *, is_handled: bool) -> BugFinding:
+def answer_while_the_master_is_alone(cluster: Cluster, *, is_handled: bool) -> BugFinding:
     create_topic(cluster, TOPIC, queues=1)
     prepare_consumer_group(cluster, CONSUMER_GROUP, topic=TOPIC)
-    broker = cluster.leader()
+    master, slaves = cluster.leader(), cluster.followers()
+
+    def refuses_writes() -> bool | Pending:
+        answer = str(probe_write(cluster.pool, master))
+        return "in-sync replicas not enough" in answer or Pending(answer)
+
     with open_consumer(GRPC, Target.of(cluster), topic=TOPIC, consumer_group=CONSUMER_GROUP, threads=1) as consumer:
 
         def wait_for_message(timeout_s: float):
@@ -43,17 +49,20 @@ def answer_while_the_broker_is_down(cluster: Cluster, *, is_handled: bool) -> Bu
 
         send_acked(cluster, TOPIC, History())
         first = wait_for_message(60)
-        cluster.kill(broker)
+        for slave in slaves:
+            cluster.kill(slave)
+        wait_until(refuses_writes, label="the master refuses writes", timeout_s=60, interval_s=0.5)
         (consumer.ack if is_handled else consumer.later)(first)
-        cluster.start_process(broker)
+        for slave in slaves:
+            cluster.start_process(slave)
         cluster.wait_ready()
         send_acked(cluster, TOPIC, History())
         later = ()
         with suppress(WaitTimeoutError):  # with the bug, this wait times out
-            later = wait_for_message(90)
+            later = wait_for_message(45)
     refused = read_circumstances(cluster, History()).logged.get(NO_HANDLE, 0)
     assert bool(refused) != bool(later), "the proxy's log must show the bug, and only the bug"
-    evidence = (f"deliveries after the restart: {len(later)}", f"requests without a receipt handle: {refused}")
+    evidence = (f"deliveries after the slaves' return: {len(later)}", f"requests without a receipt handle: {refused}")
     return BugFinding("receipt-handle-erased", BugStatus.NOT_SEEN if later else BugStatus.REPRODUCED, evidence)
 
 
@@ -66,4 +75,4 @@ def answer_while_the_broker_is_down(cluster: Cluster, *, is_handled: bool) -> Bu
     ],
 )
 def test_a_refused_retry_blocks_the_consumer(is_handled: bool, check: Check) -> None:
-    check(answer_while_the_broker_is_down, is_handled=is_handled)
+    check(answer_while_the_master_is_alone, is_handled=is_handled)

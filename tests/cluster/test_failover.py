@@ -100,6 +100,9 @@ def test_nothing_is_acknowledged_until_the_quorum_returns(
 ) -> None:
     leader, followers = healthy_cluster.leader(), healthy_cluster.followers()
     assert leader.address is not None
+    # A new message ends the repetition of pushes that an earlier test may have left (known bug one-entry-per-second).
+    rmq_producer.send_acked(copied_topic, b"before")
+    healthy_cluster.wait_caught_up()
     history = History()
     with (
         kill_peers(healthy_cluster, followers, allow_quorum_loss=True, history=history),

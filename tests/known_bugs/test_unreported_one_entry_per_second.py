@@ -1,0 +1,71 @@
+"""Not reported: a leader that is elected again can refuse messages for minutes, although a follower is back.
+
+If a follower answers pushes too late, the leader repeats them, and the follower answers one per second. A new message
+would end that, but the leader accepts none until its last ones are committed. The control run sends a message in time.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+
+import pytest
+from by_verdict import send_acked
+from known_bug import BugFinding, BugStatus, Check
+
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.readiness import probe_write
+from rmqkit.cluster.topics import create_topic
+from rmqkit.errors import WaitTimeoutError
+from rmqkit.faults.process import freeze, thaw
+from rmqkit.history import History
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+LATE_ANSWERS = 200
+FORGOTTEN_AFTER_S = 7
+"""A push times out after 3 s (DLedgerRpcNettyService.push). A timer removes it up to 2 s later."""
+SERVED_WITHIN_S = 60
+
+
+def lose_the_quorum(cluster: Cluster, *, sends_in_time: bool) -> BugFinding:
+    topic, history = f"late-{secrets.token_hex(4)}", History()
+    create_topic(cluster, topic, queues=1)
+    leader, (slow, other) = cluster.leader(), cluster.followers()
+    freeze(cluster, slow)
+    send_acked(cluster, topic, history, LATE_ANSWERS)
+    time.sleep(FORGOTTEN_AFTER_S)
+    thaw(cluster, slow)
+    cluster.wait_caught_up()
+    if sends_in_time:
+        send_acked(cluster, topic, history)
+        cluster.wait_caught_up()
+
+    cluster.kill(slow)
+    cluster.kill(other)
+    assert isinstance(probe_write(cluster.pool, leader), Pending), "a message was acknowledged without a quorum"
+
+    def stepped_down() -> bool | Pending:
+        role = cluster.broker(leader).config()["brokerRole"]
+        return role == "SLAVE" or Pending(role)
+
+    wait_until(stepped_down, label=f"{leader} steps down", timeout_s=60, interval_s=0.5)
+    cluster.start_process(slow)
+    with suppress(WaitTimeoutError):  # with the bug, this wait times out
+        wait_until(lambda: probe_write(cluster.pool, leader), label="a write", timeout_s=SERVED_WITHIN_S, interval_s=1)
+        return BugFinding("one-entry-per-second", BugStatus.NOT_SEEN, (f"{leader} serves again",))
+    status = cluster.status().groups[0]
+    assert status.reported_leader == leader, status.summary
+    evidence = f"{SERVED_WITHIN_S} s after the start of {slow}, {leader} leads, but refuses messages"
+    return BugFinding("one-entry-per-second", BugStatus.REPRODUCED, (evidence,))
+
+
+@pytest.mark.parametrize("version", ["4.9.8"])
+@pytest.mark.parametrize(
+    ("sends_in_time", "expected"),
+    [pytest.param(False, BugStatus.REPRODUCED, id="idle-red"), pytest.param(True, BugStatus.NOT_SEEN, id="sent-green")],
+)
+def test_late_answers_of_a_follower_prolong_a_loss_of_the_quorum(sends_in_time: bool, check: Check) -> None:
+    check(lose_the_quorum, sends_in_time=sends_in_time)

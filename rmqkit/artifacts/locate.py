@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Self
 
-from rmqkit.artifacts.store import StoreMatch, find_logs, read_store
+from rmqkit.artifacts.store import StoreMatch, find_logs, ids_of, read_store
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
 from rmqkit.cluster.cluster import Cluster
@@ -19,14 +19,9 @@ from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
 from rmqkit.errors import RmqkitError, installed_paths, plural
 from rmqkit.history import History, Outcome
-from rmqkit.load.recording import unique_key
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.replication import DLEDGER, Replication
 from rmqkit.resources import temp_prefix
 from rmqkit.transport.pool import ChannelPool
-
-IdOf = Callable[[StoredMessage], str]
-"""Returns the id of a message."""
 
 
 class MessageState(StrEnum):
@@ -393,7 +388,7 @@ class StoreFiles:
 
 
 def read_files(
-    cluster: Cluster, peer: Peer, ids: Collection[str], *, store_folder: Path | None, id_of: IdOf, copy: bool = True
+    cluster: Cluster, peer: Peer, ids: Collection[str], *, store_folder: Path | None, copy: bool = True
 ) -> StoreFiles:
     """Search the store files of a peer, in the folder ``store_folder`` or in a copy from its container.
 
@@ -416,7 +411,7 @@ def read_files(
                 gap = "they are damaged"
             elif store.is_trimmed:
                 gap = "the oldest were deleted"
-            return StoreFiles(store.find(ids, id_of=id_of), extent, incomplete=gap)
+            return StoreFiles(store.find(ids), extent, incomplete=gap)
     except RmqkitError as error:
         return StoreFiles(read_error=": ".join((error.what, *error.details[-1:])))
 
@@ -485,11 +480,10 @@ TimerMessageStore, MixAll)."""
 class ReplicaQuery:
     """Queries one replica about messages. Its files and status have already been read."""
 
-    def __init__(self, pool: ChannelPool, status: PeerStatus, files: StoreFiles, *, id_of: IdOf, leads: bool) -> None:
+    def __init__(self, pool: ChannelPool, status: PeerStatus, files: StoreFiles, *, leads: bool) -> None:
         self._pool = pool
         self._status = status
         self._files = files
-        self._id_of = id_of
         self._leads = leads
         self._failures = 0
         self._query_error = status.broker_error or ("" if status.peer.address else "it is not registered")
@@ -546,7 +540,7 @@ class ReplicaQuery:
             timeout_s=_QUERY_TIMEOUT_S,
             on_gap=lambda _gap: None,
         )
-        return any(self._id_of(message) == message_id for message in messages)
+        return any(message_id in ids_of(message) for message in messages)
 
     def _has_deleted(self, broker: BrokerClient, where: SendInfo) -> bool:
         """Return whether retention deleted the message. A damaged queue also begins late, but its log does not."""
@@ -557,7 +551,7 @@ class ReplicaQuery:
     def _knows_key(self, broker: BrokerClient, topic: str, message_id: str) -> bool:
         """Return whether a query by UNIQ_KEY or by KEYS finds the message. Some helpers put their own id into KEYS."""
         return any(
-            self._id_of(message) == message_id
+            message_id in ids_of(message)
             for unique in (True, False)
             for message in broker.query_messages(topic, message_id, unique=unique)
         )
@@ -608,7 +602,6 @@ def locate(
     topic: str = "",
     stores: Mapping[str, Path] | None = None,
     limit: int = DEFAULT_LIMIT,
-    id_of: IdOf = unique_key,
     copy: bool = True,
 ) -> LocationReport:
     """Search every replica of ``group`` for messages; by default, of the group that acknowledged each of them.
@@ -622,7 +615,6 @@ def locate(
     ``stores``: folders with the store files of peers, by name, such as ``n0`` or ``RaftNode00/n0``. By default they are
     copied from the containers of a cluster that rmqkit started.
     ``copy``: set it to False if the stores are too large to be copied.
-    ``id_of``: returns the id of a message.
 
     Peers that are down or whose files cannot be read are noted in the result. Raises NotFoundError if there is no such
     group.
@@ -632,7 +624,7 @@ def locate(
     distinct = tuple(dict.fromkeys(ids))
     searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
     files = {
-        name: read_files(cluster, peer, searched, store_folder=(stores or {}).get(name), id_of=id_of, copy=copy)
+        name: read_files(cluster, peer, searched, store_folder=(stores or {}).get(name), copy=copy)
         for name, peer in peers.items()
     }
     if all(store.read_error for store in files.values()):
@@ -645,7 +637,7 @@ def locate(
         of_group = status.group(peer.group)
         view = next(view for view in of_group.peers if view.peer.id == peer.id)
         leads = view.peer == of_group.reported_leader
-        replicas[name] = ReplicaQuery(cluster.pool, view, files[name], id_of=id_of, leads=leads)
+        replicas[name] = ReplicaQuery(cluster.pool, view, files[name], leads=leads)
     places = []
     mode = cluster.peer_set.replication
     for number, message_id in enumerate(searched):

@@ -10,12 +10,13 @@ import re
 import struct
 from array import array
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from rmqkit.drivers import message_id_of
 from rmqkit.errors import StoreError, WireError
 from rmqkit.protocol.bodies import parse_properties
 from rmqkit.protocol.messages import MAGIC_FILLER, MAGIC_V1, MAGIC_V2, StoredMessage, decode_messages
@@ -309,18 +310,15 @@ class Store(Closing):
             )
 
     @_store_errors()
-    def find(
-        self, ids: Collection[str], *, id_of: Callable[[StoredMessage], str] = lambda message: message.unique_key
-    ) -> dict[str, tuple[StoreMatch, ...]]:
-        """Search for messages, and return all matches for each id. Takes a few seconds per million entries.
-
-        ``id_of`` returns the id of a message.
-        """
+    def find(self, ids: Collection[str]) -> dict[str, tuple[StoreMatch, ...]]:
+        """Return all matches for each id (:func:`ids_of`). Takes a few seconds per million entries."""
         searched = frozenset(ids) - {""}
         matches: dict[str, tuple[StoreMatch, ...]] = {}
         for number in range(len(self._log.positions) if searched else 0):
             entry, message = self._read(number)
-            if message is not None and (message_id := id_of(message)) in searched:
+            if message is None:
+                continue
+            for message_id in ids_of(message) & searched:
                 place = StoreMatch(entry, message, entry.index <= self.committed_index, self._is_dispatched(message))
                 matches[message_id] = (*matches.get(message_id, ()), place)
         return matches
@@ -382,3 +380,8 @@ def find_logs(folder: Path) -> list[Path]:
     logs = sorted(path for path in folder.glob("dledger-*") if path.is_dir())
     plain_log = folder / PLAIN_LOG  # in DLedger mode, it may exist and be empty
     return logs or ([plain_log] if plain_log.is_dir() and any(plain_log.iterdir()) else [])
+
+
+def ids_of(message: StoredMessage) -> set[str]:
+    """Return a message's UNIQ_KEY and rmqkit's id. They differ if the native or the gRPC driver sent it."""
+    return {message.unique_key, message_id_of(message.properties)}

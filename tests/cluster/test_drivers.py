@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from driver_traffic import drivers_of
 
+from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
@@ -65,6 +66,8 @@ def test_every_driver_receives_the_messages_of_every_driver_unchanged(
             assert message.keys == (message.message_id, "order-1")
             assert message.properties["colour"] == "blue"
         assert consumer.drain(timeout_s=30), "what assert_received kept"
+    healthy_cluster.wait_caught_up()
+    assert set(locate(healthy_cluster, list(sent), topic=rmq_topic).of(MessageState.PRESENT)) == set(sent)
 
 
 @pytest.mark.parametrize("rmq_driver", DRIVERS, indirect=True)

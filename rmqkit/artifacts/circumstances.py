@@ -40,24 +40,26 @@ def read_circumstances(
         spans = {match.span() for pattern in patterns for match in re.finditer(pattern, text)}
         return Counter(text[start:end] for start, end in sorted(spans))
 
+    of_all_groups = search("\n".join(deque(output, MAX_LINES)))
+    if cluster.backend and PROXY_SERVICE in cluster.services:
+        with suppress(RmqkitError):
+            lines = cluster.backend.logs(cluster.process_id_of(PROXY_SERVICE), tail=MAX_LINES)
+            of_all_groups |= search("\n".join(lines))
     by_group: dict[str, Counter[str]] = defaultdict(Counter)
-    logged = search("\n".join(deque(output, MAX_LINES)))
+    logged = of_all_groups.copy()
     for peer in cluster.peers:
         with suppress(RmqkitError, OSError, tarfile.TarError):
             files = cluster.backend.log_files(cluster.process_id_of(peer)) if cluster.backend else ()
             for _, content in read_log_tails(files):
                 by_group[peer.group] += search(content.decode(errors="replace"))
         logged |= by_group[peer.group]
-    if cluster.backend and PROXY_SERVICE in cluster.services:
-        with suppress(RmqkitError):
-            logged |= search("\n".join(cluster.backend.logs(cluster.process_id_of(PROXY_SERVICE), tail=MAX_LINES)))
     upgrades = (event.version for event in history.fault_events)
     return Circumstances(
         releases=tuple(dict.fromkeys(re.findall(r"\d+\.\d+\.\d+", " ".join([version, *upgrades])))),
         mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
         config={key: config[key] for signature in signatures for key in signature.config if key in config},
         logged=dict(logged),
-        logged_by_group={group: dict(texts) for group, texts in by_group.items()},
+        logged_by_group={group: dict(texts | of_all_groups) for group, texts in by_group.items()},
         losses=group_losses(locations, history, cluster.peer_set, config) if locations else (),
     )
 
@@ -89,6 +91,7 @@ def group_losses(
     acks = {send.message_id: send for send in sends if send.outcome is Outcome.ACKNOWLEDGED}
     faults = fault_intervals(event for event in history.fault_events if event.step != PROBE_ACKED)  # until undone
     elections = [event for event in history.fault_events if event.step == ELECTED]
+    workloads = {record.topic: record.workload for record in history.workloads}
     losses = Counter({Loss("not searched for"): locations.left_out})
     for place in locations.places:
         searched = {view.peer.rpartition("/")[0] for view in place.views}
@@ -99,7 +102,8 @@ def group_losses(
             members = peers.named(loss.group or None)
             others = {name for name, peer in members.items() if peer.address != ack.address}
             replacing = [fault for fault in during if _elects(fault, others, elections)]
-            loss = replace(loss, during=_kinds(during), replaced_by=_kinds(replacing), delayed=ack.delay_ms != 0)
+            loss = replace(loss, during=_kinds(during), replaced_by=_kinds(replacing))
+            loss = replace(loss, delayed=ack.delay_ms != 0, workload=workloads.get(ack.topic, ""))
             if place.kind is MessageState.DATA_LOSS:
                 groups = [loss.group] if loss.group else peers.groups  # if it is unknown, all must allow the loss
                 reasons = [_allowed(ack, faults, elections, peers, config, group=group) for group in groups]

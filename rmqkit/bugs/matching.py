@@ -28,7 +28,7 @@ class Loss:
 
     They were acknowledged during or just before the faults ``during``. ``allowed`` says why the configuration does not
     protect them; it is empty if it should. ``group`` is their broker group, if there are several and it is known.
-    ``replaced_by`` has the faults of ``during`` in which that group elected another leader.
+    ``replaced_by`` has the faults of ``during`` in which that group elected another leader. ``workload`` sent them.
     """
 
     state: str
@@ -39,6 +39,7 @@ class Loss:
     delayed: bool = False
     group: str = ""
     replaced_by: tuple[str, ...] = ()
+    workload: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,6 +174,7 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     return (
         not loss.allowed
         and loss.state in signature.lost
+        and signature.workload in ("", loss.workload)
         and (loss.delayed or "delayed-lost" not in signature.findings)
         and (not signature.lost_during or any(kind in signature.lost_during for kind in during))
         and all(hits[peer] >= signature.hits for peer in loss.peers)

@@ -295,6 +295,32 @@ def test_a_lost_retry_is_blamed_on_the_way_that_its_client_retries(
     assert [each.id for each in found.matches] == expected.split()
 
 
+def test_a_blocked_consumer_explains_only_what_its_own_workload_missed() -> None:
+    peers, history = from_spec(ClusterSpec.local(base_port=21000, groups=2)), History()
+    places = []
+    for workload in ("retry", "plain"):
+        history.workloads.append(WorkloadRecord(workload, f"T_{workload}", driver="grpc"))
+        history.add_send(SendRecord(workload, f"T_{workload}", 0, 0, Outcome.ACKNOWLEDGED, -1, -1, "", ""))
+        places.append(
+            MessageLocation(workload, MessageState.CONSUMER_MISSED, (), "", None, (ReplicaView("RaftNode01/n0"),))
+        )
+    verdict = Verdict(VerdictStatus.FAILED, (Finding("consumer-lost", 2, "", ("retry", "plain")),), (), (), {})
+    losses = group_losses(LocationReport(tuple(places)), history, peers, OURS)
+    logged = {NO_HANDLE: 1}
+    run = Circumstances(logged=logged, logged_by_group={"RaftNode01": logged}, losses=losses)
+    found = match_bugs(verdict, history, run)
+    assert [each.id for each in found.matches] == ["receipt-handle-erased"]
+    assert found.unexplained == ('1 lost message located as "consumer missed it"',)
+
+
+def test_a_line_that_no_broker_logged_counts_for_every_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = fake_cluster()
+    monkeypatch.setattr(cluster, "build_info", lambda: None)
+    monkeypatch.setattr(cluster.backend, "log_files", lambda _: [], raising=False)
+    run = read_circumstances(cluster, History(), output=[NO_HANDLE])
+    assert run.logged == run.logged_by_group[cluster.peers[0].group] == {NO_HANDLE: 1}
+
+
 def test_a_line_counts_once_for_each_broker_even_if_several_bugs_look_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, line = fake_cluster(), "[ChangeRoleToLeader] from term: 4"
     monkeypatch.setattr(cluster, "build_info", lambda: None)

@@ -177,9 +177,9 @@ def explain_unusable(address: str, error: RmqkitError) -> tuple[str, str, str]:
         return "access-refused", cause, error.hint or hint
     cause = f"a broker is registered at {address}, but this machine cannot reach it: {error_summary(error)}"
     hint = (
-        "clients use exactly the address that a broker registers. Set brokerIP1 in its broker.conf to an address that "
-        "they can reach (in a container, the host's), and open or publish listenPort under the same number. If the "
-        "address is right, the broker hangs or its host is down"
+        "if this address is right, the broker hangs, its host is down or its port is closed. Otherwise, set brokerIP1 "
+        "(in rmqkit's Compose files, RMQ_*_HOST) to an address that clients can reach, and publish listenPort under "
+        "the same number"
     )
     return "unreachable", cause, error.hint if isinstance(error, TransportError) and error.tls_related else hint
 

@@ -119,7 +119,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"{group.name}: in the SyncStateSet: {', '.join(group.in_sync)}")
         lines.append(group.summary)
         if group.behind and mode_of(status.mode).has_raft and not group.problems:
-            lines.append(f"{group.name}: {refill_hint(group, group.behind, addresses)}")
+            lines.append(f"{group.name}: {installed_paths(refill_hint(group, group.behind, addresses))}")
     for problem in status.problems:
         lines += [str(problem), f"What to do: {installed_paths(problem.remedy)}"]
     return lines

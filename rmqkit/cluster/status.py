@@ -285,6 +285,8 @@ def refill_hint(group: GroupStatus, behind: Collection[str], nameservers: Sequen
             f". If that does not help, restart {group.reported_leader}, so that another replica leads. It has deleted "
             f"messages that are missing on {' and '.join(lacking)}, and RocketMQ up to 4.9.2 may then copy nothing"
         )
+    else:
+        hint += ". If the lag still does not shrink, see docs/operations.md"
     return hint
 
 

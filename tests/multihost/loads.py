@@ -14,8 +14,6 @@ from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.transport.connect import ClientSecurity
 
-RATE = 100.0
-
 
 @dataclass(frozen=True, slots=True)
 class GroupLoad:
@@ -67,18 +65,19 @@ def prepare(cluster: Cluster, name: str) -> dict[str, str]:
 
 @contextmanager
 def under_load(
-    cluster: Cluster, name: str, *, acked: int = 100, security: ClientSecurity | None = None
+    cluster: Cluster, name: str, *, acked: int = 100, rate: float = 100, security: ClientSecurity | None = None
 ) -> Iterator[Load]:
     """Send to all groups during the block. Then read back every replica and assert that each verdict is PASSED.
 
-    ``security`` overrides the credentials of ``cluster`` for the producers. Prints the longest outage of each group.
+    ``rate`` is in messages per second and group. ``security`` overrides the credentials of ``cluster`` for the
+    producers. Prints the longest outage of each group.
     """
     loads = []
     for group, topic in prepare(cluster, name).items():
         history = History()
         wait_topic_everywhere(cluster, topic, group=group)
         traffic = SteadyTraffic(
-            cluster.nameservers, topic=topic, history=history, rate=RATE, security=security or cluster.security
+            cluster.nameservers, topic=topic, history=history, rate=rate, security=security or cluster.security
         )
         loads.append(GroupLoad(group, topic, history, traffic))
     load = Load(cluster, tuple(loads))

@@ -18,7 +18,7 @@ class Signature:
     """One way in which a bug shows in a run. Every condition that is given must hold.
 
     * ``findings``: the verdict has a violation or a doubt of one of these kinds.
-    * ``workload``: that finding, and each lost message that is explained, belongs to this workload.
+    * ``workloads``: that finding, and each lost message that is explained, belongs to one of these workloads.
     * ``lost``: a lost message was located in one of these states (``MessageState``), and the configuration does not
       allow its loss. With ``findings``, such messages are explained, but not required; with ``delayed-lost``, only
       delayed ones.
@@ -38,7 +38,7 @@ class Signature:
     """
 
     findings: Sequence[str] = ()
-    workload: str = ""
+    workloads: Sequence[str] = ()
     lost: Sequence[str] = ()
     lost_during: Sequence[str] = ()
     leader_replaced: bool = False

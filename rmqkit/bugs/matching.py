@@ -161,9 +161,9 @@ def _most_hit(fault: FaultInterval, group: str) -> int:
 
 
 def _is_about(signature: Signature, finding: Finding, history: History) -> bool:
-    topics = {record.topic for record in history.workloads if record.workload == signature.workload}
+    topics = {record.topic for record in history.workloads if record.workload in signature.workloads}
     return finding.kind in signature.findings and (
-        not signature.workload or any(send.topic in topics for send in history.sends(set(finding.examples)))
+        not signature.workloads or any(send.topic in topics for send in history.sends(set(finding.examples)))
     )
 
 
@@ -174,7 +174,7 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
     return (
         not loss.allowed
         and loss.state in signature.lost
-        and signature.workload in ("", loss.workload)
+        and (not signature.workloads or loss.workload in signature.workloads)
         and (loss.delayed or "delayed-lost" not in signature.findings)
         and (not signature.lost_during or any(kind in signature.lost_during for kind in during))
         and all(hits[peer] >= signature.hits for peer in loss.peers)

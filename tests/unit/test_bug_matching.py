@@ -302,16 +302,16 @@ def test_a_lost_retry_is_blamed_on_the_way_that_its_client_retries(
     assert [each.id for each in found.matches] == expected.split()
 
 
-def test_a_blocked_consumer_explains_only_what_its_own_workload_missed() -> None:
+def test_a_blocked_consumer_explains_only_the_workloads_that_ask_for_retries() -> None:
     peers, history = from_spec(ClusterSpec.local(base_port=21000, groups=2)), History()
     places = []
-    for workload in ("retry", "plain"):
+    for workload in ("retry", "pop", "plain"):
         history.workloads.append(WorkloadRecord(workload, f"T_{workload}", driver="grpc"))
         history.add_send(SendRecord(workload, f"T_{workload}", 0, 0, Outcome.ACKNOWLEDGED, -1, -1, "", ""))
         places.append(
             MessageLocation(workload, MessageState.CONSUMER_MISSED, (), "", None, (ReplicaView("RaftNode01/n0"),))
         )
-    verdict = Verdict(VerdictStatus.FAILED, (Finding("consumer-lost", 2, "", ("retry", "plain")),), (), (), {})
+    verdict = Verdict(VerdictStatus.FAILED, (Finding("consumer-lost", 3, "", ("retry", "pop", "plain")),), (), (), {})
     losses = group_losses(LocationReport(tuple(places)), history, peers, OURS)
     logged = {NO_HANDLE: 1}
     run = Circumstances(logged=logged, logged_by_group={"RaftNode01": logged}, losses=losses)

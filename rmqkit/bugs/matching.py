@@ -28,7 +28,8 @@ class Loss:
 
     They were acknowledged during or just before the faults ``during``. ``allowed`` says why the configuration does not
     protect them; it is empty if it should. ``group`` is their broker group, if there are several and it is known.
-    ``replaced_by`` has the faults of ``during`` in which that group elected another leader. ``workload`` sent them.
+    ``replaced_by`` has the faults of ``during`` in which that group elected another leader.
+    ``workload`` is the workload that sent them, if it is known.
     """
 
     state: str

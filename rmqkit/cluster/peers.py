@@ -177,9 +177,9 @@ def explain_unusable(address: str, error: RmqkitError) -> tuple[str, str, str]:
         return "access-refused", cause, error.hint or hint
     cause = f"a broker is registered at {address}, but this machine cannot reach it: {error_summary(error)}"
     hint = (
-        "if this address is right, the broker hangs, its host is down or its port is closed. Otherwise, set brokerIP1 "
-        "(in rmqkit's Compose files, RMQ_*_HOST) to an address that clients can reach, and publish listenPort under "
-        "the same number"
+        "check that the broker responds, its host is up, and its port is open. If the address is wrong, set brokerIP1 "
+        "(in rmqkit's Compose files, RMQ_N0_HOST and so on) to one that clients can reach, and publish listenPort "
+        "under the same number"
     )
     return "unreachable", cause, error.hint if isinstance(error, TransportError) and error.tls_related else hint
 

@@ -165,6 +165,7 @@ def test_a_probe_message_starts_the_recovery_of_an_emptied_replica(
         caught_up(group, timeout_s=0.3, write=False)
     assert group.sends == []
     assert f"rmqkit load produce --namesrv '{NAMESRV}'" in caught.value.hint
+    assert "If the lag still does not shrink, see " in caught.value.hint
     with pytest.raises(NotReadyError):
         caught_up(group, timeout_s=0.3)
     assert group.sends == ["n0"], "one message is enough"

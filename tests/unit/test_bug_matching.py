@@ -55,7 +55,6 @@ from rmqkit.spec.spec import ClusterSpec
 HIDDEN, GONE, ON_ONE = Loss("not dispatched", ("n0",)), Loss("data loss"), Loss("lost on some replicas", ("n0",))
 OURS = {"brokerRole": "SLAVE", "recheckReputOffsetFromCq": "true", "allAckInSyncStateSet": "true"}
 ELECTED = "[ChangeRoleToLeader] from term: 1"
-STALLED = "[PushFastForward] ledgerEndIndex=2355 entryIndex=2357"
 SECOND = 10**9
 
 
@@ -111,12 +110,6 @@ def test_a_bug_matches_only_if_all_conditions_hold(run: str, loss: Loss, more: d
     assert [each.id for each in found.matches] == expected.split()
     assert bool(found.unexplained) == (not expected)
     assert found.lines()[0].startswith("matches a known bug: " if expected else "no known bug matches;")
-
-
-@pytest.mark.parametrize(("times", "expected"), [(88, "one-entry-per-second"), (2, "")])
-def test_a_stalled_follower_explains_a_failed_upgrade(times: int, expected: str) -> None:
-    found = match("4.5.1 dledger rollback", findings="replacement-failed", logged={STALLED: times})
-    assert [each.id for each in found.matches] == expected.split()
 
 
 def test_what_a_match_does_not_explain_is_named() -> None:

@@ -25,6 +25,7 @@ from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.cluster import new_cluster_name
 from rmqkit.cluster.consumer_groups import Inspector
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.start import start_cluster
@@ -451,6 +452,17 @@ def test_followers_that_are_not_whitelisted_copy_nothing(
     assert held == {peer.id: peer == leader for peer in cluster.peers}, copied
 
 
+def reported_leaders(cluster: Cluster, *, timeout_s: float) -> set[str | None]:
+    """Wait until every peer answers, and return the leaders that they name."""
+
+    def probe() -> set[str | None] | Pending:
+        (group,) = cluster.status().groups
+        errors = [view.leadership_error for view in group.peers if view.leadership_error]
+        return Pending("; ".join(errors)) if errors else {view.reported_leader for view in group.peers}
+
+    return wait_until(probe, label="every peer answers", timeout_s=timeout_s, interval_s=0.5)
+
+
 @pytest.mark.long
 def test_brokers_that_enforce_tls_elect_a_leader_only_if_raft_supports_tls(
     rmq_spec: ClusterSpec, rmq_settings: Settings, rmq_backend: DockerBackend
@@ -468,12 +480,16 @@ def test_brokers_that_enforce_tls_elect_a_leader_only_if_raft_supports_tls(
             ) as cluster:
                 assert cluster.wait_ready().healthy
             return
+        name = new_cluster_name()
         with (
-            pytest.raises(NotReadyError) as error,
-            Cluster.start(spec, backend=rmq_backend, timeout_s=40, security=security),
+            rmq_backend.launch(rmq_backend.assign_addresses(spec.replace(name=name)), cluster_name=name),
+            Cluster.attach_by_name(name, backend=rmq_backend, security=security) as cluster,
         ):
-            pass
-    assert "leader=None" in str(error.value) or "no leader" in str(error.value)
+            # The time for an election counts from when the brokers answer, because a busy machine starts them slowly.
+            assert reported_leaders(cluster, timeout_s=rmq_settings.timeout_s) == {None}
+            with pytest.raises(NotReadyError, match="no majority names a Raft leader"):
+                cluster.wait_ready(timeout_s=20)
+            assert reported_leaders(cluster, timeout_s=rmq_settings.timeout_s) == {None}
 
 
 def test_a_cluster_without_acl_or_tls_is_unaffected(healthy_cluster: Cluster) -> None:

@@ -15,6 +15,8 @@ from rmqkit.interceptor.exposure import View
 from rmqkit.protocol.codes import ResponseCode
 from rmqkit.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like, sender_header
 
+VERSION_5: Final = 412
+"""The lowest :attr:`Frame.version` of RocketMQ 5 (MQVersion.V5_0_0_SNAPSHOT)."""
 MAX_WAITING_BYTES: Final = 256 << 20
 """The memory that the unanswered requests of one connection may take."""
 _BYTES_PER_REQUEST: Final = 4096

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from rmqkit.history import Delay
+from rmqkit.interceptor.connection import VERSION_5
 
-_FIRST_WITH_TIMERS: Final = 412  # MQVersion.V5_0_0_SNAPSHOT
 _MAX_NUMBER: Final = 10**15
 """Larger numbers are cut, so that they fit into the history."""
 
@@ -34,7 +34,7 @@ def schedule_of(properties: Mapping[str, str], *, born_ms: str, is_batch: bool, 
         delay = Delay.IN_BATCH
     elif level or timer_ms is None:
         delay = Delay.LEVEL
-    elif 0 < broker_version < _FIRST_WITH_TIMERS:
+    elif 0 < broker_version < VERSION_5:
         delay = Delay.NO_TIMERS
     elif timer_ms <= 0 or "TIMER_OUT_MS" in properties:  # a message that a timer has delivered keeps this property
         delay = Delay.EXPIRED

@@ -8,7 +8,7 @@ from typing import Final
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.history import EventKind
 from rmqkit.interceptor.addresses import with_own_ids
-from rmqkit.interceptor.connection import Connection, Frame
+from rmqkit.interceptor.connection import VERSION_5, Connection, Frame
 from rmqkit.interceptor.deliveries import identity_of
 from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.groups import ConsumerGroups
@@ -83,8 +83,17 @@ class RetrySend(_Retry):
         self.about = fields.messages[0]
 
         retries = int(fields.get("reconsumeTimes") or 0)
-        max_retries = int(fields.get("maxReconsumeTimes") or DEFAULT_MAX_RETRIES)
-        self._is_last = retries >= max_retries
-        has_default_level = fields.properties.get("DELAY") == str(_DEFAULT_FIRST_LEVEL + retries - 1)
+        self._retries_left = int(fields.get("maxReconsumeTimes") or DEFAULT_MAX_RETRIES) - retries
+        level = fields.properties.get("DELAY")
+        # An orderly consumer of 4.x does not count this request as a retry, and a broker of 4.x delays its dead letter.
+        gives_up = self._retries_left <= 0 and level == str(_DEFAULT_FIRST_LEVEL + retries)
+        self._is_last = gives_up or self._retries_left < 0
+        has_default_level = gives_up or level == str(_DEFAULT_FIRST_LEVEL + retries - 1)
         if has_default_level and self.can_shorten:
             self.request = fields.with_properties(_DELAY_LEVEL.sub(_FIRST_LEVEL, fields.get("properties")))
+
+    def reply(self, answer: Frame) -> None:
+        # A broker of 4.x allows one retry fewer (SendMessageProcessor.handleRetryAndDLQ).
+        if self._retries_left == 0 and answer.version < VERSION_5:
+            self._is_last = True
+        super().reply(answer)

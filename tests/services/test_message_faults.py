@@ -88,6 +88,16 @@ class Service(ExitStack):
         self.sandbox.wait_consumed(self.name)
         assert self.client.bodies == sorted(bodies)
 
+    def assert_dead_letter(self) -> None:
+        """Check that the verdict notes a dead letter, and that the broker soon has it."""
+        assert self.findings() == {"dead-letter"}
+        broker = self.cluster.broker(self.cluster.leader())
+        wait_until(
+            lambda: broker.max_offset(f"%DLQ%{self.name}", 0) == 1 or Pending("it has not"),
+            label="the broker has the dead letter",
+            timeout_s=PROMPT_S,
+        )
+
     def assert_only_intercepted(self) -> None:
         ports = self.client.remote_ports()
         assert ports
@@ -507,13 +517,19 @@ def test_a_dead_letter_is_noted(service: Service, mode: str) -> None:
     service.consume(mode, max_retries=1)
     service.send("fail-99")
     service.assert_handled(*["fail-99"] * (3 if (service.language, mode) == (GO, "orderly") else 2))
-    assert service.findings() == {"dead-letter"}
-    broker = service.cluster.broker(service.cluster.leader())
-    wait_until(
-        lambda: broker.max_offset(f"%DLQ%{service.name}", 0) == 1 or Pending("it has not"),
-        label="the broker has the dead letter",
-        timeout_s=PROMPT_S,
-    )
+    service.assert_dead_letter()
+
+
+@with_clients(JAVA)
+def test_a_refused_send_back_costs_the_last_retry_before_version_5(service: Service) -> None:
+    service.consume(max_retries=1)
+    with service.fault("refuse-send-back"):
+        service.send("fail-1")
+        service.assert_handled(*["fail-1"] * (2 if service.is_version_5 else 1))
+    if service.is_version_5:
+        assert service.findings() == set()
+    else:
+        service.assert_dead_letter()
 
 
 @with_clients()

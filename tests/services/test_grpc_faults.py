@@ -382,7 +382,8 @@ def test_a_proxy_that_exits_shows_its_log(rmq_version: str, backend: str, monkey
     monkeypatch.setattr(interception, "proxy_config", lambda _spec: {"rocketMQClusterName": "another"})
     with rmqkit.start_cluster(backend=backend, version=rmq_version, mode="single") as cluster:
         with pytest.raises(BrokerExitedError, match="exited at its start") as error:
-            rmqkit.open_sandbox(cluster, grpc=True).__enter__()
+            # The proxy finds its cluster through a topic of that name, which the sandbox would otherwise create.
+            rmqkit.open_sandbox(cluster, grpc=True, auto_create=False).__enter__()
         assert "create system broadcast topic" in "".join(error.value.details)
 
 
@@ -437,4 +438,6 @@ def test_rmqkit_run_finds_a_send_that_is_not_repeated(tmp_path: Path) -> None:
     options = ["--proxy", "--backend", "process", "--faults", "busy"]
     command = [sys.executable, "-m", "rmqkit", "run", *options, "--", "sh", "-c", test]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (result.returncode, "fail under 1 of 1" in result.stdout) == (1, True), result.stdout + result.stderr
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert "orders → orders fails if a send is not confirmed" in result.stdout
+    assert "never stored (busy): order" in result.stdout

@@ -66,8 +66,8 @@ class Step:
         return {
             "fault": self.fault.kind,
             **changed_fields(self.fault),
-            "gap_s": self.gap_s,
-            "hold_s": self.hold_s,
+            "gap_s": float(self.gap_s),
+            "hold_s": float(self.hold_s),
             **flags,
         }
 
@@ -216,7 +216,7 @@ class Schedule:
         return lines
 
     def as_dict(self) -> dict[str, Any]:
-        quiet = {"quiet_s": self.quiet_s} if self.quiet_s else {}
+        quiet = {"quiet_s": float(self.quiet_s)} if self.quiet_s else {}
         return {"format": FORMAT, "seed": self.seed, "steps": [step.as_dict() for step in self.steps], **quiet}
 
     def to_json(self) -> str:

@@ -104,6 +104,12 @@ def test_a_schedule_survives_json(seed: int) -> None:
     assert Schedule.parse(drawn(seed).to_json()) == drawn(seed)
 
 
+def test_a_schedule_that_is_read_and_written_again_has_the_same_text() -> None:
+    """Otherwise, the schedules of a run and of its replay look different."""
+    text = Schedule((Step(Kill(), gap_s=0, hold_s=2),), quiet_s=3).to_json()
+    assert Schedule.parse(text).to_json() == text
+
+
 def test_a_schedule_can_be_written_by_hand() -> None:
     text = """{"steps": [
         {"fault": "kill", "target": "n1"},

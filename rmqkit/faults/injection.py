@@ -47,8 +47,11 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 WATCH_INTERVAL_S = 0.02
-_POLL_TIMEOUT_S = 0.5
-"""Timeout of a poll. After a timeout, the process is polled again over a new connection."""
+_MIN_POLL_TIMEOUT_S = 0.5
+_MAX_POLL_TIMEOUT_S = 4.0
+"""Within these limits, a poll may take twice as long as the previous one.
+
+After a timeout, the process is polled over a new connection. With TLS or a tunnel, that alone can take seconds."""
 
 
 def record_peers(history: History, peers: Iterable[Peer]) -> None:
@@ -79,27 +82,30 @@ class ElectionWatcher:
         self._votes: dict[str, str | None] = dict.fromkeys(self._voters, leader.id)
         self._masters: dict[str, bool] = {}
         self._routes: dict[str, str | None] = {}
+        self._answering: set[str] = set()
+        """The voters whose last poll was answered."""
         self._on_event = on_event
-        self._pool = ChannelPool(security=cluster.security)
+        self._pool = ChannelPool(connect_timeout_s=_MAX_POLL_TIMEOUT_S, security=cluster.security)
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
 
     def __str__(self) -> str:
-        """Return the leader that each peer named last."""
+        """Return the leader that each peer names."""
         with self._lock:
-            return ", ".join(f"{voter} names {leader or 'nobody'}" for voter, leader in self._votes.items())
+            return ", ".join(
+                f"{voter} names {leader or 'nobody'}" if voter in self._answering else f"{voter} does not answer"
+                for voter, leader in self._votes.items()
+            )
 
     def __enter__(self) -> Self:
         for address in self._nameservers:
-            client = NameServerClient(self._pool, address, timeout_s=_POLL_TIMEOUT_S)
-            self._watch(address, partial(self._broker_zero, client), self._routes, forget=True)
+            self._watch(address, partial(self._broker_zero, address), self._routes, forget=True)
         for voter, peer in self._voters.items():
             self._watch(voter, partial(self._vote, peer), self._votes)
         for peer in self._peers.values():
             if peer.address is not None:
-                broker = BrokerClient(self._pool, peer.address, timeout_s=_POLL_TIMEOUT_S)
-                self._watch(peer.id, broker.leads, self._masters)
+                self._watch(peer.id, partial(self._leads, peer.address), self._masters)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -113,33 +119,39 @@ class ElectionWatcher:
         with self._lock:
             self._stopping.set()
 
-    def _vote(self, peer: Peer) -> str | None:
+    def _vote(self, peer: Peer, timeout_s: float) -> str | None:
         peers = tuple(self._peers.values())
-        return self._peer_set.replication.view(self._pool, peer, peers, timeout_s=_POLL_TIMEOUT_S).leader_id
+        return self._peer_set.replication.view(self._pool, peer, peers, timeout_s=timeout_s).leader_id
 
-    def _broker_zero(self, nameserver: NameServerClient) -> str | None:
-        broker = nameserver.cluster_info().brokers.get(self._group)
+    def _leads(self, address: str, timeout_s: float) -> bool:
+        return BrokerClient(self._pool, address, timeout_s=timeout_s).leads()
+
+    def _broker_zero(self, nameserver: str, timeout_s: float) -> str | None:
+        broker = NameServerClient(self._pool, nameserver, timeout_s=timeout_s).cluster_info().brokers.get(self._group)
         return broker.addresses.get(0) if broker is not None else None
 
-    def _watch(self, name: str, ask: Callable[[], T], answers: dict[str, T], *, forget: bool = False) -> None:
+    def _watch(self, name: str, ask: Callable[[float], T], answers: dict[str, T], *, forget: bool = False) -> None:
         """Poll one process in a new thread. If a poll fails, its previous answer stays valid, unless ``forget``."""
 
         def record(answer: dict[str, T]) -> None:
             if forget:
                 answers.pop(name, None)
             answers.update(answer)
+            if answers is self._votes:
+                self._answering = (self._answering - {name}) | answer.keys()
 
         thread = threading.Thread(target=self._poll, args=(name, ask, record), daemon=True, name=f"rmqkit-watch-{name}")
         self._threads.append(thread)
         thread.start()
 
-    def _poll(self, name: str, ask: Callable[[], T], record: Callable[[dict[str, T]], None]) -> None:
+    def _poll(self, name: str, ask: Callable[[float], T], record: Callable[[dict[str, T]], None]) -> None:
         """Record the answers of one process, and report the steps that they complete, with the precision of a poll."""
         answered_ns = time.monotonic_ns()
+        timeout_s = _MIN_POLL_TIMEOUT_S
         while not self._stopping.is_set():
             asked_ns = time.monotonic_ns()
             try:
-                answer = {name: ask()}
+                answer = {name: ask(timeout_s)}
             except RmqkitError:
                 answer = {}
             now_ns = time.monotonic_ns()
@@ -154,7 +166,9 @@ class ElectionWatcher:
                     self._on_event(step, target, at_ns=now_ns, within_s=(now_ns - answered_ns) / 1e9)
             if answer:
                 answered_ns = asked_ns
-            self._stopping.wait(max(0.0, WATCH_INTERVAL_S - (now_ns - asked_ns) / 1e9))
+            took_s = (now_ns - asked_ns) / 1e9
+            timeout_s = min(max(2 * took_s, _MIN_POLL_TIMEOUT_S), _MAX_POLL_TIMEOUT_S)
+            self._stopping.wait(max(0.0, WATCH_INTERVAL_S - took_s))
 
     def _steps(self) -> Iterator[tuple[str, str]]:
         """Yield the steps that are complete according to the answers, and the id of the leader."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -21,7 +23,7 @@ from rmqkit.client.broker import Capabilities
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.errors import FaultError, NoLeaderError, NotFoundError, NotSupportedError
+from rmqkit.errors import ConnectFailedError, FaultError, NoLeaderError, NotFoundError, NotSupportedError
 from rmqkit.faults import (
     CutClients,
     Fault,
@@ -36,11 +38,13 @@ from rmqkit.faults import (
     Stop,
     TransferLeadership,
     inject,
+    kill_leader,
 )
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 from rmqkit.runs.execution import run_schedule
+from rmqkit.transport.connect import dial
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -181,6 +185,39 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert term_of(healthy_cluster, successor) > term
     assert all(healthy_cluster.state(peer).running for peer in healthy_cluster.peers)
+
+
+def delay_connections(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, delay_s: float) -> None:
+    """Let each new connection take ``delay_s``, as with TLS through the port forwarding of a distant Kubernetes."""
+
+    def tunnel(address: str, *, timeout_s: float) -> socket.socket:
+        time.sleep(min(delay_s, timeout_s))
+        if timeout_s <= delay_s:
+            raise ConnectFailedError(f"cannot connect to {address} (timed out)", address=address, request_sent=False)
+        return dial(address, timeout_s=timeout_s - delay_s)
+
+    monkeypatch.setattr(cluster.pool, "security", replace(cluster.security, tunnel=tunnel))
+
+
+@pytest.mark.scenario
+@pytest.mark.one_version
+@pytest.mark.kills_broker
+def test_a_failover_is_seen_over_slow_connections(healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    delay_connections(healthy_cluster, monkeypatch, 1.2)
+    with kill_leader(healthy_cluster, timeout_s=60) as failover:
+        assert healthy_cluster.leader() == failover.successor
+
+
+@pytest.mark.scenario
+@pytest.mark.one_version
+@pytest.mark.kills_broker
+def test_a_failover_that_cannot_be_seen_names_the_peers_that_do_not_answer(
+    healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_connections(healthy_cluster, monkeypatch, 60)
+    with pytest.raises(FaultError) as raised, kill_leader(healthy_cluster, timeout_s=3):
+        pytest.fail("entered")
+    assert "n0 does not answer, n1 does not answer, n2 does not answer" in str(raised.value)
 
 
 @pytest.mark.one_version

@@ -63,13 +63,8 @@ class Step:
 
     def as_dict(self) -> dict[str, Any]:
         flags = {name: True for name in ("failover", "allow_quorum_loss") if getattr(self, name)}
-        return {
-            "fault": self.fault.kind,
-            **changed_fields(self.fault),
-            "gap_s": float(self.gap_s),
-            "hold_s": float(self.hold_s),
-            **flags,
-        }
+        values = {**changed_fields(self.fault), "gap_s": self.gap_s, "hold_s": self.hold_s}
+        return {"fault": self.fault.kind, **_whole_numbers(values), **flags}
 
     def in_group(self, group: str) -> Step:
         """Return this step for ``group``, unless it says what it hits."""
@@ -216,7 +211,7 @@ class Schedule:
         return lines
 
     def as_dict(self) -> dict[str, Any]:
-        quiet = {"quiet_s": float(self.quiet_s)} if self.quiet_s else {}
+        quiet = _whole_numbers({"quiet_s": self.quiet_s}) if self.quiet_s else {}
         return {"format": FORMAT, "seed": self.seed, "steps": [step.as_dict() for step in self.steps], **quiet}
 
     def to_json(self) -> str:
@@ -329,6 +324,13 @@ def _with_group(fault: Fault, group: str | None) -> Fault:
     if group is None or "group" not in defaults_of(type(fault)):
         return fault
     return cast("Fault", replace(cast("Any", fault), group=group))
+
+
+def _whole_numbers(values: dict[str, Any]) -> dict[str, Any]:
+    """Replace numbers such as 30.0 with 30, so that equal schedules have the same text."""
+    return {
+        name: int(value) if isinstance(value, float) and value.is_integer() else value for name, value in values.items()
+    }
 
 
 def _parse_step(data: Any, where: str) -> Step:

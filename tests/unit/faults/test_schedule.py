@@ -16,6 +16,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.errors import NotFoundError, NotSupportedError, UsageError
 from rmqkit.faults import (
+    ClockSkew,
     Kill,
     NameServerKill,
     NameServerPause,
@@ -106,7 +107,7 @@ def test_a_schedule_survives_json(seed: int) -> None:
 
 def test_a_schedule_that_is_read_and_written_again_has_the_same_text() -> None:
     """Otherwise, the schedules of a run and of its replay look different."""
-    text = Schedule((Step(Kill(), gap_s=0, hold_s=2),), quiet_s=3).to_json()
+    text = Schedule((Step(ClockSkew(by_s=30), gap_s=0, hold_s=2.5),), quiet_s=3).to_json()
     assert Schedule.parse(text).to_json() == text
 
 

@@ -82,8 +82,8 @@ class ElectionWatcher:
         self._votes: dict[str, str | None] = dict.fromkeys(self._voters, leader.id)
         self._masters: dict[str, bool] = {}
         self._routes: dict[str, str | None] = {}
-        self._answering: set[str] = set()
-        """The voters whose last poll was answered."""
+        self._views = {voter: f"{voter} has not answered" for voter in self._voters}
+        """The result of each voter's last poll, for error messages."""
         self._on_event = on_event
         self._pool = ChannelPool(connect_timeout_s=_MAX_POLL_TIMEOUT_S, security=cluster.security)
         self._stopping = threading.Event()
@@ -91,18 +91,14 @@ class ElectionWatcher:
         self._threads: list[threading.Thread] = []
 
     def __str__(self) -> str:
-        """Return the leader that each peer names."""
-        with self._lock:
-            return ", ".join(
-                f"{voter} names {leader or 'nobody'}" if voter in self._answering else f"{voter} does not answer"
-                for voter, leader in self._votes.items()
-            )
+        """Return the leader that each voter names, or why its last poll failed."""
+        return "; ".join(self._views.values())
 
     def __enter__(self) -> Self:
         for address in self._nameservers:
             self._watch(address, partial(self._broker_zero, address), self._routes, forget=True)
-        for voter, peer in self._voters.items():
-            self._watch(voter, partial(self._vote, peer), self._votes)
+        for voter in self._voters:
+            self._watch(voter, partial(self._vote, voter), self._votes)
         for peer in self._peers.values():
             if peer.address is not None:
                 self._watch(peer.id, partial(self._leads, peer.address), self._masters)
@@ -119,9 +115,15 @@ class ElectionWatcher:
         with self._lock:
             self._stopping.set()
 
-    def _vote(self, peer: Peer, timeout_s: float) -> str | None:
+    def _vote(self, voter: str, timeout_s: float) -> str | None:
         peers = tuple(self._peers.values())
-        return self._peer_set.replication.view(self._pool, peer, peers, timeout_s=timeout_s).leader_id
+        try:
+            view = self._peer_set.replication.view(self._pool, self._voters[voter], peers, timeout_s=timeout_s)
+        except RmqkitError as error:
+            self._views[voter] = f"{voter} could not be asked: {error.what}"
+            raise
+        self._views[voter] = f"{voter} names {view.leader_id or 'nobody'}"
+        return view.leader_id
 
     def _leads(self, address: str, timeout_s: float) -> bool:
         return BrokerClient(self._pool, address, timeout_s=timeout_s).leads()
@@ -137,8 +139,6 @@ class ElectionWatcher:
             if forget:
                 answers.pop(name, None)
             answers.update(answer)
-            if answers is self._votes:
-                self._answering = (self._answering - {name}) | answer.keys()
 
         thread = threading.Thread(target=self._poll, args=(name, ask, record), daemon=True, name=f"rmqkit-watch-{name}")
         self._threads.append(thread)
@@ -506,7 +506,7 @@ def _wait_failover(
             f"{injection.fault.kind} of {injection.target}: no new leader acknowledged a message within "
             f"{error.waited_s:.0f} s",
             details=[f"reached: {', '.join(_completed_steps(injection))}", f"last seen: {error.last_seen}"],
-            hint="`rmqkit status` shows each peer's view; without a majority there can be no new leader",
+            hint="`rmqkit status` shows each peer's view; a majority must be running, and rmqkit must reach it",
         ) from error
 
 

@@ -217,7 +217,8 @@ def test_a_failover_that_cannot_be_seen_names_the_peers_that_do_not_answer(
     delay_connections(healthy_cluster, monkeypatch, 60)
     with pytest.raises(FaultError) as raised, kill_leader(healthy_cluster, timeout_s=3):
         pytest.fail("entered")
-    assert "n0 does not answer, n1 does not answer, n2 does not answer" in str(raised.value)
+    for peer in healthy_cluster.peers:
+        assert f"{peer.id} could not be asked: cannot connect to" in str(raised.value)
 
 
 @pytest.mark.one_version

@@ -42,6 +42,11 @@ def test_an_order_survives_a_dead_leader(rmq_topic, rmq_producer, rmq_consumer, 
 """
 DOCUMENT = "production.md"
 GROUPS = ("RaftNode00", "RaftNode01")
+RATE = 25
+"""Messages per second and group, so that a broker misses only a few hundred while it restarts.
+
+With six brokers on two cores, a follower that starts with a backlog of a thousand misses its heartbeats, and can then
+stall for minutes (the known bug one-entry-per-second)."""
 
 
 def host_of(cluster: Cluster, hosts: tuple[Host, ...], group: str) -> Host:
@@ -92,9 +97,7 @@ def test_a_rolling_change_under_traffic_loses_nothing(doc_runner: DocRunner) -> 
     assert outdated.code == 1, str(outdated)
     assert outdated.out.count("fileReservedTime") == 6
     with doc_runner.attach() as cluster:
-        # With six brokers on two cores, a restarted follower cannot acknowledge a backlog of a thousand messages in
-        # time, and can then stall for minutes (the known bug one-entry-per-second).
-        with under_load(cluster, "rolling", rate=25) as load, load.restarting():
+        with under_load(cluster, "rolling", rate=RATE) as load, load.restarting():
             doc_runner.check_output(ROLL)
         assert {cluster.broker(peer).config()["fileReservedTime"] for peer in cluster.peers} == {"47"}
     assert not doc_runner.containers() & before, "every NameServer and broker was replaced"
@@ -102,7 +105,8 @@ def test_a_rolling_change_under_traffic_loses_nothing(doc_runner: DocRunner) -> 
 
 @pytest.mark.long
 def test_a_host_without_power_loses_nothing_and_fails_the_wait(doc_runner: DocRunner) -> None:
-    with doc_runner.attach() as cluster, under_load(cluster, "host_off") as load:
+    # The host is away about three times as long as a broker that restarts.
+    with doc_runner.attach() as cluster, under_load(cluster, "host_off", rate=RATE / 3) as load:
         victim = host_of(cluster, doc_runner.hosts, GROUPS[0])
         victim.power_off()
         load.note("host-off", "injected", victim.name)
@@ -150,7 +154,7 @@ def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
         result = run_schedule(
             attached,
             drill_schedule(attached, GROUPS[0]),
-            plan=RunPlan(group=GROUPS[0], rate=100),
+            plan=RunPlan(group=GROUPS[0], rate=RATE),
         )
         print(f"leader killed: nothing acknowledged for {result.longest_outage_s:.1f} s; {result.verdict}")
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
@@ -166,7 +170,7 @@ def test_a_killed_host_loses_nothing_in_any_group(doc_runner: DocRunner, three_h
         victim.connect() as engine,
         Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
     ):
-        result = run_schedule(attached, schedule, plan=RunPlan(rate=50))
+        result = run_schedule(attached, schedule, plan=RunPlan(rate=RATE * len(GROUPS)))
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert len(result.injections[0].target.split(",")) == 3, "two brokers and a NameServer"
 

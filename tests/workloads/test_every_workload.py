@@ -30,7 +30,8 @@ PLAN = RunPlan(workload="all", backend="process", timing="fast", rate=80, acked=
     [
         pytest.param("store_with_dledger", "dledger", {"batch", "timer", "pop"}, marks=pytest.mark.long),
         pytest.param("4.9.8", "dledger", {"timer", "pop"}, marks=pytest.mark.long),
-        pytest.param("5.3.2", "dledger", set(), marks=pytest.mark.long),
+        # 5.3.2 can lose a retry without any fault (the known bug delayed-skipped).
+        pytest.param("5.5.1", "dledger", set(), marks=pytest.mark.long),
         ("5.5.1", "controller", set()),
     ],
 )

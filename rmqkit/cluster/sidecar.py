@@ -57,7 +57,8 @@ class SidecarTask(SidecarSpec):
         return (
             "over() {\n"
             "trap '' TERM INT\n"
-            "kill $timer 2>/dev/null\n"
+            # $! is the timer. It would miss SIGTERM just after its fork, while it still has this shell's handler.
+            "kill -KILL $! 2>/dev/null\n"
             f"{self._echo_count()}{self.undo}\n"
             f"if ( {self.verify_undo}\n); then exit 0; fi\n"
             f"exit {EXIT_NOT_REVERTED}\n"
@@ -66,10 +67,9 @@ class SidecarTask(SidecarSpec):
             # Short sleeps, because they outlive a killed shell, and keep its mounts in use.
             f"( left={math.ceil(auto_revert_s)}\n"
             "while [ $left -gt 0 ] && kill -0 $$; do sleep 1; left=$((left - 1)); done ) &\n"
-            "timer=$!\n"
             f"( set -e\n{self.do}\n)\n"
             f'echo "{CHANGED_PREFIX}$?"\n'
-            "wait $timer\n"
+            "wait $!\n"
             'echo "reverted by its timer"\n'
             "over\n"
         )

@@ -223,6 +223,14 @@ def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
     assert "timer" not in output
 
 
+def test_a_timer_that_misses_sigterm_does_not_outlive_its_sidecar(tmp_path: Path) -> None:
+    # A subshell misses SIGTERM only for an instant after its fork. This one always does.
+    deaf = """sleep() { trap '' TERM; : >deaf; command sleep "$@"; }\n"""
+    task = SidecarTask(purpose="t", do="until [ -e deaf ]; do :; done; kill $$", undo=":", verify_undo=":")
+    # The timer holds the pipe open for as long as it runs.
+    subprocess.run(["sh", "-c", deaf + task.script(30)], cwd=tmp_path, capture_output=True, timeout=20, check=True)
+
+
 def test_a_sidecar_stops_at_the_first_error(tmp_path: Path) -> None:
     task = SidecarTask(purpose="t", do="(exit 7)\n: >done", undo=":", verify_undo=":")
     output, _ = run_sidecar(task, tmp_path, auto_revert_s=0.1).communicate(timeout=20)

@@ -166,5 +166,10 @@ def test_a_transaction_interrupted_by_a_failover_is_committed_by_the_new_leaders
 
         stored = wait_until(committed, label=f"{leader} asks back, and has the message in its topic", timeout_s=60)
         assert stored.body == message.body
-        confirmed = {check.address for check in producer.checks if check.outcome is Outcome.ACKNOWLEDGED}
-        assert confirmed == {leader}
+
+        def confirmed() -> set[str] | Pending:
+            brokers = {check.address for check in producer.checks if check.outcome is Outcome.ACKNOWLEDGED}
+            return brokers or Pending(f"{producer.checks}")
+
+        # The message can be read before the producer has the broker's answer.
+        assert wait_until(confirmed, label="the commit is confirmed", timeout_s=10) == {leader}

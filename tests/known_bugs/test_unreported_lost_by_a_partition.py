@@ -64,7 +64,7 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
             wait_until(elected, label=f"the controllers elect {successor}", timeout_s=60)
             history.add_fault_event("isolate", "elected", successor.id)
         history.add_fault_event("isolate", "undone", master.id, companion.id)
-    # On 5.3.2, a truncation can take 100 s (#9811). wait_ready would restart the broker, which can trigger other bugs.
+    # wait_ready would restart a broker that is slow to rejoin, which can trigger other bugs.
     with suppress(WaitTimeoutError):
         wait_until(rejoined, label="the brokers rejoin by themselves", timeout_s=120, interval_s=0.5)
     cluster.wait_ready()
@@ -81,6 +81,7 @@ def partition_the_master_and_a_slave(cluster: Cluster) -> BugFinding:
     )
 
 
-@red_and_green("5.5.0", "5.3.2")
+# Not 5.3.2 or 5.3.3: there, the truncation can leave a gap in a queue of the old master (#9811).
+@red_and_green("5.5.0", "5.3.1")
 def test_a_master_in_a_partition_acknowledges_messages_that_will_be_lost(check: Check) -> None:
     check(partition_the_master_and_a_slave)

@@ -306,7 +306,7 @@ def test_replicas_are_read_even_if_nothing_is_acknowledged_after_the_faults(
         schedule = Schedule((Step(Pause("follower"), gap_s=0, hold_s=0.2),))
         with each_message(cut_clients_off_at_the_end):
             verdict = run_schedule(healthy_cluster, schedule).verdict
-    assert any(text.startswith("some clients are still not served") for text in progress), progress
+    assert f"some clients are still not served after {healthy_cluster.timeout_s:g} s" in progress
     assert not verdict.violations, str(verdict)
     assert verdict.counts["read"] >= 3 * verdict.counts["acknowledged"] > 0
 

@@ -226,7 +226,7 @@ def test_a_fault_is_undone_on_request(tmp_path: Path) -> None:
 def test_a_timer_that_misses_sigterm_does_not_outlive_its_sidecar(tmp_path: Path) -> None:
     # A subshell misses SIGTERM only for an instant after its fork. This one always does.
     deaf = """sleep() { trap '' TERM; : >deaf; command sleep "$@"; }\n"""
-    task = SidecarTask(purpose="t", do="until [ -e deaf ]; do :; done; kill $$", undo=":", verify_undo=":")
+    task = SidecarTask(purpose="t", do="until [ -e deaf ]; do kill -0 $$; done; kill $$", undo=":", verify_undo=":")
     # The timer holds the pipe open for as long as it runs.
     subprocess.run(["sh", "-c", deaf + task.script(30)], cwd=tmp_path, capture_output=True, timeout=20, check=True)
 

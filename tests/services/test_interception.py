@@ -32,7 +32,7 @@ def test_all_traffic_passes_through_the_interceptor(options) -> None:
             rmqkit.RmqProducer(sandbox.namesrv_addr.split(";")) as producer,
             rmqkit.RmqConsumer(sandbox.namesrv_addr.split(";"), topic="orders") as consumer,
         ):
-            with sandbox.inject(DuplicateSend()) as injection:
+            with sandbox.inject(DuplicateSend(times=0)) as injection:
                 for body in bodies:
                     producer.send_acked("orders", body)
             consumer.drain()

@@ -24,6 +24,7 @@ _DISK_RATIOS: Final = ("commitLogDiskRatio", "consumeQueueDiskRatio")
 _YEAR_2001_MS: Final = 10**12
 _MAX_CLOCK_SKEW_S: Final = 86400
 """Tolerance for a broker whose clock is ahead."""
+_FIRST_STATISTICS_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,9 +122,24 @@ class BrokerClient(ServerClient):
 
     # -- The process
 
-    def runtime_info(self) -> RuntimeInfo:
-        """Return the broker's version, positions and rates (request 28)."""
-        return RuntimeInfo(bodies.parse_kv_table(self._request(RequestCode.GET_BROKER_RUNTIME_INFO).body))
+    def runtime_info(self, *, wait: bool = True) -> RuntimeInfo:
+        """Return the broker's version, positions and rates (request 28).
+
+        In its first second, a broker has no statistics yet and refuses this request (StoreStatsService.getPutTps).
+        With ``wait``, the request is then repeated.
+        """
+        try:
+            answer = self._request(RequestCode.GET_BROKER_RUNTIME_INFO)
+        except RemoteError as error:
+            if not wait or "NoSuchElementException" not in error.remark:
+                raise
+            return wait_until(
+                partial(self.runtime_info, wait=False),
+                label=f"{self.address} has its first statistics",
+                timeout_s=_FIRST_STATISTICS_S,
+                tolerate=(RemoteError,),
+            )
+        return RuntimeInfo(bodies.parse_kv_table(answer.body))
 
     def config(self) -> Mapping[str, str]:
         """Return the broker's live configuration (request 26). brokerId and brokerRole are its current role."""

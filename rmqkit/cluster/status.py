@@ -343,10 +343,9 @@ def _fetch_broker_status(
             config=config,
         )
         if metrics:
-            # Not needed for health. A 4.9 broker rejects this request for a moment after its start, because the
-            # statistics of its store are not available yet, although it answers all others.
+            # Not needed for health, so do not wait for a broker that has just started.
             with suppress(RemoteError):
-                runtime = broker.runtime_info()
+                runtime = broker.runtime_info(wait=False)
                 return replace(status, runtime=runtime, position=runtime.committed_position)
     except RmqkitError as error:
         return replace(status, broker_error=error_summary(error), refuses_requests=isinstance(error, RemoteError))

@@ -72,6 +72,25 @@ def test_runtime_figures_have_names_types_and_units(version: str) -> None:
     assert info.disk_ratio is None if version == "4.5.1" else 0 < (info.disk_ratio or 0) < 1
 
 
+def test_runtime_info_waits_only_for_the_first_statistics_of_a_new_broker(pool: ScriptedPool) -> None:
+    too_early = respond(
+        code=1, remark="java.util.NoSuchElementException, java.util.LinkedList.getLast(LinkedList.java:257)"
+    )
+    ready = replay("4.9.8", "runtime_info_leader")
+    broker = BrokerClient(pool, ADDRESS)
+
+    pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, too_early, too_early, ready)
+    assert broker.runtime_info().version == "V4_9_8"
+
+    pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, too_early, ready)
+    with pytest.raises(RemoteError, match="NoSuchElementException"):
+        broker.runtime_info(wait=False)
+
+    pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, respond(code=1, remark="No acl config"), ready)
+    with pytest.raises(RemoteError, match="No acl config"):
+        broker.runtime_info()
+
+
 def test_creating_a_topic_waits_until_the_broker_has_it(pool: ScriptedPool) -> None:
     pool.on(ADDRESS, RequestCode.UPDATE_AND_CREATE_TOPIC, replay("4.5.1", "create_topic"))
     pool.on(

@@ -193,6 +193,8 @@ def shop(rmq_cluster: Cluster, rmq_topic: str) -> Iterator[Shop]:
 def test_a_client_sees_the_effect(shop: Shop, kind: str) -> None:
     assert kind in EFFECTS, "add a row for the new fault"
     scenario, expected = EFFECTS[kind]
-    with shop.sandbox.inject(kind) as fault:
+    # By default, these two wait 0.32 s for the second message. A broker's garbage collection can take longer.
+    options = ":pause_s=2" if kind in ("batch", "reorder") else ""
+    with shop.sandbox.inject(kind + options) as fault:
         assert scenario(shop) == expected
     assert fault.hits

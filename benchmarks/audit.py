@@ -45,7 +45,8 @@ record LedgerNUMBER(JdbcTemplate sql, TransactionTemplate transaction) implement
 }
 """
 TEST = f"""
-import os, subprocess, time, pymysql
+import json, os, subprocess, time, pymysql
+from urllib.request import Request, urlopen
 from rmqkit.waiting import Pending, wait_until
 
 port = int(os.environ["MYSQL_PORT"])
@@ -56,6 +57,11 @@ def is_charged_once():
     return not wrong or Pending("a balance is wrong")
 
 service = subprocess.Popen({SERVICE!r}.split())
+# The port opens before the handlers start, and a new consumer group can skip an order that is sent in between.
+headers = {{"Authorization": "Bearer " + os.environ["RMQKIT_API_TOKEN"], "Content-Type": "application/json"}}
+for group in ["billing", "loyalty", *("ledger-" + str(number) for number in range(2, 10))]:
+    body = json.dumps(dict(consumer_group=group, timeout_s=90)).encode()
+    urlopen(Request(os.environ["RMQKIT_API_URL"] + "/wait/consuming", body, headers)).close()
 for _ in range(3):
     subprocess.run({ORDER!r} + " --retry 90 --retry-delay 1 --retry-connrefused", shell=True, check=True)
 wait_until(is_charged_once, label="the charges", timeout_s=60)

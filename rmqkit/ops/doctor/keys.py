@@ -281,7 +281,7 @@ def _controller_and_dledger(broker: ProcessConfig) -> bool:
     why="inSyncReplicas is 1 by default, which is the master itself, even with SYNC_MASTER (since 5.0). In controller "
     "mode, a failover then loses these messages",
     fix="in Controller mode, set allAckInSyncStateSet=true, and with three brokers also minInSyncReplicas=2 (our runs "
-    "still lost 95 of about 33,000 messages: docs/guarantees.md); for SYNC_MASTER with a slave, set inSyncReplicas=2",
+    "still lost some messages: docs/guarantees.md); for SYNC_MASTER with a slave, set inSyncReplicas=2",
 )
 def _acknowledged_by_one(snapshot: ConfigSnapshot) -> Iterator[Occurrence]:
     for broker in snapshot.brokers:

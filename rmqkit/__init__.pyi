@@ -10,11 +10,14 @@ from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.ports import PortBlock
 from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
+from rmqkit.fixtures.service import RmqService
 from rmqkit.history import History, load_history, query, record_history
 from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import write_report
@@ -23,7 +26,9 @@ from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.shrink import shrink_run
 from rmqkit.runs.start import run_plan
+from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, open_sandbox
+from rmqkit.settings import Settings
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.transport.pool import ChannelPool
 
@@ -32,6 +37,7 @@ __all__ = [
     "LAST",
     "Acknowledged",
     "AclSpec",
+    "Assessment",
     "ChannelPool",
     "Cluster",
     "ClusterSpec",
@@ -39,16 +45,20 @@ __all__ = [
     "DockerBackend",
     "GroupConsumer",
     "History",
+    "Launcher",
     "OutcomeUnknown",
     "OutgoingMessage",
+    "PortBlock",
     "Producer",
     "RandomFaults",
     "Refused",
     "RmqAdmin",
     "RmqConsumer",
     "RmqProducer",
+    "RmqService",
     "RunPlan",
     "Sandbox",
+    "Settings",
     "Sql92",
     "StartPosition",
     "SteadyTraffic",

@@ -36,7 +36,6 @@ from rmqkit.cli.output import EXIT_CODES
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.fixtures import plugin
-from rmqkit.fixtures.service import RmqService
 from rmqkit.ops.doctor import CHECKS
 from rmqkit.settings import Settings
 
@@ -285,8 +284,6 @@ def python_api() -> Iterator[str]:
         yield f"## {module}"
         for name in names:
             yield from _definition(name, getattr(import_module(module), name))
-    yield "## Returned by rmq_service"
-    yield from _definition("RmqService", RmqService)
     yield "## rmqkit.errors"
     classes = inspect.getmembers(import_module("rmqkit.errors"), inspect.isclass)
     rows = [(code(name), doc(item)) for name, item in classes if issubclass(item, Exception)]

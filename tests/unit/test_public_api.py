@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import rmqkit
+from rmqkit import faults
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "api.md").read_text()
@@ -37,7 +38,17 @@ def test_every_public_name_has_a_documented_use() -> None:
     # The first alternative skips other code blocks, such as the output of a command.
     pattern = r"```(?!python).*?```|```python(.*?)```|`([^`]+)`|from rmqkit import ([^\n]+)"
     code = " ".join(" ".join(groups) for text in texts for groups in re.findall(pattern, text, re.DOTALL))
-    assert set(rmqkit.__all__) - set(re.findall(r"\w+", code)) == set()
+    assert set(rmqkit.__all__) - set(re.findall(r"\w+", code)) - types_of_fixtures() == set()
+
+
+def types_of_fixtures() -> set[str]:
+    values = re.findall(r"Value: `(.+)`", (ROOT / "docs" / "reference" / "fixtures.md").read_text())
+    assert values
+    return set(re.findall(r"[A-Z]\w+", " ".join(values))) - {"AbstractContextManager", "Callable", "None"}
+
+
+def test_the_types_of_all_fixtures_can_be_imported() -> None:
+    assert types_of_fixtures() - {*rmqkit.__all__, *vars(faults)} == set()
 
 
 def test_no_name_can_be_imported_in_two_public_ways() -> None:
@@ -46,7 +57,7 @@ def test_no_name_can_be_imported_in_two_public_ways() -> None:
 
 
 def defines(module: str, name: str) -> bool:
-    return getattr(getattr(rmqkit, name), "__module__", "").startswith(module)
+    return getattr(getattr(rmqkit, name), "__module__", "").startswith(module) and hasattr(sys.modules[module], name)
 
 
 def test_documents_and_examples_import_only_public_names() -> None:

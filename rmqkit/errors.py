@@ -244,12 +244,24 @@ class RemoteError(RmqkitError):
         self.remark = remark
 
 
+def blocked_loop_hint(remedy: str = "`await asyncio.to_thread(function, ...)`") -> str:
+    """Return advice for a failed wait if this thread runs an event loop, else ""."""
+    import asyncio  # noqa: PLC0415 - slow, and only needed for an error
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return ""
+    return f"use {remedy}: this wait blocked the event loop, so none of its other tasks could run"
+
+
 class WaitTimeoutError(RmqkitError):
     """A condition was not met in time; ``label`` names it, ``last_seen`` is the result of the last probe."""
 
     def __init__(
         self, label: str, *, waited_s: float, last_seen: str, hint: str = "", details: Sequence[str] = ()
     ) -> None:
+        hint = ". If that does not help: ".join(filter(None, [blocked_loop_hint(), hint]))
         super().__init__(f"waited {waited_s:.1f} s for: {label}; last seen: {last_seen}", hint=hint, details=details)
         self.label = label
         self.waited_s = waited_s

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from rmqkit.errors import WaitTimeoutError, error_summary
+from rmqkit.errors import UsageError, WaitTimeoutError, error_summary
 
 T = TypeVar("T")
 
@@ -55,6 +55,18 @@ def throttled(action: Callable[[], None], *, interval_s: float) -> Callable[[], 
     return call
 
 
+def reject_async(result: object) -> None:
+    """Raise UsageError if a callback's result is that of an async function, whose body has not run."""
+    if isinstance(result, Coroutine):
+        result.close()  # or else Python warns that it was never awaited
+    if isinstance(result, Awaitable | AsyncGenerator):
+        raise UsageError(
+            f"rmqkit cannot await the async function {getattr(result, '__name__', result)}",
+            hint="pass `lambda: asyncio.run_coroutine_threadsafe(function(), loop).result(10)`, and call rmqkit with "
+            "`await asyncio.to_thread(...)` (docs/service-fixtures.md)",
+        )
+
+
 def wait_until(
     probe: Callable[[], T | Pending],
     *,
@@ -87,6 +99,7 @@ def wait_until(
         retry_error_callback=lambda state: state.outcome and state.outcome.result(),
     )
     value = retrying(attempt)
+    reject_async(value)
     if isinstance(value, Pending):
         raise WaitTimeoutError(
             label,

@@ -28,7 +28,7 @@ from rmqkit.processes import GuardedProcess
 from rmqkit.services.command import read_tail, start_command
 from rmqkit.services.passwords import Passwords
 from rmqkit.system import shell_command
-from rmqkit.waiting import Deadline, throttled
+from rmqkit.waiting import Deadline, reject_async, throttled
 
 logger = logging.getLogger(__name__)
 
@@ -307,7 +307,7 @@ class Traffic:
             problem = f"the command exited with code {process.poll()}"
         elif self.function:
             try:
-                self.function()
+                reject_async(self.function())
             except BaseException as error:  # noqa: BLE001 - pytest.fail raises no Exception
                 problem = f"the traffic raised {type(error).__name__}: {error}"
         self._problem = problem

@@ -14,7 +14,6 @@ from rmqkit.cli.commands import COMMANDS, DOCS_HELP, HELP_OPTIONS, VERSION_HELP,
 from rmqkit.cli.help_sections import SectionedCommand
 from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, wrap_lines
-from rmqkit.resources import ignoring_matplotlibrc
 from rmqkit.signals import signals_deferred
 
 _BY_NAME: Final = {name: command for section in COMMANDS.values() for name, command in section.items()}
@@ -41,15 +40,9 @@ class LazyGroup(TyperGroup):
 
 def _load_command(name: str, command: Subcommand) -> Any:
     """Import a command's function, and turn it into a click command."""
-    try:
-        # The callbacks of importlib and some extension modules ignore KeyboardInterrupt.
-        with signals_deferred(), ignoring_matplotlibrc():
-            function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
-    except ImportError:
-        from rmqkit.report import require_report_libraries  # noqa: PLC0415 - only to explain the error
-
-        require_report_libraries()
-        raise
+    # The callbacks of importlib and some extension modules ignore KeyboardInterrupt.
+    with signals_deferred():
+        function = getattr(import_module(f"rmqkit.cli.{command.module}"), command.function)
     if isinstance(function, typer.Typer):
         application = function
     else:

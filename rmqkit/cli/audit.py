@@ -7,13 +7,13 @@ from typing import Annotated, Final
 import typer
 
 from rmqkit.artifacts.collect import artifact_folder
+from rmqkit.artifacts.run_folder import check_target
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.session import AuditSession
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder, Without
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_results
-from rmqkit.report import prepare_report
 from rmqkit.report.trials import save_results
 from rmqkit.services.results import PASSED
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
@@ -48,7 +48,7 @@ def audit(
     sandbox_plan.check_ports()
     check_markdown_file(markdown)
     if report is not None:
-        report = prepare_report(report)
+        report = check_target(report)
     with (
         sigterm_as_exception(),
         artifact_folder() as files,

@@ -10,11 +10,11 @@ import typer
 
 from rmqkit.api import serve_api
 from rmqkit.artifacts.collect import artifact_folder
+from rmqkit.artifacts.run_folder import check_target
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_results
-from rmqkit.report import prepare_report
 from rmqkit.report.trials import save_results
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
@@ -45,7 +45,7 @@ def run(
     sandbox_plan.check_ports()
     check_markdown_file(markdown)
     if report is not None:
-        report = prepare_report(report)
+        report = check_target(report)
     shows_output = verbose or not plan.choices()
     # The files go to their folder at the end, because the command may delete it, as `mvn clean` does.
     with (

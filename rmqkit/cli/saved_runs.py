@@ -41,7 +41,7 @@ from rmqkit.cli.verdict_output import (
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import EngineError, NotFoundError, RmqkitError, UsageError, marked_breaks
 from rmqkit.history import load_history, query
-from rmqkit.report import load_report, render_report, require_report_libraries
+from rmqkit.report import load_report, render_report
 from rmqkit.report.trials import assessment_of, result_json, saved_results
 from rmqkit.resources import refuse_links
 from rmqkit.signals import sigterm_as_exception
@@ -147,7 +147,6 @@ def report(
     as_json: AsJson = False,
 ) -> int:
     """Writes index.html and its charts into the folder. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE."""
-    require_report_libraries()  # before the run is judged again, which can take long
     saved_report = load_report(directory)
     if saved_report.verdict_remark:
         logger.warning("rmqkit: %s", marked_breaks(saved_report.verdict_remark))

@@ -1,4 +1,4 @@
-"""Create HTML reports with figures. matplotlib (extra ``report``) is imported only to draw a page."""
+"""Create HTML reports with figures. matplotlib (extra ``report``) is imported only to draw charts."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def load_report(directory: Path) -> RunFolder:
 
 
 def render_report(report: RunFolder) -> None:
-    """Draw the figures and the page. Replaces existing files."""
-    require_report_libraries()
-    from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib and jinja2 take a second
-
+    """Draw the page, replacing existing files. Raises MachineError if it has charts, and a library is missing."""
     if run_folder.SERVICE_RESULTS in report.saved.summary:
         page = trials.render_page(trials.saved_results(report.saved))
         files = {report.page.name: page.encode(errors="backslashreplace")}
     else:
+        require_report_libraries()
+        from rmqkit.report.page import render_files  # noqa: PLC0415 - matplotlib takes a second
+
         files = render_files(report.saved, report.verdict, report.verdict_remark)
     write_files(report.directory, files)

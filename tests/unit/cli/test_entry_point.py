@@ -104,15 +104,6 @@ def test_a_full_standard_error_does_not_change_the_exit_code(argv: list[str], co
     assert subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == code
 
 
-def test_report_without_the_extra_report_says_how_to_install_it() -> None:
-    script = (
-        "import sys; sys.modules['matplotlib'] = None; from rmqkit.cli import main; sys.exit(main(['report', '.']))"
-    )
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == EXIT_MACHINE
-    assert done.stderr.startswith("rmqkit: a report needs matplotlib, which cannot be imported")
-
-
 @pytest.mark.parametrize("argv", [["--help"], ["check", "--help"]])
 def test_a_closed_pipe_is_not_an_error(argv: list[str]) -> None:
     """As in ``rmqkit status | head -1``."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -44,7 +45,9 @@ def test_check_gives_the_saved_json_and_markdown(run_rmqkit: RunRmqkit) -> None:
     assert Path("again.md").read_text() == Path("out/verdict.md").read_text()
 
 
-def test_report_draws_the_page(run_rmqkit: RunRmqkit) -> None:
+def test_report_draws_the_page_without_matplotlib(run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("matplotlib", "numpy", "rmqkit.report.page"):
+        monkeypatch.setitem(sys.modules, name, None)
     run_rmqkit("report", "out")
     page = Path("out/index.html").read_text()
     assert "your tests fail" in page

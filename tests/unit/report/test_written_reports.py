@@ -20,7 +20,7 @@ from rmqkit.artifacts import run_folder as on_disk
 from rmqkit.artifacts.run_folder import check_target
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
-from rmqkit.report import load_report, prepare_report, render_report, require_report_libraries, write_report
+from rmqkit.report import load_report, prepare_report, render_report, write_report
 
 SUMMARY = {"format": 1, "command": "drill", "seed": 7, "cluster": {"build": "4.9.8 of a test"}, "options": {"rate": 10}}
 HISTORY = ("history/history.jsonl", "history/sends-000000.parquet", "history/reads-000001.parquet")
@@ -203,11 +203,12 @@ def test_a_manifest_with_a_wrong_value_is_refused(copied: Path, name: str, value
 
 @pytest.mark.parametrize("name", ["matplotlib", "numpy"])
 def test_a_missing_library_is_reported_before_writing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+    written: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
+    report = load_report(written)
     monkeypatch.setitem(sys.modules, name, None)
     with pytest.raises(MachineError, match=name) as caught:
-        require_report_libraries()
+        render_report(report)
     assert "pip install" in caught.value.hint
     assert "'matplotlib>=" in caught.value.hint
     with pytest.raises(MachineError):

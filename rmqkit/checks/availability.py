@@ -251,7 +251,7 @@ gaps AS (  -- between two acknowledgements, before the first one, and after the 
   GROUP BY ALL
   UNION ALL
   SELECT party, max(end_ns) FILTER (outcome = 'ACKNOWLEDGED') AS last_ns, max(end_ns) AS end_ns, NULL FROM sent
-  GROUP BY party HAVING last_ns IS NULL OR end_ns > last_ns),
+  GROUP BY party HAVING last_ns IS NULL OR max(sent.end_ns) > last_ns),
 failed AS (  -- sends that ended in a gap
   SELECT f.*, g.end_ns AS gap_end_ns
   FROM (FROM sent WHERE outcome <> 'ACKNOWLEDGED') f

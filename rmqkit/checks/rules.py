@@ -486,11 +486,11 @@ TABLES = (
           AND NOT is_trimmed(queue_offset, kept_from)
           AND NOT coalesce(last_due_ns > coalesce(nullif(began_ns, 0) - $delay_grace_ns, -1), false)
           AND (h.end_offset IS NULL OR queue_offset < h.end_offset OR EXISTS (
-            FROM (FROM replicas WHERE complete) o
-            LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, u.topic, u.queue)
-            LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, u.topic, u.queue)
-            WHERE in_mask(u.mask_here, o.number) AND (coalesce(l.asked_ns, 0) <= h.asked_ns
-              OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))
+            FROM (FROM replicas WHERE complete) o CROSS JOIN (SELECT DISTINCT topic, queue FROM divergent_offsets) q
+            LEFT JOIN ranges e ON (e.replica, e.topic, e.queue) = (o.replica, q.topic, q.queue)
+            LEFT JOIN queue_ranges l ON (l.replica, l.topic, l.queue) = (o.replica, q.topic, q.queue)
+            WHERE (q.topic, q.queue) = (u.topic, u.queue) AND in_mask(u.mask_here, o.number)
+              AND (coalesce(l.asked_ns, 0) <= h.asked_ns OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))
         """,
         needs_rows_in="divergent_offsets",
     ),

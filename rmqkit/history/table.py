@@ -216,8 +216,8 @@ class Table(Generic[Record]):
             raise UsageError(f"{path} is damaged: its checksum does not match", hint=DAMAGED)
         try:
             with connect() as db:
-                db.execute(f"SELECT * EXCLUDE file_row_number FROM {read_parquet_sql(path)} LIMIT 0")
-                types = {name: str(kind) for name, kind, *_ in db.description or ()}
+                db.execute(f"DESCRIBE SELECT * EXCLUDE file_row_number FROM {read_parquet_sql(path)}")
+                types = {name: kind for name, kind, *_ in db.fetchall()}
                 if types.keys() < self.columns.keys():
                     missing = ", ".join(name for name in self.columns if name not in types)
                     hint = "read it with the version of rmqkit that wrote it, or repeat the run"
@@ -384,7 +384,7 @@ def write_parquet(db: DuckDBPyConnection, select: str, path: Path) -> Part:
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    options = "(FORMAT parquet, COMPRESSION zstd, PARQUET_VERSION v2)"
+    options = "(FORMAT parquet, COMPRESSION zstd)"
     try:
         with replacing(path) as unfinished:
             target = sql_literal(duckdb_path(unfinished))

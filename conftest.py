@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,10 @@ pytest_plugins = ["pytester"]
 # The limits end a test that hangs. They include its fixtures, and are generous because a busy machine is no failure.
 DEFAULT_TIME_LIMIT_S = 180
 TIME_LIMITS_S = {"cluster": 900, "failover": 900, "long": 1800}
+
+TESTS = Path(__file__).parent / "tests"
+DEV_MODULES = ("hypothesis", "pytest_timeout")
+"""Some modules of the extra ``dev``, which only the failover tests can do without."""
 
 
 def pytest_configure() -> None:
@@ -40,6 +45,23 @@ def unhandled_signals_fail() -> Iterator[None]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all", action="store_true", help="run the long tests too")
+
+
+def _selects_failover_tests(config: pytest.Config) -> bool:
+    words = config.getoption("markexpr").split()
+    return words[:1] == ["failover"] and "or" not in words
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    if not _selects_failover_tests(session.config) and not all(map(find_spec, DEV_MODULES)):
+        raise pytest.UsageError("run pytest -m failover, or install what the other tests need: pip install -e '.[dev]'")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With ``-m failover``, search only ``tests/cluster`` and the folders on the command line."""
+    if _selects_failover_tests(config) and collection_path.parent == TESTS and collection_path.name != "cluster":
+        return True
+    return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -6,15 +6,12 @@ import re
 import shlex
 from pathlib import Path
 
-import duckdb
-import numpy as np
 import pytest
 
 from rmqkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
-LOADED = (np, duckdb)  # import before pytester snapshots sys.modules: they cannot be loaded twice
 SUITE = """
 import pytest
 

@@ -7,8 +7,6 @@ import os
 import re
 from pathlib import Path
 
-import duckdb
-import numpy as np
 import pytest
 
 from rmqkit.artifacts.saved_runs import recheck_run
@@ -19,7 +17,6 @@ from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
-LOADED = (np, duckdb)  # import before pytester snapshots sys.modules: they cannot be loaded twice
 DOCKER_CONFIG = os.environ.get("DOCKER_CONFIG") or str(Path.home() / ".docker")
 
 

@@ -362,40 +362,14 @@ services:
     mem_limit: ${RMQ_BROKER_MEMORY:-0}
 
 # `docker compose down` keeps the stores. `down -v` deletes them, including all messages.
+# Do not add labels or options later: if a definition changes, Compose offers to recreate the volume, empty.
 volumes:
-  namesrv0-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: nameserver
-      rmqkit.peer: namesrv0
-  namesrv1-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: nameserver
-      rmqkit.peer: namesrv1
-  namesrv2-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: nameserver
-      rmqkit.peer: namesrv2
-  n0-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: broker
-      rmqkit.group: ${RMQ_GROUP:-RaftNode00}
-      rmqkit.peer: ${RMQ_N0_ID:-n0}
-  n1-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: broker
-      rmqkit.group: ${RMQ_GROUP:-RaftNode00}
-      rmqkit.peer: ${RMQ_N1_ID:-n1}
-  n2-data:
-    labels:
-      rmqkit.version: ${RMQ_VERSION:-store_with_dledger}
-      rmqkit.role: broker
-      rmqkit.group: ${RMQ_GROUP:-RaftNode00}
-      rmqkit.peer: ${RMQ_N2_ID:-n2}
+  namesrv0-data: {}
+  namesrv1-data: {}
+  namesrv2-data: {}
+  n0-data: {}
+  n1-data: {}
+  n2-data: {}
 
 # Optional files for the build. They are not stored in the image. /dev/null means no file.
 secrets:

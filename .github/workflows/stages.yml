@@ -43,7 +43,7 @@ jobs:
           kind create cluster --config tests/k8s/kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 5m
           echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >>"$GITHUB_ENV"
       # sudo replaces the PATH.
-      - if: matrix.stage == 'windows'
+      - if: matrix.stage == 'windows' || matrix.stage == 'hosts'
         run: |
           "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/

@@ -248,7 +248,6 @@ class _Renderer:
     def __init__(self, spec: ClusterSpec) -> None:
         self.spec = spec
         self.variables: dict[str, Variable] = {}
-        self.volumes: dict[str, Node] = {}
 
     def value(self, name: str, default: str | int, meaning: VariableDoc, *, nested: bool = False) -> str:
         """Return ``${name:-default}``. A ``nested`` default contains variables itself, and is not escaped."""
@@ -280,8 +279,10 @@ class _Renderer:
         tree["services"] = services
         if self.spec.store == "volume":
             tree["volumes"] = Commented(
-                self.volumes,
-                "`docker compose down` keeps the stores. `down -v` deletes them, including all messages.",
+                {volume_name(name): {} for name in services},
+                "`docker compose down` keeps the stores. `down -v` deletes them, including all messages.\n"
+                "Do not add labels or options later: if a definition changes, Compose offers to recreate the volume,\n"
+                "empty.",
             )
         return tree
 
@@ -341,12 +342,11 @@ class _Renderer:
     # Services
 
     def _service(self, name: str, *, broker: bool, uid: int, labels: Mapping[str, str], **own: Node) -> Node:
-        """Return a service with its ``own`` keys, and add its volume. ``labels`` must be escaped for Compose."""
+        """Return a service with its ``own`` keys. ``labels`` must be escaped for Compose."""
         prefix = variable_prefix(name)
         command = "broker" if broker else "namesrv"
         role = layout.ROLE_BROKER if broker else layout.ROLE_NAMESERVER
         labels = {layout.LABEL_VERSION: self._version(), layout.LABEL_ROLE: role, **labels}
-        self.volumes[volume_name(name)] = {"labels": labels}
         store = volume_name(name) if self.spec.store == "volume" else f"{escape_dollars(self.spec.store)}/{name}"
         replicas = self.value(prefix, 0, REPLICAS)
         store = self.value(f"{prefix}_STORE", store, STORE, nested=True)

@@ -225,6 +225,17 @@ def test_containers_have_the_user_and_limits_of_the_specification() -> None:
     assert claim["spec"]["storageClassName"] == "fast.ssd"
 
 
+def test_other_settings_keep_the_claims() -> None:
+    changed = TWO_GROUPS.replace("4.9.8", "5.3.2").replace("production", "staging") + "brokers: {heap: 1g}\n"
+    before = of_kind(objects(ONE_GROUP), "StatefulSet")
+    after = of_kind(objects(changed), "StatefulSet")
+    assert before
+    for name, stateful_set in before.items():
+        for key in ("volumeClaimTemplates", "selector"):  # a claim gets the labels of the selector
+            assert after[name]["spec"][key] == stateful_set["spec"][key]
+        assert "persistentVolumeClaimRetentionPolicy" not in stateful_set["spec"], "the default never deletes a claim"
+
+
 def test_secrets_are_referenced_and_mounted_privately() -> None:
     found = of_kind(objects(ONE_GROUP + ON_HOSTS + ACL + TLS), "StatefulSet")
     pod = pod_of(found["raftnode00n1"])["spec"]

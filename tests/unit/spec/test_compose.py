@@ -109,9 +109,13 @@ def test_processes_run_without_root_and_privileges(spec: ClusterSpec) -> None:
 
 
 @EVERY
-def test_containers_volumes_and_networks_are_labelled(spec: ClusterSpec) -> None:
+def test_everything_is_labelled_except_the_volumes_of_a_deployment(spec: ClusterSpec) -> None:
     tree = plain(spec)
-    things = [*tree["services"].values(), *tree["volumes"].values(), *tree.get("networks", {}).values()]
+    things = [*tree["services"].values(), *tree.get("networks", {}).values()]
+    if spec.topology is Topology.HOST:
+        assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
+    else:
+        things += tree["volumes"].values()
     assert things
     for thing in things:
         labels = {key: value.replace("$$", "$") for key, value in thing["labels"].items()}

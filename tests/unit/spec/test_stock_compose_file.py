@@ -60,6 +60,7 @@ def test_without_variables_it_is_the_stock_specification(mode: str, version: str
         del expected["depends_on" if service != "namesrv0" else "labels"]
         assert expected.items() <= actual.items()
     assert rendered["volumes"].items() <= tree["volumes"].items()
+    assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
 
 
 def test_without_variables_it_is_the_cluster_of_the_tutorial() -> None:

@@ -1,6 +1,6 @@
-"""A service that charges each order once. It uses RocketMQ's own client for Python, which is based on the C++ client.
+"""The shop's worker, which charges each order once.
 
-The service is correct, unless the variable MISTAKE switches on one of the mistakes in README.md.
+It is correct, unless the variable MISTAKE switches on one of the mistakes in README.md.
 """
 
 import os
@@ -8,8 +8,8 @@ import signal
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
+import database
 from rocketmq.client import PushConsumer
 
 MISTAKE = os.environ.get("MISTAKE")
@@ -33,9 +33,8 @@ def charge(order, key):
     if cancelled.wait(PAYMENT_S):  # stands for a call to the payment provider
         print(f"cancelled {order}")
         return
-    with closing(sqlite3.connect(os.environ["DATABASE"])) as database, database:
-        added = database.execute("INSERT OR IGNORE INTO charges VALUES (?, ?)", (key, order)).rowcount
-    print(f"charged {order}" if added else f"ignored a copy of {order}")
+    database.add_charge(order, key)
+    print(f"handled {order}")
 
 
 def handle(message):
@@ -56,6 +55,7 @@ def handle(message):
 
 def main():
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # for sigwait, before any thread starts
+    database.create_tables()
     consumer = PushConsumer(os.environ["CONSUMER_GROUP"])
     if hasattr(consumer, "set_name_server_address"):  # rocketmq-client-python 2.x
         consumer.set_name_server_address(os.environ["NAMESRV_ADDR"])

@@ -12,7 +12,6 @@ import sys
 import tempfile
 import time
 import venv
-import xml.etree.ElementTree as ET
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +20,7 @@ import pytest
 import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
-EXAMPLE = ROOT / "examples" / "order_service"
+EXAMPLE = ROOT / "examples" / "python"
 LEFTOVERS = ("build", "dist", "*.egg-info", "rmqkit/data")
 WHERE = """
 import json, rmqkit, rmqkit.resources as resources
@@ -29,14 +28,6 @@ images = resources.images_dir()
 found = {"package": rmqkit.__file__, "images": images, "compose": images.parent / "compose"}
 print(json.dumps(found, default=str))
 """
-
-CLIENT = "rocketmq==0.4.4"
-"""The client of the example's service, as docs/first-failover-test.md installs it."""
-FAILOVER = {"test_orders_survive_a_dead_leader"}
-OTHERS = {
-    "test_a_worker_that_joins_the_clusters_network_ships_orders",
-    "test_a_worker_on_a_network_of_its_own_ships_orders",
-}
 
 pytestmark = pytest.mark.cluster
 
@@ -51,7 +42,7 @@ class WheelInstall:
     @property
     def example(self) -> Path:
         """The copy of the example."""
-        return self.folder / "order_service"
+        return self.folder / "shop"
 
     @property
     def bin(self) -> Path:
@@ -124,7 +115,7 @@ def outside() -> Iterator[WheelInstall]:
         assert len(wheels) == 1, wheels
         venv.create(here.folder / "venv", with_pip=True)
         pip = [str(here.bin / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        _run([*pip, str(wheels[0]), CLIENT], cwd=here.folder)
+        _run([*pip, str(wheels[0]), "-r", str(EXAMPLE / "requirements.txt")], cwd=here.folder)
         shutil.copytree(EXAMPLE, here.example, ignore=shutil.ignore_patterns("__pycache__", ".*_cache", ".venv"))
         yield here
 
@@ -162,20 +153,14 @@ def test_the_failover_marker_is_registered_and_selects_tests(outside: WheelInsta
         lines = outside.pytest("--strict-markers", "--collect-only", "-q", "-m", expression).splitlines()
         return {line.partition("::")[2].partition("[")[0] for line in lines if "::" in line}
 
-    assert collected("failover") == FAILOVER
-    assert collected("not failover") == OTHERS
+    assert collected("failover") == {"test_orders_survive_a_dead_leader"}
     assert "@pytest.mark.failover(timing=None): the test breaks a real RocketMQ cluster" in outside.pytest("--markers")
 
 
-def test_the_examples_tests_pass_against_real_clusters(outside: WheelInstall) -> None:
-    report = outside.folder / "report.xml"
-    outside.pytest("-q", f"--junitxml={report}")
-    suite = next(ET.parse(report).getroot().iter("testsuite"))
-    assert {key: suite.get(key) for key in ("failures", "errors", "skipped")} == dict.fromkeys(
-        ("failures", "errors", "skipped"), "0"
-    )
-    executed = [str(case.get("name")).partition("[")[0] for case in suite.iter("testcase")]
-    assert sorted(executed) == sorted(FAILOVER | OTHERS)
+def test_the_examples_tests_pass_in_two_workers_on_its_own_version(outside: WheelInstall) -> None:
+    output = outside.pytest("-n", "2", "-v")
+    assert " 11 passed in " in output
+    assert set(re.findall(r"\[(gw\d)\].* PASSED .*4\.9\.7", output)) == {"gw0", "gw1"}
 
 
 def test_python_alone_is_enough_for_a_drill(outside: WheelInstall, tmp_path: Path) -> None:
@@ -204,7 +189,8 @@ def repository(outside: WheelInstall) -> WheelInstall:
     shutil.rmtree(outside.example)
     shutil.copytree(EXAMPLE, outside.example, ignore=shutil.ignore_patterns("__pycache__", ".*_cache", ".venv"))
     wheel = next(outside.folder.glob("*.whl"))
-    (outside.example / "requirements.txt").write_text(f"pytest\n{wheel}\n{CLIENT}\n", encoding="utf-8")
+    with (outside.example / "requirements.txt").open("a", encoding="utf-8") as requirements:
+        requirements.write(f"{wheel}\n")
     return outside
 
 

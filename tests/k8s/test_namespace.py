@@ -18,6 +18,7 @@ from typing import ClassVar
 import kube
 import pytest
 import yaml
+from projects import copy_project
 
 from rmqkit import Cluster, RunPlan, VerdictStatus, attach_namespace, run_plan
 from rmqkit.cluster.peers import Peer
@@ -52,8 +53,6 @@ def blocks(language: str, text: str) -> list[str]:
 LOOK, BREAK, PYTEST, RUN, RUN_JOB, APPLY_ROLE, ALLOW_DRAIN, LABEL = blocks("bash", TESTING)
 JOB, ROLE = blocks("yaml", TESTING)
 ROLL = blocks("bash", OPERATING.partition("\n## Apply a change\n")[2])[0]
-SERVICE = (kube.ROOT / "examples/order_service/orders.py").read_text(encoding="utf-8")
-SERVICE_TEST = (kube.ROOT / "examples/order_service/test_orders.py").read_text(encoding="utf-8")
 QUICK_START = {"java_opts": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"}
 
 
@@ -178,8 +177,7 @@ class TestOwnManifests:
     @staticmethod
     def user(tmp_path_factory: pytest.TempPathFactory) -> Iterator[User]:
         with kube.deployed(brokers=QUICK_START, nameservers=QUICK_START) as namespace:
-            folder = tmp_path_factory.mktemp("laptop")
-            (folder / "orders.py").write_text(SERVICE)
+            folder = copy_project(kube.ROOT / "examples/python", tmp_path_factory.mktemp("laptop"))
             yield User(namespace, folder, "").with_role()
 
     @pytest.fixture
@@ -192,10 +190,9 @@ class TestOwnManifests:
             kube.kubectl("-n", user.namespace, "delete", "role,rolebinding", "rmqkit-evict")
 
     def test_the_example_test_passes_unchanged(self, user: User) -> None:
-        (user.folder / "test_orders.py").write_text(SERVICE_TEST)
         output = user.shell(PYTEST)
         assert f"Kubernetes: namespace {user.namespace} of context" in output
-        assert " 1 passed in " in output
+        assert " 1 passed, " in output
         assert user.leftovers() == []
 
     @pytest.mark.long

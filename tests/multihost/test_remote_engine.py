@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -13,6 +12,7 @@ import pytest
 import yaml
 from commands import VERSION, ship
 from hosts import Host, hosts
+from projects import copy_project
 
 pytestmark = pytest.mark.cluster
 
@@ -31,9 +31,7 @@ def engine() -> Iterator[Host]:
 @pytest.fixture
 def service(tmp_path: Path) -> Path:
     """A folder with the example service and its failover test."""
-    for name in ("orders.py", "test_orders.py"):
-        shutil.copy(ROOT / "examples" / "order_service" / name, tmp_path)
-    return tmp_path
+    return copy_project(ROOT / "examples" / "python", tmp_path)
 
 
 def test_the_example_failover_test_passes_with_docker_host(engine: Host, service: Path) -> None:

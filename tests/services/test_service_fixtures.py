@@ -23,8 +23,8 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
-BILLING = EXAMPLES / "python" / "test_billing.py"
+ROOT = Path(__file__).resolve().parents[2]
+BILLING = ROOT / "examples" / "python" / "test_billing.py"
 IMAGE = image_name(DEFAULT_VERSION)
 Run = Callable[..., str]
 
@@ -85,7 +85,8 @@ def test_a_service_that_ignores_sigterm_fails_its_stop(rmq_service) -> None:
 
 
 def test_each_copy_is_replaced_and_joins_the_group(rmq_topic, rmq_service, rmq_sandbox) -> None:
-    command, env = [sys.executable, BILLING.with_name("billing.py")], {"TOPIC": rmq_topic, "CONSUMER_GROUP": "pair"}
+    command = [sys.executable, BILLING.with_name("billing.py")]
+    env = {"TOPIC": rmq_topic, "CONSUMER_GROUP": "pair", "DATABASE": ":memory:"}
     service = rmq_service(command, consumer_group="pair", env=env, copies=2)
     before = rmq_sandbox.members("pair")
     service.replace()
@@ -153,7 +154,7 @@ def test_shipping(rmq_topic, rmq_admin, rmq_producer, rmq_service, rmq_inject, r
     worker = rmq_service(
         "-Xmx64m -Duser.home=/tmp -cp /opt/rocketmq/lib/* jdk.nashorn.tools.Shell /app/fulfilment.js",
         image={IMAGE!r}, network=os.environ["NETWORK"], consumer_group="fulfilment",
-        docker_options=["--entrypoint=java", "--no-healthcheck", "-v", "{EXAMPLES}/order_service/fulfilment:/app:ro"],
+        docker_options=["--entrypoint=java", "--no-healthcheck", "-v", "{ROOT}/tests/support:/app:ro"],
         env=dict(ORDERS_TOPIC=rmq_topic, SHIPMENTS_TOPIC="shipments"),
     )
     shipped = lambda: "".join(copy.output() for copy in worker.copies).split()
@@ -314,7 +315,8 @@ def test_two(rmq_admin, rmq_service, rmq_sandbox, group):
     for topic in ("bills", "refunds"):
         rmq_admin.create_topic(topic)
         command = [sys.executable, "{BILLING.with_name("billing.py")}"]
-        service = rmq_service(command, consumer_group=None, env=dict(TOPIC=topic, CONSUMER_GROUP=group))
+        env = dict(TOPIC=topic, CONSUMER_GROUP=group, DATABASE=":memory:")
+        service = rmq_service(command, consumer_group=None, env=env)
     wait_until(lambda: len(rmq_sandbox.members(group)) == 2 or Pending(""), label="both", timeout_s=60)
     time.sleep(0.2)  # the rule takes a shorter overlap for a restart
     service.kill()
@@ -340,14 +342,9 @@ def test_a_kill_lands_inside_a_short_test(run: Run, rmq_version: str) -> None:
 # ---- the example
 
 
-@pytest.mark.short
-def test_the_example_survives_a_crash_and_a_copy_with_a_new_id(run: Run) -> None:
-    assert "2 passed" in run(BILLING, "-k", "crash or new-id", code=0)
-
-
 @pytest.mark.long
 def test_the_example_passes_under_every_fault_that_hits_it(run: Run) -> None:
-    assert " 3 passed" in run(BILLING, "-k", "not charged_once", code=0)
+    run(BILLING.with_name("test_orders.py"), "-m", "not failover", "--rmq-faults=all", "--rmq-mode=single", code=0)
     assert " 3 passed" in run(BILLING, "-k", "charged_once", "--rmq-faults=all", "--rmq-mode=single", code=0)
 
 

@@ -1,4 +1,4 @@
-"""Runs ``rmqkit run`` in a copy of a Maven or Go project, so that no build output reaches the checkout."""
+"""Runs ``rmqkit run`` in a copy of a project, so that no build output reaches the checkout."""
 
 from __future__ import annotations
 

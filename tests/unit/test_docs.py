@@ -327,9 +327,11 @@ def blocks_of(name: str, language: str) -> list[str]:
 
 
 def test_the_python_tutorial_shows_the_tested_code() -> None:
-    example = ROOT / "examples" / "order_service"
-    files = [(example / name).read_text(encoding="utf-8") for name in ("orders.py", "test_orders.py")]
-    assert blocks_of("docs/first-failover-test.md", "python") == [*blocks_of("README.md", "python"), *files]
+    example = ROOT / "examples" / "python"
+    *first_test, fixture, service_test = blocks_of("docs/first-failover-test.md", "python")
+    assert first_test == blocks_of("README.md", "python")
+    assert fixture in (example / "conftest.py").read_text(encoding="utf-8")
+    assert service_test in (example / "test_orders.py").read_text(encoding="utf-8")
 
 
 def test_the_readme_shows_the_tested_audit_and_env_file() -> None:

@@ -1,6 +1,6 @@
-"""The Python examples with the real package rocketmq-client-python 2.0.0, and a fake library.
+"""The Python example with the real package rocketmq-client-python 2.0.0, and a fake library.
 
-The stages ``example`` and ``services`` run them with rocketmq 0.4.4 and real brokers.
+The stages ``example`` and ``services`` run it with rocketmq 0.4.4 and real brokers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from native_v2 import NativeV2
 
 from rmqkit.waiting import Pending, wait_until
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "python"
 ADDRESS = "127.0.0.1:1"
 CONSUME_SUCCESS = 0
 RECONSUME_LATER = 1
@@ -28,9 +28,7 @@ def environment(client: NativeV2, **variables: str) -> dict[str, str]:
 
 def test_the_order_desk_sends_an_order(native_v2: NativeV2) -> None:
     code = f"from orders import OrderDesk; OrderDesk('{ADDRESS}', 'orders').place('order 1')"
-    subprocess.run(
-        [sys.executable, "-Bc", code], cwd=EXAMPLES / "order_service", env=environment(native_v2), check=True
-    )
+    subprocess.run([sys.executable, "-Bc", code], cwd=EXAMPLE, env=environment(native_v2), check=True)
     assert native_v2.calls("SetProducerNameServerAddress")[0][-1] == ADDRESS
     assert len(native_v2.calls("SendMessageSync")) == 1
 
@@ -43,7 +41,7 @@ def test_billing_acknowledges_charges_and_asks_for_a_retry_after_an_error(native
             CREATE TRIGGER fail BEFORE INSERT ON charges WHEN new.key = 'body 1' BEGIN SELECT raise(ABORT, 'no'); END;
         """)
     env = environment(native_v2, NAMESRV_ADDR=ADDRESS, TOPIC="orders", CONSUMER_GROUP="billing", DATABASE=str(file))
-    command = [sys.executable, str(EXAMPLES / "python" / "billing.py")]
+    command = [sys.executable, "-B", str(EXAMPLE / "billing.py")]
     with subprocess.Popen(command, env=env, stderr=subprocess.PIPE, text=True) as service:
 
         def is_done() -> bool | Pending:

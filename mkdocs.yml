@@ -43,6 +43,7 @@ nav:
       - test-your-service.md
       - first-failover-test.md
       - compose.md
+      - dledger-quick-start.md
       - 简体中文:
           - test-your-service.zh-CN.md
           - first-failover-test.zh-CN.md

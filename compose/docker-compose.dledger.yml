@@ -145,15 +145,16 @@ x-process: &process
       soft: ${RMQ_NOFILE:-16384}
       hard: ${RMQ_NOFILE:-16384}
   # Checks that the process listens on its ports, without starting a JVM.
+  # A slow machine or a large store needs minutes. The first successful check ends the start period.
   healthcheck:
     test:
       - CMD
       - rmq
       - health
     interval: ${RMQ_HEALTH_INTERVAL:-5s}
-    timeout: "3s"
+    timeout: "30s"
     retries: 3
-    start_period: "30s"
+    start_period: "10m"
   logging:
     driver: json-file
     options:

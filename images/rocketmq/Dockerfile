@@ -95,6 +95,7 @@ COPY build/build-info.sh /tmp/rmqkit-info/
 ARG VERSION=
 # Set the file modes, because those of a checkout or an unpacked wheel depend on the umask.
 RUN set -eu; chmod -R a+rX /usr/local/lib/rmq; mv /usr/local/lib/rmq/rmq /usr/local/bin/rmq; chmod 0755 /usr/local/bin/rmq; \
+    install -D /usr/local/lib/rmq/mqadmin /opt/rocketmq/bin/mqadmin; ln -sf /opt/rocketmq/bin/mqadmin /usr/local/bin/; \
     jdk=$(java -version 2>&1 | sed -n 's/.*version "\([^"]*\)".*/\1/p' | head -n 1); \
     echo "$jdk" | sed 's/^1\.//; s/[^0-9].*//' >/usr/local/lib/rmq/java-major; \
     { echo "version=$VERSION"; echo "runtime_jdk=$jdk"; \
@@ -113,7 +114,7 @@ WORKDIR /var/lib/rocketmq
 USER 1100:1100
 ENTRYPOINT ["rmq"]
 CMD ["help"]
-HEALTHCHECK --interval=5s --timeout=3s --start-period=30s --retries=3 CMD ["rmq", "health"]
+HEALTHCHECK --interval=5s --timeout=30s --start-period=10m --retries=3 CMD ["rmq", "health"]
 LABEL org.opencontainers.image.title="Apache RocketMQ for rmqkit" \
       org.opencontainers.image.licenses="Apache-2.0" \
       rmqkit.image="rocketmq" \

@@ -324,11 +324,12 @@ class _Renderer:
                 {
                     "test": ["CMD", "rmq", "health"],
                     "interval": self.value("RMQ_HEALTH_INTERVAL", "5s", HEALTH_INTERVAL),
-                    "timeout": "3s",
+                    "timeout": "30s",
                     "retries": 3,
-                    "start_period": "30s",
+                    "start_period": "10m",
                 },
-                "Checks that the process listens on its ports, without starting a JVM.",
+                "Checks that the process listens on its ports, without starting a JVM.\n"
+                "A slow machine or a large store needs minutes. The first successful check ends the start period.",
             ),
             "logging": {
                 "driver": "json-file",

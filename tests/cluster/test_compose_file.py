@@ -80,15 +80,9 @@ class Project:
         return done
 
     def up(self) -> None:
-        """Start all services and wait until they are healthy.
-
-        On a busy machine, a health check can time out before its process listens. In that case, try once more.
-        """
-        for _ in range(2):
-            done = self.run("up", "-d", "--wait", "--wait-timeout", str(UP_TIMEOUT_S), check=False)
-            if done.returncode == 0:
-                break
-        else:
+        """Start all services and wait until they are healthy."""
+        done = self.run("up", "-d", "--wait", "--wait-timeout", str(UP_TIMEOUT_S), check=False)
+        if done.returncode:
             logs = self.run("logs", "--no-color", "--tail", "15", check=False).stdout
             pytest.fail(f"docker compose up did not become healthy:\n{done.stderr[-3000:]}\n{logs[-6000:]}")
 
@@ -275,6 +269,8 @@ def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() ->
         assert running.listening() == {("127.0.0.1", port) for port in STOCK.ports()}
         addresses = registered(pool, "127.0.0.1:9876")
         assert set(addresses.values()) == {"127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"}
+        listed = running.run("exec", "-T", "-w", "/opt/rocketmq", "n0", "sh", "bin/mqadmin", "clusterList").stdout
+        assert all(address in listed for address in addresses.values()), listed
         first = acknowledged(pool, "127.0.0.1:9876", b"x")
         assert first.address in addresses.values()
 

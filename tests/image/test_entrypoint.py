@@ -123,8 +123,9 @@ def test_logs_are_in_utc_on_stdout_and_in_the_volume(broker: str) -> None:
         assert abs(datetime.now(UTC) - last) < timedelta(minutes=10)
 
 
-def test_the_admin_tool_of_the_image_sees_the_broker(broker: str) -> None:
-    listed = docker("exec", broker, "rmq", "mqadmin", "clusterList", "-n", "127.0.0.1:9876").stdout
+@pytest.mark.parametrize("command", ["sh bin/mqadmin clusterList", "mqadmin clusterList -n 127.0.0.1:9876"])
+def test_the_admin_tool_of_the_image_sees_the_broker(broker: str, command: str) -> None:
+    listed = docker("exec", "--workdir", "/opt/rocketmq", broker, *command.split()).stdout
     assert re.search(r"RaftNode00\s+0\s+127\.0\.0\.1:30911", listed), listed
 
 

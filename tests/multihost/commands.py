@@ -76,35 +76,24 @@ def ship(image: str, to: Sequence[Host]) -> None:
         assert saved.returncode == 0, f"there is no image {image}: rmqkit build"
 
 
-def compose(at: Sequence[Host], deploy: Path, *arguments: str) -> None:
-    """Run `docker compose` on all hosts in parallel, in their folders under ``deploy``, with a clean environment."""
-    failed = _compose(at, deploy, *arguments)
-    assert not failed, failed
-
-
 def compose_up(at: Sequence[Host], deploy: Path, *options: str, brokers: int) -> None:
     """Run `docker compose up` until all processes listen and every broker has registered with a NameServer.
 
-    On a busy machine, a health check can time out before its process listens, and Compose gives up. Registration
-    matters because a client that attaches before a broker has registered never learns that broker's address.
+    A client that attaches before a broker has registered never learns that broker's address.
     """
-
-    def listens() -> bool | Pending:
-        failed = _compose(at, deploy, *options, "up", "--detach", "--wait")
-        return Pending(failed) if failed else True
 
     def registered() -> bool | Pending:
         with Cluster.attach([f"{host.address}:9876" for host in at]) as cluster:
             known = [str(peer) for peer in cluster.peers if peer.address is not None]
         return True if len(known) == brokers else Pending(f"registered: {', '.join(known)}")
 
-    wait_until(listens, label="all processes listen", timeout_s=300, interval_s=2)
+    compose(at, deploy, *options, "up", "--detach", "--wait")
     label = f"{brokers} brokers are registered"
     wait_until(registered, label=label, timeout_s=180, interval_s=0.5, tolerate=(RmqkitError,))
 
 
-def _compose(at: Sequence[Host], deploy: Path, *arguments: str) -> str:
-    """Run `docker compose` and return the errors of each host."""
+def compose(at: Sequence[Host], deploy: Path, *arguments: str) -> None:
+    """Run `docker compose` on all hosts in parallel, in their folders under ``deploy``, with a clean environment."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("RMQ_", "COMPOSE_", "DOCKER_"))}
 
     def run(host: Host) -> str:
@@ -120,7 +109,8 @@ def _compose(at: Sequence[Host], deploy: Path, *arguments: str) -> str:
         return f"{host.name}: {done.stderr}" if done.returncode else ""
 
     with ThreadPoolExecutor(len(at)) as workers:
-        return "\n".join(error for error in workers.map(run, at) if error)
+        failed = "\n".join(error for error in workers.map(run, at) if error)
+    assert not failed, failed
 
 
 def write_spec(path: Path, over: Sequence[Host], **changes: Any) -> Path:

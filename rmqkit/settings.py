@@ -16,7 +16,7 @@ DEFAULT_VERSION = "store_with_dledger" if sys.platform == "linux" else "4.9.7"
 """RocketMQ's development branch of DLedger mode. If it cannot be fetched or built, release 4.5.1 is used.
 Windows and macOS get a release whose jars are published."""
 SERVICE_VERSION = "5.5.1"
-"""The default for tests of a service. Its jars are published, so it needs no compiling."""
+"""The default for commands that test a service, and for pytest options that need RocketMQ 5. It needs no compiling."""
 DEFAULT_MODE = "dledger"
 MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
 """The modes for help texts, repeated here so that help need not import ``rmqkit.replication``."""

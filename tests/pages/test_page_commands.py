@@ -63,7 +63,7 @@ COMMANDS: Final = [
     Command("replication-modes", "echo ", lines=2),
     Command("faults", "rmqkit chaos --version 4.9.8 --seed 7"),
     Command("faults", "for version in", rf"(?s){PASSED}.*({PASSED}|matches a known bug)", lines=3),
-    Command("fixtures", "pytest -m failover --rmq-version", TESTS_PASSED, folder="own"),
+    Command("fixtures", "pytest -m failover", TESTS_PASSED, folder="own"),
     Command("images", "rmqkit drill --version 4.9.8"),
     Command("run", "rmqkit run --faults redeliver,busy", folder=SPRING),
     Command("run", "rmqkit run --faults all,busy", folder="examples/go"),

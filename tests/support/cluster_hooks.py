@@ -9,7 +9,7 @@ import pytest
 from rmqkit.cluster.backends.backend import PROCESS
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.drivers import GRPC, JAVA
-from rmqkit.fixtures.plugin import read_settings
+from rmqkit.fixtures.plugin import settings_for, versions
 from rmqkit.settings import DEFAULT_MODE, Settings
 
 NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
@@ -17,7 +17,7 @@ NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the tests that need something that the cluster of this run does not have."""
-    settings = read_settings(config)
+    settings = settings_for(config, versions(config)[0])
     missing = {
         "dledger": settings.mode != DEFAULT_MODE,
         "proxy": not settings.proxy,

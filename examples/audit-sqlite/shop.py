@@ -15,7 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
 
 FIXED = "--fixed" in sys.argv
-NAMESERVERS = os.environ["NAMESRV_ADDR"].split(";")
+NAMESERVERS = os.environ["NAMESRV_ADDR"]
 PORT = int(os.environ.get("SHOP_PORT", "18080"))
 PRICE = 10
 SCHEMA = """

@@ -28,7 +28,6 @@ from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import ConsumerSummary, Ending, Percentiles, ProducerSummary, Summary
 from rmqkit.signals import sigterm_as_exception
-from rmqkit.transport.connect import split_addresses
 
 _MAX_REASONS = 10
 
@@ -155,7 +154,7 @@ def _run(
 def _open_target(options: ClusterOptions) -> Iterator[Target]:
     settings = options.settings()
     if settings.namesrv is not None:  # like any client, a load needs only the NameServers and the masters
-        yield Target(nameservers=tuple(split_addresses(settings.namesrv)), security=access_of(settings))
+        yield Target(nameservers=settings.namesrv, security=access_of(settings))
     elif options.namespace:
         with connect(options, settings) as cluster:
             yield Target.of(cluster)

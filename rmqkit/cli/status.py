@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -92,7 +92,7 @@ def status(
     return _cluster_status(cluster, consumer_groups, watch=watch, wait_s=wait_s, wide=wide, as_json=as_json)
 
 
-def _find_peers(pool: ChannelPool, nameservers: list[str]) -> PeerSet:
+def _find_peers(pool: ChannelPool, nameservers: Sequence[str]) -> PeerSet:
     try:
         return discover(pool, nameservers)
     except UnusableBrokersError:  # the status names each of them as a problem
@@ -107,7 +107,7 @@ def _cluster_status(
     grpc_endpoint = ""
     with ExitStack() as stack:
         running = None
-        nameservers = split_addresses(settings.namesrv or "")
+        nameservers: Sequence[str] = split_addresses(settings.namesrv or "")
         if options.namespace:
             from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend  # noqa: PLC0415 - rarely needed
 

@@ -269,7 +269,7 @@ class GroupConsumer:
 
     def __init__(
         self,
-        nameservers: Sequence[str],
+        nameservers: str | Sequence[str],
         consumer_group: str,
         *,
         topics: Mapping[str, str | Sql92],

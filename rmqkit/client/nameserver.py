@@ -14,7 +14,6 @@ from rmqkit.errors import (
     RemoteError,
     RmqkitError,
     TransportError,
-    UsageError,
     WireError,
     error_summary,
 )
@@ -27,6 +26,7 @@ from rmqkit.protocol.bodies import (
     parse_topic_list,
 )
 from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.transport.connect import parse_nameservers
 from rmqkit.transport.pool import Requester
 
 
@@ -80,11 +80,9 @@ _PARTIAL_ROUTE_S = 1.0
 class Routes:
     """The last known route of each topic, from several NameServers. Thread-safe."""
 
-    def __init__(self, pool: Requester, nameservers: Sequence[str], *, timeout_s: float = 3.0) -> None:
-        if isinstance(nameservers, str) or not nameservers:
-            raise UsageError(f"nameservers is {nameservers!r}", hint='give a sequence of addresses: ["127.0.0.1:9876"]')
+    def __init__(self, pool: Requester, nameservers: str | Sequence[str], *, timeout_s: float = 3.0) -> None:
         self._pool = pool
-        self._nameservers = tuple(nameservers)
+        self._nameservers = parse_nameservers(nameservers)
         self._timeout_s = timeout_s
         self._routes: dict[str, TopicRoute] = {}
         self._failed_address: dict[str, str] = {}

@@ -422,7 +422,7 @@ class Producer:
     def __init__(
         self,
         pool: ChannelPool,
-        nameservers: Sequence[str],
+        nameservers: str | Sequence[str],
         *,
         producer_group: str = "rmqkit_producer",
         timeout_s: float = 3.0,

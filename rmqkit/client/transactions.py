@@ -89,7 +89,7 @@ class TransactionProducer:
 
     def __init__(
         self,
-        nameservers: Sequence[str],
+        nameservers: str | Sequence[str],
         *,
         producer_group: str,
         check: Callable[[StoredMessage], Decision],

@@ -67,7 +67,7 @@ class Cluster:
         self,
         *,
         peer_set: PeerSet,
-        nameservers: Sequence[str],
+        nameservers: str | Sequence[str],
         pool: ChannelPool,
         spec: ClusterSpec | None = None,
         backend: Backend | None = None,
@@ -79,7 +79,7 @@ class Cluster:
         nameserver_hosts: Mapping[str, str] | None = None,
     ) -> None:
         self.peer_set = peer_set
-        self.nameservers = tuple(nameservers)
+        self.nameservers = split_addresses(nameservers)
         self.pool = pool
         self.spec = spec
         self.backend = backend
@@ -191,7 +191,7 @@ class Cluster:
                 "backend= and project= go together: pass the brokers' Compose project and its Docker engine",
                 hint='Cluster.attach(namesrv, backend=DockerBackend.connect(), project="rocketmq-dledger")',
             )
-        nameservers = split_addresses(namesrv if isinstance(namesrv, str) else ";".join(namesrv))
+        nameservers = split_addresses(namesrv)
         with ChannelPool(security=security) as pool:
             layout = Project(discover(pool, nameservers), {}, ())
             if backend is not None:

@@ -30,7 +30,7 @@ from rmqkit.errors import ClusterError, NotFoundError, RemoteError, TransportErr
 from rmqkit.protocol.bodies import Subscription
 from rmqkit.protocol.messages import UNIQUE_KEY
 from rmqkit.spec.security import TlsMode
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
 from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
@@ -62,27 +62,24 @@ RMQKIT_ID = "rmqkit-id"
 class Target:
     """The cluster that a driver talks to.
 
+    ``nameservers`` is ``"a:9876;b:9876"`` or a sequence of addresses, and is stored as a tuple.
     ``cluster`` is for drivers that run inside it (java); it is None if only the NameServers' addresses are known.
     ``security`` holds credentials and TLS settings; the default is that of ``cluster``.
     """
 
-    nameservers: tuple[str, ...]
+    nameservers: Sequence[str]
     cluster: Cluster | None = None
     security: ClientSecurity = NO_SECURITY
 
     def __post_init__(self) -> None:
-        if isinstance(self.nameservers, str) or not self.nameservers:
-            raise UsageError(
-                f"nameservers is {self.nameservers!r}", hint='give a sequence of addresses: ["127.0.0.1:9876"]'
-            )
-        object.__setattr__(self, "nameservers", tuple(self.nameservers))
+        object.__setattr__(self, "nameservers", parse_nameservers(self.nameservers))
         if self.cluster is not None and self.security == NO_SECURITY:
             object.__setattr__(self, "security", self.cluster.security)
 
     @classmethod
     def of(cls, cluster: Cluster) -> Target:
         """Return the target for a running cluster."""
-        return cls(nameservers=tuple(cluster.nameservers), cluster=cluster)
+        return cls(nameservers=cluster.nameservers, cluster=cluster)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

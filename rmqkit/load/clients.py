@@ -31,7 +31,7 @@ from rmqkit.load.recording import (
 )
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
@@ -539,7 +539,7 @@ class SteadyTraffic:
 
     def __init__(
         self,
-        nameservers: Sequence[str],
+        nameservers: str | Sequence[str],
         *,
         topic: str,
         history: History,
@@ -556,7 +556,7 @@ class SteadyTraffic:
             raise UsageError(
                 f"rate={rate}, threads={threads}: both must be positive", hint="for example rate=200, threads=4"
             )
-        self._nameservers = tuple(nameservers)
+        self._nameservers = parse_nameservers(nameservers)
         self._security = security
         self._history = history
         self._body = body

@@ -58,7 +58,7 @@ class _OfficialClients(Clients):
 
     def __init__(self, driver: str, cluster: Cluster, nameservers: Sequence[str], stack: ExitStack) -> None:
         super().__init__(nameservers, cluster.security, driver, _ATTEMPTS[driver], _RECOVERY_S, id_of=property_id)
-        self._target = Target(nameservers=tuple(nameservers), cluster=cluster)
+        self._target = Target(nameservers=nameservers, cluster=cluster)
         self._options: dict[str, Any] = {}
         self._timeout_s = None if driver == JAVA else _SEND_TIMEOUT_S
         self._has_received: dict[str, bool] = {}

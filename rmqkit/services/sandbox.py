@@ -156,10 +156,10 @@ class Sandbox:
         """
         self.test_sends += 1
         self.use_topic(topic)
-        nameservers = self.cluster.nameservers
+        nameservers = self.cluster.namesrv_addr
         patience_s = 0.0
         if self.intercepts_test_sends:
-            nameservers = tuple(self.namesrv_addr.split(";"))
+            nameservers = self.namesrv_addr
             patience_s = self.cluster.timeout_s
 
         causes: set[Cause] = set()

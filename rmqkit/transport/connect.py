@@ -8,7 +8,7 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
@@ -82,9 +82,18 @@ NO_SECURITY = ClientSecurity()
 """No credentials and no TLS: RocketMQ's defaults."""
 
 
-def split_addresses(text: str) -> list[str]:
-    """Split a list of addresses at each ``;`` or ``,``."""
-    return [address.strip() for address in text.replace(",", ";").split(";") if address.strip()]
+def split_addresses(addresses: str | Sequence[str]) -> tuple[str, ...]:
+    """Return each address of ``"a:9876;b:9876"``, or of a sequence of such strings. A comma separates them, too."""
+    text = addresses if isinstance(addresses, str) else ";".join(addresses)
+    return tuple(address.strip() for address in text.replace(",", ";").split(";") if address.strip())
+
+
+def parse_nameservers(nameservers: str | Sequence[str]) -> tuple[str, ...]:
+    """Split the addresses of NameServers. Raises :class:`UsageError` if there is none."""
+    addresses = split_addresses(nameservers)
+    if not addresses:
+        raise UsageError(f"nameservers is {nameservers!r}", hint='give at least one address: "a:9876;b:9876"')
+    return addresses
 
 
 def parse_address(address: str) -> tuple[str, int]:

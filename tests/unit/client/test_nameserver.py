@@ -108,9 +108,9 @@ def test_an_unreachable_nameserver_costs_little_time(pool: ScriptedPool) -> None
     assert waited == [(ONE, 3), (TWO, 0.3)]
 
 
-@pytest.mark.parametrize("nameservers", [ONE, []])
-def test_routes_need_a_sequence_of_nameservers(pool: ScriptedPool, nameservers: Any) -> None:
-    with pytest.raises(UsageError, match="give a sequence of addresses"):
+@pytest.mark.parametrize("nameservers", [" ; ", []])
+def test_routes_need_a_nameserver(pool: ScriptedPool, nameservers: Any) -> None:
+    with pytest.raises(UsageError, match="give at least one address"):
         Routes(pool, nameservers)
 
 

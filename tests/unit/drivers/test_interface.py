@@ -20,8 +20,8 @@ from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 TARGET = Target(nameservers=("127.0.0.1:1",))
 
 
-@pytest.mark.parametrize("nameservers", ["127.0.0.1:9876", ()])
-def test_the_nameservers_of_a_target_are_a_sequence(nameservers: object) -> None:
+@pytest.mark.parametrize("nameservers", ["", ()])
+def test_a_target_needs_a_nameserver(nameservers: object) -> None:
     with pytest.raises(UsageError, match="nameservers is"):
         Target(nameservers=nameservers)  # type: ignore[arg-type]
 

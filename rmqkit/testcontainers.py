@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, Self
 
 from docker.errors import NotFound
 from testcontainers.core.container import DockerContainer
-from testcontainers.core.network import Network
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER
 from rmqkit.cluster.backends.choice import build_if_missing
-from rmqkit.cluster.backends.docker import DockerBackend, client_options
-from rmqkit.cluster.build import image_name
+from rmqkit.cluster.backends.docker import DockerBackend, client_options, with_hub_prefix
+from rmqkit.cluster.build import IMAGE_PREFIX, REPOSITORY, image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
 from rmqkit.cluster.interception import check_fixed_ports, run_proxy
 from rmqkit.cluster.ownership import Owner
@@ -26,6 +26,7 @@ from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
+from rmqkit.faults import Injection, kill_leader
 from rmqkit.replication import DLEDGER
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
@@ -41,26 +42,44 @@ logger = logging.getLogger(__name__)
 NAMESRV_PORT: Final = 9876
 
 
-class RocketMQContainer(DockerContainer):
-    """A container with a NameServer and a broker.
+def _version_of(image: str | None, version: str | None) -> str | None:
+    """Return the version that the arguments of a container select; None for the default."""
+    if image is None:
+        return version
+    if version is not None:
+        raise UsageError(f"both image={image!r} and version={version!r} were given", hint="pass only one of them")
+    if re.fullmatch(r"[\d.]+", image):
+        raise UsageError(f"{image!r} is a release number, not an image", hint=f'pass version="{image}"')
+    repository, _, tag = image.partition(":")
+    if repository == REPOSITORY:  # rmqkit publishes no images, so this name must never be pulled
+        return tag or None
+    return IMAGE_PREFIX + with_hub_prefix(image)
 
-    It is ready when :meth:`start` returns. The default of ``version`` is ``RMQKIT_VERSION``, or 5.5.1; its image is
-    built if it is missing. ``with_env("RMQ_CONF_<key>", value)`` sets a key of broker.conf.
+
+class RocketMQContainer(DockerContainer):
+    """A container with a NameServer and a broker. It is ready when :meth:`start` returns.
+
+    ``image`` is an official image, such as ``apache/rocketmq:5.3.2``, or one that rmqkit built. Without it, rmqkit
+    builds ``version`` if that is missing; the default is ``RMQKIT_VERSION``, or 5.5.1.
+    ``with_env("RMQ_CONF_<key>", value)`` sets a key of broker.conf.
     """
 
     def __init__(
-        self, version: str | None = None, *, docker_client_kw: Mapping[str, Any] | None = None, **kwargs: Any
+        self,
+        image: str | None = None,
+        *,
+        version: str | None = None,
+        docker_client_kw: Mapping[str, Any] | None = None,
+        **kwargs: Any,
     ) -> None:
         self._settings = Settings.read(
-            environ=os.environ, options={"version": version}, ini={"version": SERVICE_VERSION}
+            environ=os.environ, options={"version": _version_of(image, version)}, ini={"version": SERVICE_VERSION}
         )
         image = image_name(self._settings.version)
         # testcontainers must start the container on the engine on which rmqkit builds its image.
         self._client_options = {**client_options(), **(docker_client_kw or {})}
-        self._owner_labels = Owner.current().labels(new_cluster_name(), kept=False)
-        self._in_network = False
         self._address = ""
-        super().__init__(image, docker_client_kw=self._client_options, **self._labelled(kwargs))
+        super().__init__(image, docker_client_kw=self._client_options, **kwargs)
         self.image = image  # without testcontainers' prefix for images on Docker Hub
         self.with_command("single").with_exposed_ports(NAMESRV_PORT)
         config = {f"{CONF}{key}": value for key, value in TEST_CONFIG.items()}
@@ -68,17 +87,6 @@ class RocketMQContainer(DockerContainer):
         self.env = {**config, **java, **self.env}
         self._grpc_port: int | None = None
         self._proxy = False
-
-    def _labelled(self, kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Add the labels by which rmqkit finds the container if this process is killed."""
-        return {**kwargs, "labels": {**self._owner_labels, **kwargs.get("labels", {})}}
-
-    def with_kwargs(self, **kwargs: Any) -> Self:
-        return super().with_kwargs(**self._labelled(kwargs))
-
-    def with_network(self, network: Network) -> Self:
-        self._in_network = True
-        return super().with_network(network)
 
     def with_proxy(self) -> Self:
         """Start a proxy for gRPC clients with the broker (RocketMQ 5). See :meth:`get_grpc_endpoint`."""
@@ -89,9 +97,9 @@ class RocketMQContainer(DockerContainer):
         """Return the only address on which the container's ports are published, once it has started."""
         return self._address or super().get_container_host_ip()
 
-    def _get_exposed_port(self, port: int) -> int:
+    def get_exposed_port(self, port: int) -> int:
         # In a container, testcontainers may return the inner port, which belongs to another address.
-        return int(self.get_docker_client().port(self.get_container_id(), port))
+        return int(self.get_docker_client().port(self.get_wrapped_container().short_id, port))
 
     def get_namesrv_address(self) -> str:
         """Return the address of the NameServer (``host:port``) for clients in this process."""
@@ -133,7 +141,7 @@ class RocketMQContainer(DockerContainer):
                 spec = ClusterSpec.local(
                     base_port=FIRST_PORT, version=self._settings.version, image=self.image, broker_cluster_name=name
                 )
-                start = partial(backend.start_proxy_beside, self.get_container_id(), spec)
+                start = partial(backend.start_proxy_beside, self.get_wrapped_container().short_id, spec)
                 proxy = run_proxy(
                     backend,
                     start,
@@ -159,9 +167,12 @@ class RocketMQContainer(DockerContainer):
         taken = backend.published_ports()
         address = backend.address
         self._address = address
+        ports = dict(self.ports)
+        options: dict[str, Any] = self._kwargs
+        # By these labels, rmqkit finds the container if this process is killed.
+        labels = Owner.current().labels(new_cluster_name(), kept=False)
         # Brokers and proxies tell clients their own ports, so these have the same numbers inside and outside the
         # container. The port after a broker's is its replication port.
-        ports = dict(self.ports)
         with reserve_block(3 if self._proxy else 1, taken=taken) as block:
             self.with_bind_ports(block.base, block.base).with_env(f"{CONF}listenPort", str(block.base))
             if self._proxy:
@@ -169,7 +180,7 @@ class RocketMQContainer(DockerContainer):
                 self.with_bind_ports(self._grpc_port, self._grpc_port).with_env("RMQ_GRPC_PORT", str(self._grpc_port))
             # The default of brokerIP1 is the container's own address. It can be reached from the container's network,
             # and from this process if the engine runs on the same machine.
-            if not self._in_network or address != LOOPBACK:
+            if self._network is None or address != LOOPBACK:
                 self.env.setdefault(f"{CONF}brokerIP1", address)
             wanted = dict(self.ports)
 
@@ -181,6 +192,8 @@ class RocketMQContainer(DockerContainer):
                     for inside, outside in wanted.items()
                 }
                 self.ports = pairs
+                # testcontainers 4.8 adds its own labels to this dictionary, and would refuse them at the next start.
+                self.with_kwargs(**{**options, "labels": {**labels, **options.get("labels", {})}})
                 DockerContainer.start(self)
                 if host != LOOPBACK:
                     version = backend.build_info(self._settings.version).rocketmq_version
@@ -194,6 +207,7 @@ class RocketMQContainer(DockerContainer):
                 raise
             finally:
                 self.ports = ports  # the next start uses different ports
+                self.with_kwargs(**options)
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:  # noqa: FBT001, FBT002 - inherited
         with suppress(NotFound):  # a failed start has removed the container already
@@ -235,20 +249,32 @@ class RocketMQContainer(DockerContainer):
 class DLedgerCluster:
     """A DLedger group of three brokers with a NameServer, in containers.
 
-    ``cluster`` is the running :class:`~rmqkit.cluster.Cluster`, whose leader can be killed. ``spec_overrides`` has
-    further arguments for ``ClusterSpec.local``, such as ``groups=2``.
+    ``image`` and ``version`` are as for :class:`RocketMQContainer`, but the default version is that of
+    ``start_cluster``. ``spec_overrides`` has further arguments for ``ClusterSpec.local``, such as ``groups=2``.
+    ``cluster`` is the running :class:`~rmqkit.cluster.Cluster`, for other faults.
     """
 
     cluster: Cluster
 
-    def __init__(self, version: str | None = None, **spec_overrides: Any) -> None:
-        self._version = version
+    def __init__(self, image: str | None = None, *, version: str | None = None, **spec_overrides: Any) -> None:
+        self._version = _version_of(image, version)
         self._spec_overrides = spec_overrides
         self._undo = ExitStack()
 
     def get_namesrv_address(self) -> str:
         """Return the addresses of the NameServers (``host:port;host:port``)."""
         return self.cluster.namesrv_addr
+
+    def create_topic(self, topic: str, *, queues: int | None = None) -> None:
+        """Create the topic ``NAME[:TYPE]``, by default with 8 queues, and wait until every broker has it."""
+        topics.create_topic(self.cluster, topic, queues=queues)
+
+    def kill_leader(self, *, group: str | None = None, wait: bool = True) -> AbstractContextManager[Injection]:
+        """Kill the leader for the duration of a ``with`` block, which starts when a new leader accepts messages.
+
+        The killed broker is restarted at the end. With ``wait=False``, the block does not wait until it has caught up.
+        """
+        return kill_leader(self.cluster, group=group, wait=wait)
 
     def start(self) -> Self:
         """Start the containers, and wait until the group has a leader that acknowledges messages."""

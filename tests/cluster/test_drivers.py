@@ -146,7 +146,7 @@ def test_native_retries_may_store_a_message_twice_under_two_unique_keys(rmq_vers
 
     The broker must be frozen for two seconds without being replaced, so the test uses a single broker.
     """
-    with RocketMQContainer(rmq_version) as mq, ChannelPool() as pool, ExitStack() as stack:
+    with RocketMQContainer(version=rmq_version) as mq, ChannelPool() as pool, ExitStack() as stack:
         mq.create_topic("Orders")
         target = Target(nameservers=[mq.get_namesrv_address()])
         producer = stack.enter_context(open_producer(NATIVE, target, attempt_timeout_s=1.0))

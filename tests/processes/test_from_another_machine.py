@@ -127,7 +127,7 @@ def test_a_cluster_of_root(neighbour: Neighbour, backend: str) -> None:
 
 def test_a_container_of_testcontainers(neighbour: Neighbour, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)
-    with RocketMQContainer("store_with_dledger") as container:
+    with RocketMQContainer(version="store_with_dledger") as container:
         published = [each for inside in container.get_wrapped_container().ports.values() for each in inside or ()]
         assert neighbour.reaches(int(each["HostPort"]) for each in published) == []
 

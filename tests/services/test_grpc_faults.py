@@ -341,7 +341,7 @@ def test_a_send_fails_without_a_route(sandbox: Sandbox, rmq_topic: str, request:
 
 @pytest.mark.long
 def test_the_sandbox_of_a_container_serves_a_fixed_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
+    monkeypatch.setattr("testcontainers.core.config.testcontainers_config.ryuk_disabled", True)
     with reserve_block(1) as free, RocketMQContainer() as mq:
         with mq.sandbox(grpc_port=free.base) as sandbox, open_shop(sandbox, tmp_path, "orders") as shop:
             assert sandbox.grpc_endpoint == f"127.0.0.1:{free.base}"

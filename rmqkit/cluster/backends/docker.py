@@ -56,6 +56,7 @@ from rmqkit.cluster.backends.docker_command import (
 )
 from rmqkit.cluster.build import (
     BUILD_INFO_PATH,
+    IMAGE_PREFIX,
     BuildInfo,
     BuildLog,
     BuildRequest,
@@ -106,6 +107,7 @@ _HINT_TLS = (
 _HINT_NAMED = "see why `docker info` fails, or unset DOCKER_HOST; without Docker: RMQKIT_BACKEND=process"
 _HINT_SSH = "pip install paramiko (docker-py needs it for ssh://)"
 _ENGINE_ERRORS: Final = (docker.errors.DockerException, requests.exceptions.RequestException)
+_LABEL_SOURCE_IMAGE: Final = "rmqkit.source-image"
 ROLE_SIDECAR: Final = "sidecar"
 ROLE_DISKS: Final = "disks"
 """The role of the container that holds the disks of brokers with limited stores."""
@@ -137,6 +139,11 @@ def client_options() -> dict[str, Any]:
     environment["DOCKER_HOST"] = address
     # paramiko's own client reads standard input, which fails while pytest captures it.
     return {"environment": environment, "timeout": 60, "use_ssh_client": address.startswith("ssh://")}
+
+
+def with_hub_prefix(image: str) -> str:
+    """Return the name under which testcontainers pulls an image. It has had this setting since 4.15."""
+    return getattr(testcontainers_config, "hub_image_name_prefix", "") + image
 
 
 def _connection_hint(reason: str) -> str:
@@ -621,16 +628,38 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         return image_name(version)
 
     def is_built(self, version: str) -> bool:
-        return self.image_id(image_name(version)) is not None
+        return self._is_current(image_name(version), version)
+
+    def _is_current(self, image: str, version: str) -> bool:
+        """Return whether ``image`` exists and, for the version ``image:NAME``, was made from what NAME is now."""
+        built = self.image_id(image)
+        source = self.image_id(version.removeprefix(IMAGE_PREFIX)) if version.startswith(IMAGE_PREFIX) else None
+        if built is None or source is None:
+            return built is not None
+        with engine_errors(f"inspect image {image}"):
+            return source in (built, self.client.images.get(image).labels.get(_LABEL_SOURCE_IMAGE))
 
     def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
         """Build an image. Raises ImageError with the lines that explain a failure, and the path of the full log."""
         with locked_on_this_machine(f"build of {request.image}"):
-            if not only_if_missing or self.image_id(request.image) is None:
-                self._build(request)
+            if not only_if_missing or not self._is_current(request.image, request.version):
+                if request.from_image:
+                    self._build_from_image(request)
+                else:
+                    self._build(request)
         return self.build_info(request.version, image=request.image)
 
-    def _build(self, request: BuildRequest) -> None:
+    def _build_from_image(self, request: BuildRequest) -> None:
+        """Add rmqkit's programs to an image. An image that rmqkit built has them already, and is only tagged."""
+        name = request.from_image
+        with engine_errors(f"get image {name}"):
+            source = self.client.images.get(name) if self.image_id(name) else self.client.images.pull(name)
+            if source.labels.get("rmqkit.image") == "rocketmq":
+                source.tag(request.image)
+                return
+        self._build(request, f"--label={_LABEL_SOURCE_IMAGE}={source.id}")
+
+    def _build(self, request: BuildRequest, *more_options: str) -> None:
         with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
         if any("Podman" in str(part.get("Name")) for part in parts):
@@ -643,7 +672,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         args = request.arguments()
         for key, local in LOCAL_BASES.items():
             if key not in args:
-                hub = testcontainers_config.hub_image_name_prefix + dockerfile_defaults()[key]
+                hub = with_hub_prefix(dockerfile_defaults()[key])
                 args[key] = local if self.image_id(local) is not None else hub
         with ExitStack() as undo:
             context = images_dir() / "rocketmq"
@@ -656,6 +685,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             options = [f"--build-arg={key}={value}" for key, value in args.items()]
             options += [f"--secret=id={name},src={path}" for name, path in files.items() if path]
             options += [f"--network={request.network}"] if request.network else []
+            options += more_options
             command = LOCAL.command("build", "--progress=plain", f"--tag={request.image}", *options, str(context))
             log = undo.enter_context(BuildLog())
             try:

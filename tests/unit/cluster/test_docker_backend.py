@@ -143,7 +143,7 @@ def test_testcontainers_uses_the_selected_engine(
     way: str, engine: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     select(engine, way, tmp_path, monkeypatch)
-    RocketMQContainer("4.9.8")  # asks the engine for its version, and fails if there is none
+    RocketMQContainer(version="4.9.8")  # asks the engine for its version, and fails if there is none
 
 
 def test_an_engine_from_the_current_context_may_be_replaced_by_processes(

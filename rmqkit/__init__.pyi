@@ -16,6 +16,7 @@ from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import PortBlock
 from rmqkit.cluster.start import attach_cluster, start_cluster
+from rmqkit.fixtures.blocks import FaultBlock
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.fixtures.service import RmqService
 from rmqkit.history import History, load_history, query, record_history
@@ -43,6 +44,7 @@ __all__ = [
     "ClusterSpec",
     "Decision",
     "DockerBackend",
+    "FaultBlock",
     "GroupConsumer",
     "History",
     "Launcher",

@@ -469,7 +469,8 @@ NATIVE_RULES: tuple[ResponseRule, ...] = (
 _NATIVE_HINTS = {
     "package": "pip install rocketmq==0.4.4 (Linux x86-64, includes the library), or rocketmq-client-python where"
     " librocketmq 2.x is installed; both use the import name rocketmq, so install only one",
-    "library": "install librocketmq 2.x so that the system's loader finds it; or, on Linux x86-64, pip uninstall"
+    "library": "install librocketmq 2.x, which Apache publishes at"
+    " https://github.com/apache/rocketmq-client-cpp/releases (.deb, .rpm and macOS); or, on Linux x86-64, pip uninstall"
     " rocketmq-client-python and pip install rocketmq==0.4.4, which includes the library",
 }
 

@@ -218,6 +218,7 @@ def test_a_missing_library_is_reported_with_the_searched_paths(
     assert f"beside the package: {native_v2.path[0]}/rocketmq/librocketmq.so" in text
     assert "by the system's loader (ldconfig; LD_LIBRARY_PATH is " in text
     assert "What to do: install librocketmq 2.x" in text
+    assert "https://github.com/apache/rocketmq-client-cpp/releases" in text
 
 
 def test_a_library_of_the_wrong_generation_is_reported(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:

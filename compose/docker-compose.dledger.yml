@@ -113,8 +113,8 @@
 #     RMQ_ROCKETMQ_REF                                                     branch, tag or commit; defaults to the version
 #     RMQ_DLEDGER_REF                                                      DLedger ref; defaults to the version RocketMQ needs
 #     RMQ_REFRESH                                                          change this value to fetch the sources again
-#     RMQ_BUILD_IMAGE        maven:3.9-eclipse-temurin-8                   base image with JDK and Maven
-#     RMQ_RUNTIME_IMAGE      eclipse-temurin:8-jre                         base image with a JRE
+#     RMQ_BUILD_IMAGE        maven:3.9-eclipse-temurin-8-noble             base image with JDK and Maven
+#     RMQ_RUNTIME_IMAGE      eclipse-temurin:8-jre-noble                   base image with a JRE
 #     RMQ_CA_BUNDLE          /dev/null                                     CA certificates of your proxy, for the build
 #     RMQ_MAVEN_SETTINGS     /dev/null                                     Maven's settings.xml, for the build
 
@@ -206,8 +206,8 @@ services:
         DLEDGER_URL: ${RMQ_DLEDGER_URL:-}
         DLEDGER_REF: ${RMQ_DLEDGER_REF:-}
         REFRESH: ${RMQ_REFRESH:-}
-        BUILD_IMAGE: "${RMQ_BUILD_IMAGE:-maven:3.9-eclipse-temurin-8}"
-        RUNTIME_IMAGE: "${RMQ_RUNTIME_IMAGE:-eclipse-temurin:8-jre}"
+        BUILD_IMAGE: "${RMQ_BUILD_IMAGE:-maven:3.9-eclipse-temurin-8-noble}"
+        RUNTIME_IMAGE: "${RMQ_RUNTIME_IMAGE:-eclipse-temurin:8-jre-noble}"
       secrets:
         - ca_bundle
         - maven_settings

@@ -3,8 +3,8 @@
 # Works with Docker Engine 20.10 and later: no frontend line (it would be pulled), no heredocs, no COPY --link.
 
 # Without a registry, scripts/make-base-image creates rmqkit/base-build:jdk8 and rmqkit/base-runtime:jdk8.
-ARG BUILD_IMAGE=maven:3.9-eclipse-temurin-8
-ARG RUNTIME_IMAGE=eclipse-temurin:8-jre
+ARG BUILD_IMAGE=maven:3.9-eclipse-temurin-8-noble
+ARG RUNTIME_IMAGE=eclipse-temurin:8-jre-noble
 # For SOURCE=image: an image that contains RocketMQ, such as apache/rocketmq:5.5.0.
 ARG IMAGE=scratch
 FROM ${IMAGE} AS given

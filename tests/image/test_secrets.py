@@ -47,7 +47,7 @@ def stand_in(test_tag: Tag, tmp_path_factory: pytest.TempPathFactory) -> str:
     (folder / "mvn").write_text(MVN, encoding="utf-8")
     (folder / "mvn").chmod(0o755)
     named = [word.removeprefix("BUILD_IMAGE=") for word in base_and_secrets() if word.startswith("BUILD_IMAGE=")]
-    base = named[0] if named else "maven:3.9-eclipse-temurin-8"
+    base = named[0] if named else "maven:3.9-eclipse-temurin-8-noble"
     (folder / "Dockerfile").write_text(f"FROM {base}\nCOPY mvn /usr/local/bin/mvn\n", encoding="utf-8")
     docker("build", "-t", test_tag("stand-in"), str(folder))
     return test_tag("stand-in")

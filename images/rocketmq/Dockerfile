@@ -18,6 +18,10 @@ USER root
 RUN command -v git >/dev/null || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git ca-certificates \
     && rm -rf /var/lib/apt/lists/*; } || true
 COPY build/ /rmqkit/build/
+# For build/check.sh, which starts a broker of the default branch.
+COPY launcher/ /rmqkit/launcher/
+COPY ListenOn.java /rmqkit/
+COPY runtime/jvm-options.table /rmqkit/runtime/
 # Lists of published jars, for releases without a source release.
 COPY jars/ /rmqkit/jars/
 # The sources for SOURCE=path. Other builds ignore this folder.
@@ -32,7 +36,7 @@ ARG ROCKETMQ_URL=
 ARG ROCKETMQ_REF=
 ARG DLEDGER_URL=
 ARG DLEDGER_REF=
-# false: fail if the default branch cannot be built, instead of using the release that contains it.
+# false: fail if the default branch cannot be built or started, instead of using the release that contains it.
 ARG FALLBACK=
 # Change this value to fetch the sources again. Docker's cache does not notice that a branch has moved.
 ARG REFRESH=
@@ -53,17 +57,17 @@ RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     sh /rmqkit/build/compile.sh
 
 # ---- driver: /out/driver/driver.jar and launcher.jar -------------------------------------------------------------
-# A separate stage, so that Maven's stages stay cached when only rmqkit's programs change.
+# A separate stage, so that a release is not compiled again when only rmqkit's programs change.
 FROM ${BUILD_IMAGE} AS driver
 USER root
 COPY build/common.sh build/driver.sh /rmqkit/build/
 COPY driver/ /rmqkit/driver/
 COPY launcher/ /rmqkit/launcher/
-RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/rocketmq-lib sh /rmqkit/build/driver.sh
+RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
 # The library of RocksDB, which brokers of RocketMQ 5 otherwise unpack at each start.
-RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/rocketmq-lib cd /out/driver; \
+RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
     library=librocksdbjni-linux$(uname -m | sed 's/^x86_64$/64/; s/^aarch/-aarch/').so; \
-    for jar in /rocketmq-lib/*rocksdb*.jar; do [ ! -f "$jar" ] || jar xf "$jar" "$library"; done
+    for jar in /out/rocketmq/lib/*rocksdb*.jar; do [ ! -f "$jar" ] || jar xf "$jar" "$library"; done
 COPY ListenOn.java TcpTimeout.java /rmqkit/
 RUN cd /out/driver; mkdir classes; compiled=yes; \
     javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d classes /rmqkit/ListenOn.java || compiled=no; \

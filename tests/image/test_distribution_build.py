@@ -416,6 +416,25 @@ def test_a_branch_that_cannot_be_built_is_replaced_by_the_release(
     assert fallback_reason(machine).startswith(reason)
 
 
+@pytest.mark.parametrize(
+    ("program", "output", "reason"),
+    [
+        ("javac", "error: cannot find symbol", "rmqkit's launcher does not compile against it"),
+        ("java", "java.lang.NoSuchFieldException", "its broker does not start"),
+    ],
+    ids=["launcher", "broker"],
+)
+def test_a_branch_that_fails_the_check_is_never_kept(
+    machine: Machine, host: Path, program: str, output: str, reason: str
+) -> None:
+    make_repositories(host)
+    java, cache = machine()
+    (java.home / "bin" / program).write_text(f"#!/bin/sh\necho '{output}' >&2\nexit 1\n")
+    with pytest.raises(DistributionError, match=reason):
+        build_distribution(BuildRequest(version=BRANCH, fallback=False), cache=cache, javas=[java])
+    assert fallback_reason(machine) == f"{reason}: {output}"
+
+
 def test_a_failed_download_is_not_reported_as_a_missing_branch(machine: Machine, host: Path) -> None:
     git = ["git", "-C", str(make_repositories(host) / "rocketmq"), "rev-parse", "HEAD:pom.xml"]
     blob = subprocess.check_output(git, text=True).strip()

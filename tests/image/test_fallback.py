@@ -1,4 +1,4 @@
-"""If the default branch cannot be built, the image has the release instead, and the build says so in one line."""
+"""If the default branch cannot be built or started, the image has the release, and the build says so in one line."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from git_host import BRANCH, WARNING, make_repositories
+from git_host import BRANCH, WARNING, make_built_repositories, make_repositories
 from image_builds import CONTEXT, BuildResult, base_and_secrets, build, build_info, context_with_host, docker, fetched
 from logged import each_message
 
@@ -46,6 +46,30 @@ def test_the_release_is_fetched_if_the_host_has_no_such_branch(test_tag: Callabl
     assert (facts["requested_source"], facts["source"], facts["rocketmq_ref"]) == ("auto", "release", "4.5.1")
     assert facts["rocketmq_checksum"].partition(":")[0] in ("sha1", "sha512")
     assert facts["note"].startswith(WARNING + reason)
+
+
+@pytest.mark.parametrize(
+    ("missing_jar", "reason"),
+    [
+        ("rocketmq-store", "rmqkit's launcher does not compile against it: error: package org.apache.rocketmq.store"),
+        ("commons-cli", "its broker does not start: java.lang.NoClassDefFoundError: org/apache/commons/cli"),
+    ],
+    ids=["launcher does not compile", "broker does not start"],
+)
+def test_the_release_is_fetched_if_the_branch_builds_but_does_not_work(
+    container: Callable[..., str], test_tag: Callable[[str], str], tmp_path: Path, missing_jar: str, reason: str
+) -> None:
+    """To save a Maven build, the repositories contain the result of the good branch's build, without one jar."""
+    context = context_with_host(tmp_path / "context", "file:///checkout")
+    with (context / "build/common.sh").open("a", encoding="utf-8") as script:
+        script.write("mvn_quiet() { :; }\n")
+    distribution = tmp_path / "distribution"
+    docker("cp", f"{container(command=('idle',))}:/opt/rocketmq", str(distribution))
+    next(distribution.glob(f"lib/{missing_jar}-*.jar")).unlink()
+    make_built_repositories(context / "checkout", distribution)
+    assert_one_warning(build(test_tag("unusable"), context=context, target="fetch"), reason)
+    facts = fetched(test_tag("unusable"))
+    assert (facts["source"], facts["rocketmq_ref"]) == ("release", "4.5.1")
 
 
 def with_compose(folder: Path, image: str, _: pytest.MonkeyPatch) -> BuildResult:

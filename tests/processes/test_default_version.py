@@ -1,4 +1,4 @@
-"""The first drill passes without Docker, even if the default branch is gone or does not compile."""
+"""Without Docker, the default branch is kept if it works. If it does not, the first drill still passes."""
 
 from __future__ import annotations
 
@@ -8,11 +8,29 @@ import sys
 from pathlib import Path
 
 import pytest
-from git_host import BRANCH, WARNING, make_repositories, redirect
+from git_host import BRANCH, WARNING, make_built_repositories, make_repositories, redirect
 
-pytestmark = pytest.mark.long
+from rmqkit.cluster.backends.distribution import Cache, build_distribution, unpack_jars
+from rmqkit.cluster.backends.java import find_javas
+from rmqkit.cluster.build import BuildRequest
 
 
+def test_a_branch_whose_broker_starts_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The check runs on this machine's JDK. To save a Maven build, the branch contains published jars."""
+    cache = Cache(tmp_path / "cache")
+    request = BuildRequest(version=BRANCH)
+    unpack_jars("4.5.1", tmp_path / "jars", request=request, downloads=cache.downloads)
+    host = make_built_repositories(tmp_path / "host", tmp_path / "jars")
+    for name, value in redirect(f"file://{host}").items():
+        monkeypatch.setenv(name, value)
+    (tmp_path / "mvn").write_text("#!/bin/sh\n")
+    (tmp_path / "mvn").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    info = build_distribution(request, cache=cache, javas=find_javas()).info
+    assert (info.source, info.note, info.facts["launcher"]) == ("git", "", "yes")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("branch", "reason"),
     [("develop", f"no branch, tag or commit '{BRANCH}'"), (BRANCH, "RocketMQ does not build: Broken.java")],

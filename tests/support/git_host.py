@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -47,6 +48,14 @@ def make_repositories(folder: Path, *, branch: str = BRANCH, dledger: str = "0.1
     commit(folder / "rocketmq", rocketmq, branch=branch)
     commit(folder / "dledger", {"pom.xml": _POM.format(name="dledger", version=dledger)}, branch="master")
     return folder
+
+
+def make_built_repositories(folder: Path, distribution: Path) -> Path:
+    """Create repositories that already contain the result of their build, for a Maven that does nothing."""
+    shutil.copytree(distribution, folder / "rocketmq/distribution/target", symlinks=True)
+    (folder / "dledger/target").mkdir(parents=True)
+    shutil.copy(distribution / "lib/dledger-0.1.jar", folder / "dledger/target")
+    return make_repositories(folder)
 
 
 def redirect(base_url: str) -> dict[str, str]:

@@ -4,6 +4,7 @@
 #
 # Reads the build arguments, of which an empty one was not named by the user, and fills in the defaults. Afterwards SOURCE
 # is not auto, and FALLBACK_RELEASE is the release to use if the build from git fails, or empty if that is an error.
+# CHECK_BRANCH is yes for the default branch, which the user did not choose: its build must pass check.sh.
 
 : "${VERSION:=store_with_dledger}" "${SOURCE:=auto}" "${DLEDGER_REF:=}"
 named=${ROCKETMQ_URL:-}${ROCKETMQ_REF:-}${DLEDGER_URL:-}$DLEDGER_REF
@@ -18,13 +19,15 @@ esac
 : "${RELEASE:=$release}" "${ROCKETMQ_REF:=$VERSION}"
 : "${ROCKETMQ_URL:=https://github.com/apache/rocketmq.git}" "${DLEDGER_URL:=https://github.com/openmessaging/dledger.git}"
 
+CHECK_BRANCH=no
 FALLBACK_RELEASE=
+# shellcheck disable=SC2034  # the results
 if [ "$SOURCE" = auto ]; then
     SOURCE=git
     if [ -z "$named" ] && [ "$version_is" = number ]; then
         SOURCE=release
-    elif [ -z "$named" ] && [ "$version_is" = default ] && [ "${FALLBACK:-}" != false ]; then
-        # shellcheck disable=SC2034  # the result
-        FALLBACK_RELEASE=$RELEASE
+    elif [ -z "$named" ] && [ "$version_is" = default ]; then
+        CHECK_BRANCH=yes
+        [ "${FALLBACK:-}" = false ] || FALLBACK_RELEASE=$RELEASE
     fi
 fi

@@ -12,7 +12,7 @@ mkdir -p "$ROOT"/out/driver
 compile() { # NAME
     mkdir "$ROOT"/out/driver/classes
     # -source 8: the runtime image may have an older Java than this one.
-    if javac -source 8 -target 8 -nowarn -Xlint:none -encoding UTF-8 -cp "$ROOT/rocketmq-lib/*" -d "$ROOT"/out/driver/classes \
+    if javac -source 8 -target 8 -nowarn -Xlint:none -encoding UTF-8 -cp "$ROOT/out/rocketmq/lib/*" -d "$ROOT"/out/driver/classes \
         "$ROOT"/rmqkit/"$1"/*.java >"$ROOT"/out/driver/javac.log 2>&1; then
         jar cf "$ROOT"/out/driver/"$1".jar -C "$ROOT"/out/driver/classes .
         chmod 0644 "$ROOT"/out/driver/"$1".jar

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Puts the sources into /src: /src/rocketmq, and /src/dledger if the sources of DLedger are available.
 # choose-source.sh selects them. $NOTES (key=value) records the choice for the image's BUILD-INFO.json.
-# The default branch is also compiled here, into /src/built, because only that shows whether a release must replace it.
+# The default branch is also compiled into /src/built and started here, because only that shows whether a release must replace it.
 # shellcheck source-path=SCRIPTDIR
 set -eu
 requested_source=${SOURCE:-auto}
@@ -265,13 +265,16 @@ try_step() {
 }
 
 from_git_or_release() {
-    if try_step fetching "${RMQKIT_FETCH_LIMIT_S:-120}" fetch.sh && try_step compiling "${RMQKIT_COMPILE_LIMIT_S:-900}" compile.sh; then
+    if try_step fetching "${RMQKIT_FETCH_LIMIT_S:-120}" fetch.sh &&
+        try_step compiling "${RMQKIT_COMPILE_LIMIT_S:-900}" compile.sh &&
+        try_step "starting a broker" 180 check.sh; then
         wanted=$(cat "$ROOT"/src/dledger.wanted)
         mkdir "$ROOT"/src/built
         mv "$ROOT"/out/rocketmq "$ROOT"/out/build.env "$ROOT"/src/built/
         rm -rf "$RMQ_SRC" "$DLG_SRC" "$ROOT"/out/*
         return
     fi
+    [ -n "$FALLBACK_RELEASE" ] || die "cannot use the branch $ROCKETMQ_REF: $reason" "allow the fallback, or choose a release"
     rm -rf "$ROOT"/src/* "$ROOT"/out/*
     remove_installed
     : >"$NOTES"
@@ -289,7 +292,7 @@ use_maven_settings
 # Downloads are verified, so they must not come from the cache.
 remove_installed
 case "$SOURCE" in
-    git) if [ -n "$FALLBACK_RELEASE" ]; then from_git_or_release; else from_git; fi ;;
+    git) if [ "$CHECK_BRANCH" = yes ]; then from_git_or_release; else from_git; fi ;;
     release) from_release ;;
     path) from_path ;;
     image) from_image ;;

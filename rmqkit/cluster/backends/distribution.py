@@ -381,7 +381,6 @@ def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str)
         (staging / name).mkdir(parents=True)
     links = {
         "rmqkit": images_dir() / "rocketmq",
-        "rocketmq-lib": Path("out/rocketmq/lib"),
         "run/secrets/ca_bundle": request.ca_bundle.absolute() if request.ca_bundle else None,
         "run/secrets/maven_settings": _maven_settings(request).absolute(),
         "var/cache/rmqkit-m2": cache.downloads,

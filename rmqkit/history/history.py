@@ -302,9 +302,11 @@ class ClientEvent:
     """Whether the client sent a failed message to the retry topic itself."""
     language: str = ""
     """The LanguageCode in the header of a send-back, such as JAVA, GO or CPP."""
-    # Of a delivery. Both are false if the traffic does not show how the group handles its messages.
+    # Of a delivery. Both flags are false if the traffic does not show how the group handles its messages.
     is_orderly: bool = False
     is_concurrent: bool = False
+    born_ms: int = 0
+    """When the message was sent, by its producer's clock; 0 if that is unknown."""
     # Of a delivery through the proxy, or an extension:
     invisible_ms: int = 0
     # Of an acknowledgement:

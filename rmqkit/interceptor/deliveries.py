@@ -228,6 +228,7 @@ class Delivery(Exchange):
             fault=fault,
             is_copy=record.hit is not None,
             is_pop=self.is_pop,
+            born_ms=record.message.born_ms,
             **handling,
             **record.fields,
         )

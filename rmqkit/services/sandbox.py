@@ -63,6 +63,8 @@ class Sandbox:
         self._test_began_ms = 0
         self.test_sends = 0
         """How often :meth:`send` was called."""
+        self.direct_sends = 0
+        """How many of those calls were in the present test, and went straight to the brokers."""
         self.intercepts_test_sends = False
         """Whether the messages that rmqkit sends for a test go through the interceptor."""
 
@@ -83,6 +85,7 @@ class Sandbox:
     def begin_test(self, history: History | None = None) -> None:
         """Let ``history``, or a new one, be that of the present test. It begins with the members of consumer groups."""
         self._test_began_ms = time.time_ns() // 1_000_000
+        self.direct_sends = 0
         history = history or History()
         history.parent = self.whole_history
         self.interceptor.record_to(history)
@@ -161,6 +164,8 @@ class Sandbox:
         if self.intercepts_test_sends:
             nameservers = self.namesrv_addr
             patience_s = self.cluster.timeout_s
+        else:
+            self.direct_sends += 1
 
         causes: set[Cause] = set()
 

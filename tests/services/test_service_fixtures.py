@@ -382,3 +382,79 @@ def test_all_finds_the_mistake_of_the_example_that_needs_no_crash(run: Run) -> N
     output = run(BILLING, "-k", "charged_once", "--rmq-faults=all", code=1, MISTAKE="message-id")
     assert "FAILED: 1 finding" in output
     assert "a business key" in output
+
+
+# ---- reports
+
+SHARED_TOPIC = """
+import os
+from rmqkit import RmqConsumer
+
+TOPIC = os.environ["TOPIC"]
+
+def test_breaks_before_it_reads(rmq_sandbox, rmq_producer):
+    rmq_producer.send_acked(TOPIC, b"old-0")
+    rmq_sandbox.send(TOPIC, b"old-1")
+    raise RuntimeError
+
+def test_counts(rmq_sandbox, rmq_producer, rmq_make_consumer):
+    rmq_producer.send_acked(TOPIC, b"new")
+    rmq_make_consumer(topic=TOPIC, consumer_group="checker").expect(3)
+    with RmqConsumer([rmq_sandbox.namesrv_addr], topic=TOPIC, consumer_group="importer") as importer:
+        importer.expect(3)
+    raise RuntimeError
+"""
+
+
+def test_a_report_counts_the_tests_own_messages_and_names_those_of_an_earlier_test(run: Run, rmq_topic: str) -> None:
+    first, second = run(SHARED_TOPIC, code=1, TOPIC=rmq_topic).split("_ test_counts")
+    assert "2 sent: 2 directly" in first
+    assert "no service used a topic" in first
+    assert "nothing was tested" not in first
+    assert "before this test" not in first
+    assert "1 sent: 1 directly" in second
+    assert "6 delivered: 3 directly" in second
+    for group in ("checker", "importer"):
+        assert f"{group} got 2 messages sent to {rmq_topic} before this test began:\n  'old-0'\n  'old-1'\n" in second
+
+
+ASYNC = """
+import asyncio, pytest
+from rmqkit import RmqConsumer
+
+pytestmark = pytest.mark.anyio
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+@pytest.fixture
+async def handled(rmq_sandbox, rmq_topic):
+    bodies = []
+    async def consume():
+        while True:
+            bodies.extend(message.body for message in consumer.poll(timeout_s=0.05))
+            await asyncio.sleep(0.01)
+    with RmqConsumer([rmq_sandbox.namesrv_addr], topic=rmq_topic) as consumer:
+        task = asyncio.create_task(consume())
+        yield bodies.copy
+        task.cancel()
+
+async def test_blocks(handled, rmq_topic, rmq_producer, rmq_assert_once):
+    rmq_producer.send_acked(rmq_topic, b"tea")
+    rmq_assert_once([b"tea"], handled, timeout_s=0.1)
+
+async def test_awaits(handled, rmq_topic, rmq_producer, rmq_inject, rmq_assert_once):
+    async with rmq_inject("redeliver"):
+        rmq_producer.send_acked(rmq_topic, b"tea")
+    await asyncio.to_thread(rmq_assert_once, [b"tea"], handled)
+"""
+
+
+def test_an_async_test_finds_a_duplicate_or_learns_that_it_blocked_its_consumer(run: Run) -> None:
+    blocking, awaiting = run(ASYNC, "-rN", code=1).split("_ test_awaits")
+    assert "blocked the event loop" in blocking
+    assert "no message was sent" not in blocking
+    assert re.search(r"> +await asyncio.to_thread.*\nE +AssertionError: 1 of 1 key handled more than once", awaiting)
+    assert "1 sent: 1 directly" in awaiting
+    assert "thread.py" not in awaiting

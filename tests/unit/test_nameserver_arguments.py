@@ -101,7 +101,7 @@ def test_every_public_function_that_takes_addresses_of_nameservers_is_tested() -
         for parameter in inspect.signature(item).parameters.values():
             if re.match("namesrv|nameservers", parameter.name) and "str" in str(parameter.annotation):
                 found.add(name)
-    assert found == set(USES)
+    assert found - {"Settings"} == set(USES)  # Settings only stores the string of --namesrv
 
 
 @pytest.mark.parametrize("in_a_list", [False, True])

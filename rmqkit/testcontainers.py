@@ -175,6 +175,7 @@ class RocketMQContainer(DockerContainer):
         # container. The port after a broker's is its replication port.
         with reserve_block(3 if self._proxy else 1, taken=taken) as block:
             self.with_bind_ports(block.base, block.base).with_env(f"{CONF}listenPort", str(block.base))
+            self.with_env("NAMESRV_ADDR", f"{LOOPBACK}:{NAMESRV_PORT}")  # for mqadmin
             if self._proxy:
                 self._grpc_port = block.base + 2
                 self.with_bind_ports(self._grpc_port, self._grpc_port).with_env("RMQ_GRPC_PORT", str(self._grpc_port))

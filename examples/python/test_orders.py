@@ -1,4 +1,4 @@
-"""Each order that the API accepts is charged once, also if a send fails or RocketMQ's leader dies."""
+"""Each order that the API accepts is charged once, even if a send fails or RocketMQ's leader dies."""
 
 import asyncio
 

@@ -99,6 +99,7 @@ def test_clients_on_this_machine_and_in_the_containers_network_use_the_same_brok
             assert [message.body for message in consumer.poll(10)] == [b"from its network"]
 
         other.create_topic("Orders")
+        assert b"Orders" in other.exec("mqadmin topicList").output
         with ChannelPool() as pool:
             outcome = Producer(pool, [other.get_namesrv_address()], producer_group="g").send(
                 "Orders", b"from this machine"

@@ -415,7 +415,7 @@ def test_a_report_counts_the_tests_own_messages_and_names_those_of_an_earlier_te
     assert "1 sent: 1 directly" in second
     assert "6 delivered: 3 directly" in second
     for group in ("checker", "importer"):
-        assert f"{group} got 2 messages sent to {rmq_topic} before this test began:\n  'old-0'\n  'old-1'\n" in second
+        assert f"{group} got 2 messages sent to {rmq_topic} before this test began:\n 'old-0'\n 'old-1'\n" in second
 
 
 ASYNC = """

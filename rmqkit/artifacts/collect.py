@@ -23,9 +23,9 @@ from rmqkit.errors import RmqkitError
 from rmqkit.faults import Schedule
 from rmqkit.load.recording import Sampler
 from rmqkit.resources import temp_prefix
-from rmqkit.signals import signals_deferred
 from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.spec.spec import NET_SERVICE
+from rmqkit.system.signals import signals_deferred
 from rmqkit.transport.pool import ChannelPool
 
 CONSOLE = "console.log"

@@ -24,7 +24,7 @@ from rmqkit.fields import read_fields
 from rmqkit.history import History, load_history, save_history
 from rmqkit.resources import refuse_links, replacing
 from rmqkit.spec.security import hide_secrets
-from rmqkit.system import join_command, quote
+from rmqkit.system.platforms import join_command, quote
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}
 _GAPS_SHOWN = 10

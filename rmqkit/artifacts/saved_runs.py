@@ -25,7 +25,7 @@ from rmqkit.checks import (
 from rmqkit.errors import UsageError, error_summary
 from rmqkit.history import History, load_history
 from rmqkit.resources import refuse_links
-from rmqkit.system import quote
+from rmqkit.system.platforms import quote
 
 
 def judge_run(history: History, thresholds: Thresholds, summary: Mapping[str, Any]) -> Verdict:

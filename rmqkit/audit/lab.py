@@ -21,7 +21,7 @@ from rmqkit.audit.state import Key, Row, State, diff
 from rmqkit.audit.steps import DeliveryStep, Step, may_be_queued_work
 from rmqkit.errors import ServiceError, SilentConsumerError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)

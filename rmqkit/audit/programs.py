@@ -24,10 +24,10 @@ from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
-from rmqkit.processes import GuardedProcess
 from rmqkit.services.command import read_tail, start_command
 from rmqkit.services.passwords import Passwords
-from rmqkit.system import shell_command
+from rmqkit.system.platforms import shell_command
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Deadline, reject_async, throttled
 
 logger = logging.getLogger(__name__)

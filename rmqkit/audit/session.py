@@ -22,7 +22,7 @@ from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX, add_accepted, read_accepted
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
-from rmqkit.system import join_command
+from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from rmqkit.cli.commands import HELP_OPTIONS, help_page
 from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, LossyStream, show
 from rmqkit.cli.progress import showing_progress
 from rmqkit.errors import RmqkitError, check_platform
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from rmqkit.cli.commands import COMMANDS, DOCS_HELP, HELP_OPTIONS, VERSION_HELP,
 from rmqkit.cli.help_sections import SectionedCommand
 from rmqkit.cli.options import with_option_groups
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, wrap_lines
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 _BY_NAME: Final = {name: command for section in COMMANDS.values() for name, command in section.items()}
 

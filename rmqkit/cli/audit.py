@@ -17,7 +17,7 @@ from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_resul
 from rmqkit.report.trials import save_results
 from rmqkit.services.results import PASSED
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
-from rmqkit.signals import signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 _UNUSED: Final = Without(("namespace", "kube_context", "selector", "allow_faults", "mode", "timing", "shortcuts"))
 """An audit breaks no broker, and decides by itself when a message is delivered."""

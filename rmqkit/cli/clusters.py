@@ -50,8 +50,8 @@ from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
 from rmqkit.runs.options import ALLOW_FAULTS, CONFIG, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
-from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 logger = logging.getLogger(__name__)
 

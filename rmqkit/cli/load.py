@@ -27,7 +27,7 @@ from rmqkit.errors import plural
 from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import ConsumerSummary, Ending, Percentiles, ProducerSummary, Summary
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 
 _MAX_REASONS = 10
 

@@ -20,7 +20,7 @@ from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan, without_passwords
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
-from rmqkit.signals import signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 
 def run(

@@ -44,7 +44,7 @@ from rmqkit.history import load_history, query
 from rmqkit.report import load_report, render_report
 from rmqkit.report.trials import assessment_of, result_json, saved_results
 from rmqkit.resources import refuse_links
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 
 logger = logging.getLogger(__name__)
 

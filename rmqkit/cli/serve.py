@@ -22,9 +22,9 @@ from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, View, resolve_host
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
-from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.layout import LOOPBACK
-from rmqkit.system import terminate_self
+from rmqkit.system.platforms import terminate_self
+from rmqkit.system.signals import sigterm_as_exception
 
 logger = logging.getLogger(__name__)
 

@@ -35,8 +35,8 @@ from rmqkit.errors import (
 )
 from rmqkit.replication.dledger import RaftClient
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until

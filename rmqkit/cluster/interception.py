@@ -23,10 +23,10 @@ from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.system.signals import signals_deferred
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 

@@ -22,7 +22,7 @@ from rmqkit.cluster.backends.backend import PROXY_PURPOSE, Backend, SidecarSpec
 from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.errors import EngineError, FaultError, RmqkitError, WaitTimeoutError
 from rmqkit.resources import program
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from rmqkit.errors import DriverError, error_summary
-from rmqkit.processes import GuardedProcess
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Deadline
 
 WRITE_TIMEOUT_S = 5.0

@@ -16,7 +16,7 @@ from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 T = TypeVar("T")
 Features = tuple[Feature[Backend], ...]

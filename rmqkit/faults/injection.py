@@ -38,7 +38,7 @@ from rmqkit.history.history import (
     SERVING,
 )
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.signals import signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 

@@ -28,7 +28,7 @@ from rmqkit.history.table import (
     reading_files,
 )
 from rmqkit.resources import temp_prefix
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection

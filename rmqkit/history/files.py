@@ -39,7 +39,7 @@ from rmqkit.history.history import (
 )
 from rmqkit.history.table import DAMAGED, Part, Table, connect, is_plain_path, write_parquet
 from rmqkit.resources import refuse_links, replacing
-from rmqkit.signals import signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 INDEX = "history.jsonl"
 _CHECKSUM = re.compile(rb'\{"type": "end", "lines": \d+, "sha256": "(\w+)"\}\n')

@@ -36,7 +36,7 @@ from uuid import uuid4
 
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.resources import replacing, temp_prefix
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection, Statement

@@ -28,7 +28,7 @@ from rmqkit.interceptor.producers import Send, message_fields
 from rmqkit.interceptor.triggers import Trigger
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 from rmqkit.transport.connect import Tunnel, parse_address
 from rmqkit.waiting import Pending, wait_until
 

@@ -23,7 +23,7 @@ from rmqkit.load.statistics import (
     Statistics,
     Summary,
 )
-from rmqkit.signals import INTERRUPTS, ignore_repeated_hangup, signals_handled, sigterm_as_exception
+from rmqkit.system.signals import INTERRUPTS, ignore_repeated_hangup, signals_handled, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 

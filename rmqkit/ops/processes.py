@@ -16,8 +16,8 @@ from rmqkit.ops.deployment import DeploymentPlan
 from rmqkit.ops.engine import Container, ContainerSettings, HostState, engines_of, fetch_hosts
 from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
-from rmqkit.signals import sigterm_as_exception
 from rmqkit.spec.broker_conf import CONF
+from rmqkit.system.signals import sigterm_as_exception
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ from rmqkit.report.figures import (
 )
 from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons, rehearsal_lines
 from rmqkit.report.templating import COLOURS, escape_controls, sanitize_text, style, templates
-from rmqkit.system import join_command
+from rmqkit.system.platforms import join_command
 
 
 def key_figures(run: Analysis) -> Iterator[tuple[str, str, str]]:

@@ -55,7 +55,7 @@ from rmqkit.load.official_clients import open_clients
 from rmqkit.load.recording import CommittedOffsets
 from rmqkit.load.workloads import Workloads, supported_workloads
 from rmqkit.runs.plan import RunPlan
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import wait_until
 
 logger = logging.getLogger(__name__)

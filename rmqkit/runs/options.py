@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hint
 
 from rmqkit.errors import UsageError
 from rmqkit.spec.security import hide_secrets
-from rmqkit.system import join_command
+from rmqkit.system.platforms import join_command
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager

@@ -25,8 +25,8 @@ from rmqkit.history import History, record_history, save_history
 from rmqkit.runs.execution import RunResult, drill_schedule, run_schedule
 from rmqkit.runs.options import command_line
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
-from rmqkit.signals import signals_deferred, sigterm_as_exception
 from rmqkit.spec.security import hide_secrets
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 logger = logging.getLogger(__name__)
 

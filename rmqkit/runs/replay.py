@@ -31,7 +31,7 @@ from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.security import HIDDEN
 from rmqkit.spec.spec import ClusterSpec, Topology
 from rmqkit.spec.versions import release
-from rmqkit.system import join_command
+from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from rmqkit.errors import MachineError, NotSupportedError, RmqkitError, UsageErr
 from rmqkit.faults import Schedule, Step
 from rmqkit.runs.options import command_line
 from rmqkit.runs.replay import read_replay_plan
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 
 logger = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import IO, Final, Self
 
 from rmqkit.errors import UsageError
-from rmqkit.processes import GuardedProcess
-from rmqkit.signals import INTERRUPTS, Terminated, signals_handled
+from rmqkit.system.processes import GuardedProcess
+from rmqkit.system.signals import INTERRUPTS, Terminated, signals_handled
 
 logger = logging.getLogger(__name__)
 

@@ -36,8 +36,8 @@ from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, sandbox_around, sandbox_cluster
 from rmqkit.services.supply import ClusterSupply
 from rmqkit.services.trials import Engine, under_faults
-from rmqkit.signals import signals_deferred
-from rmqkit.system import join_command
+from rmqkit.system.platforms import join_command
+from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)
 

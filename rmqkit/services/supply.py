@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 
 class ClusterSupply:

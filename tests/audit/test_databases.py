@@ -21,7 +21,7 @@ import sqlalchemy as sa
 from rmqkit.audit.databases import Databases
 from rmqkit.audit.state import diff
 from rmqkit.errors import DatabaseError, UnsafeDatabaseError
-from rmqkit.processes import GuardedProcess
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until
 
 SQL = ["mysql", "postgresql", "sqlite"]

@@ -26,7 +26,7 @@ from typing import Final
 from docker import DockerClient
 
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.signals import signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 from rmqkit.waiting import Pending, wait_until
 
 PREFIX: Final = "rmqkit-hosts-"

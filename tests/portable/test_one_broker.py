@@ -13,8 +13,8 @@ import pytest
 
 from rmqkit.errors import MachineError
 from rmqkit.ops.diagnosis import local_facts
-from rmqkit.processes import GuardedProcess
 from rmqkit.resources import pid_namespace
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -17,7 +17,7 @@ from typing import Any
 import redis
 import sqlalchemy as sa
 
-from rmqkit.processes import GuardedProcess
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import wait_until
 
 USER = "app"

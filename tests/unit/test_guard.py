@@ -12,10 +12,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from rmqkit import processes
 from rmqkit.fixtures.service import ServiceCopy
-from rmqkit.processes import GuardedProcess
 from rmqkit.resources import start_time
+from rmqkit.system import processes
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until
 
 TREE = "sleep 60 & echo $$ $! $(setsid -w sh -c 'sleep 60 >/dev/null & echo $!'); exec sleep 60"
@@ -28,7 +28,7 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """
 OWNER = """
 import os, sys
-from rmqkit import processes
+from rmqkit.system import processes
 processes.GUARD = sys.argv[2:]
 process = processes.GuardedProcess(["sh", "-c", sys.argv[1]], cleanup=["touch", "cleaned"])
 if os.fork():  # the fork keeps the guard's pipe open
@@ -129,7 +129,9 @@ def test_a_missing_program_is_named_and_leaves_no_descriptor_open() -> None:
 def test_a_failed_cleanup_is_reported_and_keeps_the_exit_code(
     cleanup: list[str], reason: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    impatient = "import sys, rmqkit.guard as guard; guard._CLEANUP_TIMEOUT_S = 2; sys.exit(guard.main(*sys.argv[1:]))"
+    impatient = (
+        "import sys, rmqkit.system.guard as guard; guard._CLEANUP_TIMEOUT_S = 2; sys.exit(guard.main(*sys.argv[1:]))"
+    )
     monkeypatch.setattr(processes, "GUARD", (sys.executable, "-c", impatient))
     with GuardedProcess(["sh", "-c", "exit 7"], cleanup=cleanup) as process:
         assert process.wait(30) == 7

@@ -9,7 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from rmqkit.signals import INTERRUPTS, Terminated, signals_deferred, sigterm_as_exception
+from rmqkit.system.signals import INTERRUPTS, Terminated, signals_deferred, sigterm_as_exception
 
 pytestmark = pytest.mark.usefixtures("unhandled_signals_fail")
 
@@ -56,7 +56,7 @@ def test_a_signal_during_cleanup_waits_until_it_is_done(number: signal.Signals, 
 def test_only_a_later_signal_interrupts_an_unprotected_clean_up(
     monkeypatch: pytest.MonkeyPatch, first: signal.Signals, second: signal.Signals, *, together: bool
 ) -> None:
-    monkeypatch.setattr("rmqkit.signals._TOGETHER_S", 60 if together else 0)
+    monkeypatch.setattr("rmqkit.system.signals._TOGETHER_S", 60 if together else 0)
     steps = []
 
     def interrupted() -> None:

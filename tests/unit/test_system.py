@@ -16,9 +16,9 @@ import pytest
 from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.process import end_cluster, request_supervisor, start_supervisor
 from rmqkit.fixtures.service import ServiceCopy
-from rmqkit.processes import GuardedProcess
 from rmqkit.resources import start_time
-from rmqkit.system import join_command, shell_command
+from rmqkit.system.platforms import join_command, shell_command
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until
 
 WORDS = ["two words", "a&b|c", 'say "a&b"', "C:\\my folder\\", "", "订单"]
@@ -33,14 +33,14 @@ for _ in range(600):
 """
 WITH_DAEMON = """
 import os, subprocess, sys, time
-from rmqkit.system import detached
+from rmqkit.system.platforms import detached
 daemon = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"], **detached())
 print(os.getpid(), daemon.pid, flush=True)
 time.sleep(60)
 """
 OWNER = """
 import os, subprocess, sys
-from rmqkit.processes import GuardedProcess
+from rmqkit.system.processes import GuardedProcess
 process = GuardedProcess([sys.executable, "-c", sys.argv[1]], stdout=subprocess.PIPE, grace_s=1)
 pids = process.stdout.readline().decode()
 with process.suspended():

@@ -16,10 +16,11 @@ import psutil
 import pytest
 import requests
 
-from rmqkit import start_cluster, system
+from rmqkit import start_cluster
 from rmqkit.cluster.backends.distribution import Cache, fetch_compiler, find_distribution
 from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
 from rmqkit.errors import MachineError
+from rmqkit.system import platforms
 from rmqkit.waiting import Pending, wait_until
 
 HERE = Path(__file__).parent
@@ -100,7 +101,7 @@ def test_run_sees_a_java_program_survive_a_busy_broker(rmq_settings) -> None:
     run(java, "-jar", fetch_compiler(cache), "-8", "-proc:none", "-cp", jars, "-d", ".", HERE / "PlaceOrder.java")
     command = [str(java), "-Duser.home=.", "-cp", f".{os.pathsep}{lib / '*'}", "PlaceOrder"]
     if sys.platform == "win32":  # like mvn, which is mvn.cmd
-        Path("order.cmd").write_text(system.join_command(command))
+        Path("order.cmd").write_text(platforms.join_command(command))
         command = ["order"]
     output = run(*RMQKIT, "run", "--faults=busy", "--", *command)
     assert "PASSED" in output
@@ -120,7 +121,7 @@ def test_the_audit_finds_the_mistakes_of_the_sqlite_shop(options, groups, monkey
         shutil.copy(script, ".")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         monkeypatch.setenv("SHOP_PORT", str(listener.getsockname()[1]))
-    shop = ["--service", system.join_command([sys.executable, "shop.py"]), "--db", "sqlite:///shop.db"]
+    shop = ["--service", platforms.join_command([sys.executable, "shop.py"]), "--db", "sqlite:///shop.db"]
     result = json.loads(run(*RMQKIT, "audit", "--json", *shop, *options, "--", sys.executable, "order.py", code=1))
     assert sorted(finding["parties"][0]["group"] for finding in result["findings"]) == groups
 

@@ -24,7 +24,7 @@ from rmqkit.audit.databases.writers import Attribution
 from rmqkit.audit.state import Change, Key, State, diff, is_identical
 from rmqkit.errors import DatabaseError, MachineError
 from rmqkit.resources import Closing, install_extra_command
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 KINDS: Final = {
     "mysql": "mysql:MySql",

@@ -10,7 +10,7 @@ from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
 
 from rmqkit.audit.state import State
-from rmqkit.system import detached
+from rmqkit.system.platforms import detached
 
 # The calls are pickled twice, so that nothing is imported unless it is needed.
 _CALL_LAST: Final = """

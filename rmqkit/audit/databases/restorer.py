@@ -15,7 +15,7 @@ from rmqkit.audit.databases.surplus import Surplus
 from rmqkit.audit.databases.writers import Attribution, Visitors
 from rmqkit.audit.state import Change, Key, RedisRow, Row, State, diff, has_expired, is_identical
 from rmqkit.errors import RowChangedError, UnsafeDatabaseError, plural
-from rmqkit.signals import signals_deferred
+from rmqkit.system.signals import signals_deferred
 
 _ATTEMPTS: Final = 5
 _WATCHES_S: Final = (1.5, 1.5, 4.0)

@@ -20,7 +20,7 @@ from rmqkit.audit.databases.database import LEASE_S, LOCK_TIMEOUT_S
 from rmqkit.audit.databases.sql import Column, Layout, Reference, SqlDatabase
 from rmqkit.audit.state import Change, Table, hidden_part
 from rmqkit.errors import DatabaseError, LockBusyError
-from rmqkit.system import detached
+from rmqkit.system.platforms import detached
 
 # No server would end the lock of a frozen rmqkit, so a process of its own holds it, for as long as it gets input.
 _HOLD_LOCK: Final = f"""

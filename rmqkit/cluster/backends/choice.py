@@ -19,7 +19,7 @@ from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import BUILD_NEVER, DEFAULT_VERSION, SERVICE_VERSION, Settings
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 
 if TYPE_CHECKING:
     from rmqkit.cluster.backends.docker import DockerBackend

@@ -72,7 +72,6 @@ from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports
 from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
 from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
-from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
 from rmqkit.spec.compose import local_compose_file
 from rmqkit.spec.layout import (
@@ -94,6 +93,7 @@ from rmqkit.spec.layout import (
 )
 from rmqkit.spec.rules import store_limit
 from rmqkit.spec.spec import NET_SERVICE, ClusterSpec, Topology
+from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
 
 _INSTALL = "Engine (Debian: `apt-get install docker.io`)" if sys.platform == "linux" else "Desktop"

@@ -19,7 +19,6 @@ from typing import IO, Any, Final
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
 from rmqkit.errors import ComposeError, EngineError, EngineTimeoutError
-from rmqkit.processes import GuardedProcess
 from rmqkit.resources import temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import (
@@ -29,7 +28,8 @@ from rmqkit.spec.layout import (
     LABEL_STARTED_FROM,
     LABEL_VERSION,
 )
-from rmqkit.system import detached, kill_group
+from rmqkit.system.platforms import detached, kill_group
+from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Deadline
 
 LABEL_PROJECT: Final = "com.docker.compose.project"

@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, ClassVar, Final
 
-from rmqkit import system
 from rmqkit.cluster.backends import features, packing, supervisor
 from rmqkit.cluster.backends.backend import (
     PROCESS,
@@ -64,14 +63,15 @@ from rmqkit.cluster.build import BuildInfo, BuildRequest, image_name
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, check_ports
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.processes import psutil_folder
 from rmqkit.resources import remove_stale_files, replacing
 from rmqkit.settings import Settings
-from rmqkit.signals import signals_deferred
 from rmqkit.spec import rules
 from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
 from rmqkit.spec.layout import LOOPBACK, PROXY_UID, proxy_java_opts
 from rmqkit.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
+from rmqkit.system import platforms
+from rmqkit.system.processes import psutil_folder
+from rmqkit.system.signals import signals_deferred
 
 RECORD_FILE: Final = "run.json"
 SUPERVISOR_TIMEOUT_S: Final = 30.0
@@ -140,7 +140,7 @@ def start_supervisor(folder: Path, plan: Mapping[str, Any]) -> None:
             stdout=subprocess.PIPE,
             stderr=log,
             # Ctrl-C in a terminal must only reach rmqkit, which then removes the cluster in order.
-            **system.detached(),
+            **platforms.detached(),
         )
         assert process.stdin is not None
         assert process.stdout is not None
@@ -445,7 +445,7 @@ def _is_plain_file(path: Path) -> bool:
 
 
 def _no_follow(path: str, flags: int) -> int:
-    return os.open(path, flags | system.NO_FOLLOW)
+    return os.open(path, flags | platforms.NO_FOLLOW)
 
 
 def _create_folders(data: Path, uid: int | None) -> list[str]:

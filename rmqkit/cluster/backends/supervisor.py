@@ -1,6 +1,6 @@
 """The parent of a cluster's plain processes. It starts, limits and signals them, and kills them when their owner exits.
 
-The supervisor is a separate program. It imports only ``rmqkit.system``, so it starts quickly and does not copy the
+The supervisor is a separate program. It imports only ``rmqkit.system.platforms``, so it starts quickly and does not copy the
 memory of a test suite. Unlike ``guard.py``, it serves several processes of rmqkit, and can keep a cluster for them.
 
 No process outlives its owner. Four times a second the supervisor checks whether the owner still runs, by process id and
@@ -48,10 +48,10 @@ if TYPE_CHECKING or sys.platform == "linux":
 
     _LIBC = ctypes.CDLL(None, use_errno=True)
 
-from rmqkit import system
+from rmqkit.system import platforms
 
 LINUX = sys.platform == "linux"
-PYTHON = (system.PYTHON, "-I", "-S", "-X", f"utf8={int(sys.getfilesystemencoding() == 'utf-8')}")
+PYTHON = (platforms.PYTHON, "-I", "-S", "-X", f"utf8={int(sys.getfilesystemencoding() == 'utf-8')}")
 """The command that runs this file. The options keep out the user's environment variables and site packages, and make it
 encode paths as this process does."""
 NOT_ALLOWED = 77
@@ -170,7 +170,7 @@ def _switch_user(uid: int, *, reads_all: bool = False) -> None:
 
 def _open_no_follow(path: str, flags: int) -> IO[bytes]:
     """Open a file for writing. This process runs as root, so it must not follow a link that a broker has placed."""
-    flags |= system.NO_FOLLOW
+    flags |= platforms.NO_FOLLOW
     # On Windows, a child does not inherit O_APPEND, but only the position that this mode sets.
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o644), "ab")  # noqa: PTH123
 
@@ -315,7 +315,11 @@ class Child:
             reads_all=self.plan.get("reads_all", False),
             network=self.plan.get("network"),
         )
-        return {"stdin": subprocess.DEVNULL, "preexec_fn": prepare, **system.detached(self.plan.get("descriptors", ()))}
+        return {
+            "stdin": subprocess.DEVNULL,
+            "preexec_fn": prepare,
+            **platforms.detached(self.plan.get("descriptors", ())),
+        }
 
     @property
     def running(self) -> bool:
@@ -403,17 +407,17 @@ class PortableChild(Child):
         if not self.running or self.process is None:
             raise ProcessLookupError("the process is not running")
         if signal_name == "SIGKILL":
-            system.kill_group(self.process.pid)
+            platforms.kill_group(self.process.pid)
             self.process.wait(SIGNAL_TIMEOUT_S)
         elif signal_name == "SIGTERM":
             assert self.process.stdin is not None
             self.process.stdin.write(b"\n")
         elif signal_name == "SIGSTOP":
             if not self.paused:
-                system.suspend_group(self.process.pid)
+                platforms.suspend_group(self.process.pid)
             self.paused = True
         elif signal_name == "SIGCONT":
-            system.resume_group(self.process.pid)
+            platforms.resume_group(self.process.pid)
             self.paused = False
         else:
             raise OSError(f"{signal_name} needs Linux")
@@ -560,7 +564,7 @@ class Supervisor:
     def _kill_all(children: Collection[Child]) -> None:
         for child in children:
             if child.running and child.process is not None:
-                system.kill_group(child.process.pid)
+                platforms.kill_group(child.process.pid)
         for child in children:
             if child.process is not None:
                 child.process.wait()
@@ -572,9 +576,9 @@ def take_locks(locks: Sequence[Mapping[str, Any]]) -> Iterator[int]:
     filelock has no shared locks on files. Its exclusive ones use the same mechanism, so they respect these.
     """
     for lock in locks:
-        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | system.NO_FOLLOW, 0o600)
+        descriptor = os.open(lock["path"], os.O_RDWR | os.O_CREAT | platforms.NO_FOLLOW, 0o600)
         try:
-            system.lock_file(descriptor, shared=lock["shared"])
+            platforms.lock_file(descriptor, shared=lock["shared"])
         except BlockingIOError as error:
             raise BlockingIOError(f"{lock['what']} is locked by another cluster") from error
         yield descriptor
@@ -586,7 +590,7 @@ def serve(folder: Path) -> int:
     Forks first, so that init adopts the supervisor and no other process has to reap it.
     """
     if sys.platform == "win32":
-        system.Job()
+        platforms.Job()
     elif os.fork():
         os._exit(0)
     plan = json.load(sys.stdin)

@@ -78,7 +78,7 @@ def test_compose_ends_with_rmqkit(call: str, number: int, tmp_path: Path) -> Non
     program = f"""
 import os
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_up
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 os.environ["OWNER"] = str(os.getpid())
 with sigterm_as_exception():
     {call}

@@ -28,8 +28,8 @@ from rmqkit.cluster.backends.process import (
 )
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.errors import EngineError, UsageError, WaitTimeoutError
-from rmqkit.processes import psutil_folder
 from rmqkit.resources import start_time
+from rmqkit.system.processes import psutil_folder
 from rmqkit.waiting import Pending, wait_until
 
 SLEEPS = ["sleep", "600"]

@@ -36,8 +36,8 @@ from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.history import History, RangeRecord, load_history, record_history
 from rmqkit.runs.execution import replica_addresses
-from rmqkit.signals import Terminated
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.system.signals import Terminated
 
 
 @pytest.fixture

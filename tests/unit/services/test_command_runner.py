@@ -22,7 +22,7 @@ from rmqkit.services.judgement import assess
 from rmqkit.services.runner import CommandRunner, TrialPlan, shown_command
 from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.services.supply import ClusterSupply
-from rmqkit.signals import Terminated
+from rmqkit.system.signals import Terminated
 
 
 def test_the_next_cluster_starts_early_and_none_is_used_twice_or_left_behind() -> None:

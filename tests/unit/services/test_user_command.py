@@ -12,7 +12,7 @@ import pytest
 
 from rmqkit.resources import start_time
 from rmqkit.services.command import GRACE_S, TAIL_LINES, Command
-from rmqkit.signals import Terminated
+from rmqkit.system.signals import Terminated
 from rmqkit.waiting import Pending, wait_until
 
 

@@ -19,7 +19,7 @@ from rmqkit.errors import (
     TransportError,
 )
 from rmqkit.settings import Settings
-from rmqkit.signals import sigterm_as_exception
+from rmqkit.system.signals import sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 

@@ -41,8 +41,8 @@ from rmqkit.errors import (
 )
 from rmqkit.resources import remove_stale_files
 from rmqkit.settings import Settings
-from rmqkit.signals import signals_deferred
 from rmqkit.spec.broker_conf import DATA_DIR
+from rmqkit.system.signals import signals_deferred
 from rmqkit.transport.connect import ClientSecurity
 from rmqkit.waiting import Pending, wait_until
 

@@ -15,8 +15,8 @@ from rmqkit.errors import (
     ReadOnlyClusterError,
     RmqkitError,
 )
-from rmqkit.signals import signals_deferred
 from rmqkit.spec.layout import LABEL_STARTED_FROM
+from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)
 

@@ -16,11 +16,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
-from rmqkit import system
 from rmqkit.resources import Closing
-from rmqkit.signals import INTERRUPTS, signals_deferred
+from rmqkit.system import platforms
+from rmqkit.system.signals import INTERRUPTS, signals_deferred
 
-GUARD: Final = (system.PYTHON, "-I", "-S", str(Path(__file__).with_name("guard.py")))
+GUARD: Final = (platforms.PYTHON, "-I", "-S", str(Path(__file__).with_name("guard.py")))
 """The options make Python ignore the environment, which is meant for the guarded command."""
 
 logger = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ def _report_failed_cleanup(answers: IO[bytes], cleanup: Sequence[str]) -> None:
     for line in answers:
         error = json.loads(line).get("cleanup_error")
         if error:
-            logger.warning("the clean-up failed (%s); run it again: %s", error, system.join_command(cleanup))
+            logger.warning("the clean-up failed (%s); run it again: %s", error, platforms.join_command(cleanup))
 
 
 class GuardedProcess(Closing):
@@ -73,8 +73,8 @@ class GuardedProcess(Closing):
                 pipes.callback(os.close, answer_writer)
                 answers = undo.enter_context(os.fdopen(answer_reader, "rb"))
                 guard_options = {
-                    "requests": system.handle_of(request_reader),
-                    "answers": system.handle_of(answer_writer),
+                    "requests": platforms.handle_of(request_reader),
+                    "answers": platforms.handle_of(answer_writer),
                     "interrupts": INTERRUPTS,
                     "owner": os.getpid(),
                     "grace_s": grace_s,
@@ -84,7 +84,7 @@ class GuardedProcess(Closing):
                 self._guard: subprocess.Popen[bytes] = subprocess.Popen(
                     [*GUARD, json.dumps(guard_options), *argv],
                     stdin=stdin,
-                    **system.detached([request_reader, answer_writer, *keep_open]),
+                    **platforms.detached([request_reader, answer_writer, *keep_open]),
                     **options,
                 )
                 undo.callback(_report_failed_cleanup, answers, cleanup)
@@ -106,12 +106,12 @@ class GuardedProcess(Closing):
     def _kill_unguarded(self, group: int) -> None:
         """A guard that dies of a signal takes at most the command with it, which may be only a shell."""
         if self._guard.wait() < 0:
-            system.kill_group(group)
+            platforms.kill_group(group)
 
     @property
     def has_exited(self) -> bool:
         """Whether the command itself has ended. The guard may still be cleaning up."""
-        return not system.exists(self.pid) or self.poll() is not None
+        return not platforms.exists(self.pid) or self.poll() is not None
 
     def poll(self) -> int | None:
         """Return the exit code, or None while a process runs. After a signal, it is 128 plus the signal's number."""
@@ -137,18 +137,18 @@ class GuardedProcess(Closing):
 
     def kill(self) -> None:
         """Kill all processes, without a grace period."""
-        self.end(system.SIGKILL)
+        self.end(platforms.SIGKILL)
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
         """Stop the command and its descendants during the block."""
         with ExitStack() as stack:
             if self.poll() is None:
-                stack.callback(system.resume_group, self.pid)
-                system.suspend_group(self.pid)
-                for group in system.groups_of(self.pids()) - {self.pid, self._guard.pid}:
-                    stack.callback(system.resume_group, group)
-                    system.suspend_group(group)
+                stack.callback(platforms.resume_group, self.pid)
+                platforms.suspend_group(self.pid)
+                for group in platforms.groups_of(self.pids()) - {self.pid, self._guard.pid}:
+                    stack.callback(platforms.resume_group, group)
+                    platforms.suspend_group(group)
             yield
 
     def names(self) -> set[str]:

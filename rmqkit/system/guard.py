@@ -3,7 +3,7 @@
 ``GuardedProcess`` in ``processes.py`` starts it with two pipes. It answers on one with the command's process id. Each
 byte on the other is a signal number: the first goes to the command's process group, and the second ends the grace
 period. Zero terminates the command without a time limit. The end of that pipe means that rmqkit was killed.
-A second answer reports a clean-up that failed. To start quickly, it imports only ``system`` of rmqkit.
+A second answer reports a clean-up that failed. To start quickly, it imports only ``platforms`` of rmqkit.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 if not __package__:
-    sys.path.append(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120 - pathlib is slow to import
+    sys.path.append(os.path.abspath(f"{__file__}/../../.."))  # noqa: PTH100 - pathlib is slow to import
 
-from rmqkit.system import SIGKILL, ProcessTree, descriptor_of
+from rmqkit.system.platforms import SIGKILL, ProcessTree, descriptor_of
 
 _POLL_S = 0.02
 _CLEANUP_TIMEOUT_S = 60.0

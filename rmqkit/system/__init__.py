@@ -1,0 +1,1 @@
+"""Processes and signals on Linux, macOS and Windows. Import nothing here: the guard must start quickly."""

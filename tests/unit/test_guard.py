@@ -129,9 +129,7 @@ def test_a_missing_program_is_named_and_leaves_no_descriptor_open() -> None:
 def test_a_failed_cleanup_is_reported_and_keeps_the_exit_code(
     cleanup: list[str], reason: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    impatient = (
-        "import sys, rmqkit.system.guard as guard; guard._CLEANUP_TIMEOUT_S = 2; sys.exit(guard.main(*sys.argv[1:]))"
-    )
+    impatient = "import sys, rmqkit.system.guard as g; g._CLEANUP_TIMEOUT_S = 2; sys.exit(g.main(*sys.argv[1:]))"
     monkeypatch.setattr(processes, "GUARD", (sys.executable, "-c", impatient))
     with GuardedProcess(["sh", "-c", "exit 7"], cleanup=cleanup) as process:
         assert process.wait(30) == 7

@@ -1,6 +1,6 @@
 """The parent of a cluster's plain processes. It starts, limits and signals them, and kills them when their owner exits.
 
-The supervisor is a separate program. It imports only ``rmqkit.system.platforms``, so it starts quickly and does not copy the
+The supervisor is a separate program. It imports only ``platforms``, so it starts quickly and does not copy the
 memory of a test suite. Unlike ``guard.py``, it serves several processes of rmqkit, and can keep a cluster for them.
 
 No process outlives its owner. Four times a second the supervisor checks whether the owner still runs, by process id and

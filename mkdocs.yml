@@ -74,7 +74,6 @@ nav:
           - doctor.md
           - security.md
           - scaling.md
-          - rehearse.md
           - migrating-to-controller-mode.md
       - Set up rmqkit:
           - backends.md

@@ -37,7 +37,6 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test a failover": {
         "drill": Subcommand("drills", "drill", "Start a cluster, kill its leader and check for lost messages."),
         "chaos": Subcommand("drills", "chaos", "Inject random faults and check for lost messages."),
-        "rehearse": Subcommand("drills", "rehearse", "Upgrade a test cluster under traffic, and go back."),
     },
     "Run a cluster": {
         "up": Subcommand("clusters", "up", "Start a cluster on this machine."),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -25,7 +25,6 @@ from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import OnResult, RunRecorder
-from rmqkit.runs.rehearsal import Rehearsal
 from rmqkit.runs.replay import replay_run
 from rmqkit.runs.start import run_plan
 
@@ -75,33 +74,6 @@ def chaos(
         )
     faults = random if schedule is None else read_schedule(schedule)
     return _run_plan(plan, faults, running, output, schedule=schedule, verbose=verbose)
-
-
-def rehearse(
-    file: Annotated[Path | None, typer.Argument(help="your broker.conf or cluster.yaml, to take settings from")] = None,
-    *,
-    version: Annotated[
-        str | None, typer.Option("--from", help="the first version (default: from cluster.yaml)")
-    ] = None,
-    rehearsal: Rehearsal,
-    plan: RunPlan,
-    output: OutputOptions,
-    verbose: Verbose = False,
-) -> int:
-    """Replaces one process at a time, NameServers first and leaders last, and then reads every replica. Your own hosts
-    are never contacted. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
-    """
-    from rmqkit.ops.rehearsal_settings import read_own_settings  # noqa: PLC0415 - the other commands need none of it
-
-    own = read_own_settings(file) if file else {}
-    if not version and "version" not in own:
-        raise UsageError("--from is missing", hint="name the version that you run now, such as --from 4.9.8")
-    # A plan cannot tell whether a number is its default or was asked for.
-    numbers = {name: getattr(plan, name) for name in ("groups", "nameservers") if file and _is_given(name, output)}
-    options = {"from": version, **asdict(rehearsal), **plan.changed(), **numbers}
-    repeat = command_line("rehearse", *filter(None, [file]), **options)
-    run = partial(rehearsal.run, replace(plan, version=version), {**own, **numbers})
-    return _run(run, lambda _recorder: repeat, output, verbose=verbose)
 
 
 def replay(

@@ -71,7 +71,6 @@ nav:
           - kubernetes.md
           - operations.md
           - consumer-groups.md
-          - doctor.md
           - security.md
           - scaling.md
           - migrating-to-controller-mode.md

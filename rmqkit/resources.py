@@ -45,14 +45,9 @@ def images_dir() -> Path:
     return _folder("images")
 
 
-def stock_compose_file() -> str:
-    """Return the text of ``compose/docker-compose.dledger.yml``."""
-    return (_folder("compose") / "docker-compose.dledger.yml").read_text(encoding="utf-8")
-
-
 def broker_keys() -> str:
     """Return the table of the keys that RocketMQ knows."""
-    return (_PACKAGE / "ops" / "doctor" / "broker_keys.txt").read_text(encoding="utf-8")
+    return (_PACKAGE / "spec" / "broker_keys.txt").read_text(encoding="utf-8")
 
 
 def known_bugs_file() -> str:

@@ -36,7 +36,6 @@ from rmqkit.cli.output import EXIT_CODES
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.fixtures import plugin
-from rmqkit.ops.doctor import CHECKS
 from rmqkit.settings import Settings
 
 FOLDER = Path(__file__).resolve().parents[1] / "docs" / "reference"
@@ -236,12 +235,6 @@ def rules() -> Iterator[str]:
     for title, kinds in (("On a handler", HANDLER_EXPERIMENTS), ("On a sender", SENDER_EXPERIMENTS)):
         rows = [(code(kind.name), kind.column, doc(kind)) for kind in kinds]
         yield table((title, "Column of the result", "Description"), rows)
-    yield "## Doctor"
-    yield "[The doctor](../doctor.md) looks for these problems in a configuration."
-    rows = []
-    for check in CHECKS.values():
-        rows.append((code(check.name), check.severity.value, _with_advice(_sentence(check.what), check.fix)))
-    yield table(("Check", "Severity", "Problem"), rows)
 
 
 def _comment(rule: Rule) -> str:

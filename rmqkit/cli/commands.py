@@ -58,7 +58,6 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
     },
     "Prepare production": {
-        "doctor": Subcommand("doctor", "doctor", "Check configuration files and suggest fixes."),
         "render": Subcommand("render", "render", "Generate Compose or Kubernetes files (experimental)."),
     },
 }

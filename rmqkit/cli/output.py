@@ -30,7 +30,7 @@ EXIT_CODES = """\
 Exit codes:
   0    success, healthy or PASSED
   1    unhealthy or FAILED
-  2    usage error, or the doctor could not check something
+  2    usage error
   3    INCONCLUSIVE
   4    a problem on this machine, such as missing Docker or a failed build
   5    a problem in the cluster, such as a stopped broker or no leader

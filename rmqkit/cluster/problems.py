@@ -168,7 +168,7 @@ def _check_names(status: ClusterStatus) -> Findings:
             )
             yield BrokerProblem(group.name, "duplicate-name", server.address, cause, remedy)
     if not mode_of(status.mode).has_raft and not mode_of(status.mode).has_controllers:
-        yield "a second master with the same brokerName and cluster. `rmqkit doctor` finds it in their files"
+        yield "a second master with the same brokerName and cluster. Compare the broker.conf files of your masters"
 
 
 def _check_routes(pool: Requester, status: ClusterStatus, nameserver: str) -> Findings:

@@ -20,7 +20,6 @@ from dataclasses import asdict
 from io import BytesIO
 from itertools import chain
 from pathlib import Path
-from shlex import quote
 from typing import Any
 
 from rmqkit.errors import FieldError, MachineError, UsageError, error_summary
@@ -55,9 +54,6 @@ def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
     hint = "name a file or a folder that a history was saved to"
     try:
         if path.is_file():
-            if path.suffix in (".yaml", ".yml"):
-                doctor = f"to check it: rmqkit doctor {quote(str(path))}"
-                raise UsageError(f"{path} describes a cluster, not a run", hint=doctor)
             _read_lines(history, path)
         elif not path.exists():
             raise UsageError(f"{path} does not exist", hint=hint)

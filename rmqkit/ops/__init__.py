@@ -1,1 +1,1 @@
-"""Deployments on several hosts: cluster.yaml, the files for Compose and Kubernetes, and the doctor."""
+"""Deployments on several hosts: cluster.yaml, and the files for Compose and Kubernetes."""

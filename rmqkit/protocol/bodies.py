@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, wraps
 from types import MappingProxyType
@@ -551,29 +551,9 @@ def _hashable(value: Any) -> Any:
 
 # -- Java properties
 
-_PROPERTY_BLANKS = " \t\f"
-_PROPERTY = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
-"""Key, separator with surrounding whitespace, value."""
-
 
 @lru_cache(maxsize=32)  # a status reads three texts of 10 kB that rarely change, and the result is frozen
 def parse_properties(text: str) -> Mapping[str, str]:
     """Parse ``key=value`` lines as servers write them: without any escapes (MixAll.properties2String)."""
     entries = (line.partition("=") for line in text.split("\n"))
     return MappingProxyType({key: value for key, separator, value in entries if separator})
-
-
-def property_entries(text: str, *, first_line: int = 1) -> Iterator[tuple[int, re.Match[str]]]:
-    """Yield the line number of each property, and a match whose groups are its key and its value, still escaped."""
-    lines = enumerate(re.split(r"\r\n|\r|\n", text), first_line)
-    for number, first in lines:
-        line = first.lstrip(_PROPERTY_BLANKS)
-        if not line or line[0] in "#!":
-            continue
-        parts = []
-        while (len(line) - len(line.rstrip("\\"))) % 2:  # continued on the next line
-            parts.append(line[:-1])
-            line = next(lines, (0, ""))[1].lstrip(_PROPERTY_BLANKS)
-        entry = _PROPERTY.match("".join((*parts, line)))
-        assert entry is not None, "every part of the expression may be empty"
-        yield number, entry

@@ -527,8 +527,6 @@ hosts. Without that file, nothing starts. Build the image once, and copy it to e
     docker compose ps
     docker compose down         # keeps the stores; -v deletes the volumes and all messages in them
 
-To check the configuration, run `rmqkit doctor` on the whole folder.
-
 Notes
   - The services use the host's network, so this file works only on Linux.
   - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
-from rmqkit.errors import ConnectionLostError, RequestTimeoutError, TransportError, UsageError
+from rmqkit.errors import ConnectionLostError, RequestTimeoutError, UsageError
 from rmqkit.protocol.frames import Command, Request, SignedRequest
 from rmqkit.resources import Closing
 from rmqkit.transport.channel import Channel, OnDone, OnRequest, Ticket
@@ -75,22 +74,6 @@ class ChannelPool(Closing):
         """Send ``command`` to ``address`` as a one-way request."""
         request = self._sign(command)
         self._with_channel(address, lambda channel, left_s: channel.oneway(request, timeout_s=left_s), timeout_s)
-
-    def connect_all(self, addresses: Iterable[str], *, timeout_s: float) -> Mapping[str, TransportError]:
-        """Connect in parallel to all addresses that have no channel. Returns an error for each unreachable address."""
-        deadline = Deadline.after(timeout_s)
-        errors: dict[str, TransportError] = {}
-
-        def connect(address: str) -> None:
-            try:
-                self._connect(address, deadline)
-            except TransportError as error:
-                errors[address] = error
-
-        if missing := [address for address in dict.fromkeys(addresses) if self._usable_channel(address) is None]:
-            with ThreadPoolExecutor(len(missing), thread_name_prefix="rmqkit-connect") as threads:
-                list(threads.map(connect, missing))
-        return errors
 
     def close(self) -> None:
         """Close all channels. Requests in flight raise :class:`ConnectionLostError`."""

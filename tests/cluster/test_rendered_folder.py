@@ -13,7 +13,6 @@ import pytest
 
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.ops.cluster_yaml import load_deployment
-from rmqkit.ops.doctor.parsers import read_compose, read_env
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.processes import fetch_processes
 from rmqkit.spec.broker_conf import broker_config, nameserver_config
@@ -79,33 +78,6 @@ def test_without_its_env_a_rendered_compose_file_runs_nothing(tmp_path: Path) ->
     assert {service["deploy"]["replicas"] for service in composed(tmp_path / "a")["services"].values()} == {0}
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "RMQ_RAFTNODE00_N0_PORT=31000 # ours",
-        "RMQ_NAMESRV_ADDR='10.0.0.1:1;h:2'",
-        'RMQ_BROKER_JAVA_OPTS="-Da=$RMQ_VERSION"',
-        r"RMQ_BROKER_JAVA_OPTS='-Da=\\d'",
-        r'RMQ_BROKER_JAVA_OPTS="-Da=\\d\""',
-    ],
-)
-def test_the_doctor_reads_an_env_as_compose_does(tmp_path: Path, line: str) -> None:
-    write_folder(tmp_path, deployment_files(PLAN))
-    folder = tmp_path / "a"
-    env = folder / ".env"
-    name = line.partition("=")[0]
-    kept = [line for line in env.read_text(encoding="utf-8").splitlines() if not line.startswith(f"{name}=")]
-    env.write_text("\n".join([*kept, line]) + "\n", encoding="utf-8")
-    read = composed(folder)["services"]
-    text = (folder / "docker-compose.yml").read_text(encoding="utf-8")
-    services = read_compose(text, filename="f", env=read_env(env.read_text(encoding="utf-8"), ".env"), host=None)
-    assert len(services.brokers) == 2
-    for broker in services.brokers:
-        assert configuration(read[broker.name]) == {key: setting.value for key, setting in broker.settings.items()}
-        environment = read[broker.name]["environment"]
-        assert broker.runtime["@java-opts"].value == environment["RMQ_JAVA_OPTS"]
-
-
 def one_host(name: str, version: str, more: str = "") -> str:
     engine = os.environ.get("DOCKER_HOST", "default")
     host = f"{{name: a, address: 127.0.0.1, cores: 4, memory: 16g, engine: '{engine}'}}"
@@ -120,7 +92,6 @@ def test_java_options_arrive_as_they_were_written(tmp_path: Path) -> None:
     write_folder(tmp_path, deployment_files(plan))
     printed = composed(tmp_path / "a")["services"]["raftnode00-n0"]["environment"]["RMQ_JAVA_OPTS"]
     assert printed.replace("$$", "$") == options
-    assert read_env((tmp_path / "a/.env").read_text(), ".env").variables["RMQ_BROKER_JAVA_OPTS"].value == options
 
 
 @pytest.mark.docker

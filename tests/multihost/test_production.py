@@ -17,7 +17,6 @@ from doc_runner import (
     SEND,
     START,
     STATUS,
-    STOP,
     DocRunner,
     blocks,
     commands,
@@ -129,16 +128,6 @@ def test_a_staging_deployment_takes_faults(doc_runner: DocRunner, monkeypatch: p
     doc_runner.edit("environment: production", "environment: staging")
     (doc_runner.folder / "test_service.py").write_text(TEST, encoding="utf-8")
     assert "1 passed" in doc_runner.check_output(*commands("Test a failover", of=DOCUMENT))
-
-
-@pytest.mark.long
-def test_the_doctor_accepts_the_running_cluster_and_its_stopped_hosts(doc_runner: DocRunner) -> None:
-    doc_runner.check_output("rmqkit doctor deploy/ --network")
-    doc_runner.check_output(STOP)
-    assert not doc_runner.containers()
-    for host in doc_runner.hosts:
-        doc_runner.check_output(f"rmqkit doctor {doc_runner.spec} --machine", on=host)
-    doc_runner.check_output(START)
 
 
 @pytest.mark.long

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import VERSION, compose, compose_up, rmqkit, ship
+from commands import VERSION, compose, compose_up, ship
 from doc_runner import commands
 from hosts import Host
 from loads import under_load
@@ -83,10 +83,6 @@ def test_each_host_runs_its_part_of_a_healthy_cluster(running: Path, three_hosts
     for number, host in enumerate(three_hosts):
         names = set(host.docker("ps", "--format", "{{.Names}}").split())
         assert names == {f"{PROJECT}-namesrv{number}-1", f"{PROJECT}-n{number}-1"}
-        found = rmqkit("doctor", running / host.name / ".env")
-        assert found.code == 0, str(found)
-    together = rmqkit("doctor", *(running / host.name / ".env" for host in three_hosts))
-    assert together.code == 0, str(together)
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
         (group,) = cluster.wait_ready().groups
         addresses = {view.peer.address for view in group.peers}

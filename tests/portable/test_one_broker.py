@@ -5,14 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from contextlib import nullcontext
 from pathlib import Path
 
 import psutil
 import pytest
 
-from rmqkit.errors import MachineError
-from rmqkit.ops.diagnosis import local_facts
 from rmqkit.resources import pid_namespace
 from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until
@@ -44,11 +41,8 @@ def wait_ended(process: psutil.Process) -> None:
     wait_until(probe, label="the process ends", timeout_s=60)
 
 
-def test_the_machine_is_examined_only_on_linux(pytestconfig: pytest.Config) -> None:
-    """This also shows that the imitation of macOS is in effect."""
+def test_the_imitation_of_macos_is_in_effect(pytestconfig: pytest.Config) -> None:
     is_linux = sys.platform == "linux" and not pytestconfig.pluginmanager.has_plugin("like_macos")
-    with nullcontext() if is_linux else pytest.raises(MachineError, match="needs Linux"):
-        local_facts([])
     assert (pid_namespace() != "0") is is_linux
 
 

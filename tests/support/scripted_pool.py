@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -68,11 +68,6 @@ class ScriptedPool:
     def begin(self, address: str, commands: Sequence[Request], *, timeout_s: float) -> list[ScriptedAnswer]:
         """Begin several requests. Each handler runs when its response is requested."""
         return [ScriptedAnswer(self, address, command, timeout_s) for command in commands]
-
-    def connect_all(self, addresses: Iterable[str], *, timeout_s: float) -> dict[str, ConnectFailedError]:
-        """Do nothing. An address without handlers fails at its first request instead."""
-        del addresses, timeout_s
-        return {}
 
     def oneway(self, address: str, command: Request, *, timeout_s: float) -> None:
         """Record the request and discard the response. The handler may raise."""

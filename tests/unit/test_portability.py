@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import os
 import socket
-import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -42,14 +38,3 @@ def test_the_folder_of_a_history_is_not_taken_for_a_pattern(tmp_path: Path) -> N
             path.parent.mkdir()
             write_parquet(db, f"SELECT {number} AS number", path)
         assert db.execute(f"SELECT number FROM {read_parquet_sql(paths[0])}").fetchall() == [(0,)]
-
-
-def test_the_doctor_expands_patterns_and_prints_json_in_a_western_code_page(tmp_path: Path) -> None:
-    names = ["a.properties", "主.properties"]
-    for name in names:
-        (tmp_path / name).write_text("# 配置\nbrokerName=a\n", encoding="utf-8")
-    command = [sys.executable, "-m", "rmqkit", "doctor", "--json", "*.properties"]
-    environment = os.environ | {"PYTHONIOENCODING": "cp1252"}
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, check=False)
-    assert done.stdout, done.stderr
-    assert json.loads(done.stdout)["files"] == names

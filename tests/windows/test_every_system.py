@@ -178,12 +178,6 @@ def test_a_drill_passes() -> None:
 
 
 @pytest.mark.long
-def test_the_doctor_finds_a_mistake() -> None:
-    Path("配置.conf").write_bytes("# 配置\r\nbrokerName=a\r\nlistenPort=99999\r\n".encode())
-    assert "port-invalid" in run(*RMQKIT, "doctor", "配置.conf", code=1)
-
-
-@pytest.mark.long
 @pytest.mark.cluster
 def test_a_cache_with_a_chinese_name_works_or_is_refused_clearly(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("RMQKIT_CACHE", str(tmp_path / "张三"))

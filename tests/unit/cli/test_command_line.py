@@ -92,7 +92,6 @@ def test_the_help_lists_every_command_and_option(run_rmqkit: Callable[..., Resul
         ("chaos", "--history", "Output"),
         ("locate", "--history", "Options"),
         ("load run", "--namesrv", "Running cluster"),
-        ("doctor", "--version", "Options"),
     ],
 )
 def test_many_options_are_listed_in_sections(
@@ -140,7 +139,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         assert not [option for option in options if re.search("secret|password|access-key|token", option)]
         assert "--client-config" in options or "--namesrv" not in options, name
         connects |= {name} if "--client-config" in options else set()
-    assert {"doctor", "status"} < connects
+    assert "status" in connects
 
 
 # ---- usage errors

@@ -88,14 +88,6 @@ def test_markdown_is_appended_to_the_ci_summary(tmp_path: Path, run_rmqkit: RunR
         assert run_rmqkit("check", folder, "--markdown", wrong)[0] == EXIT_USAGE
 
 
-def test_a_deployment_folder_is_referred_to_doctor(tmp_path: Path, run_rmqkit: RunRmqkit) -> None:
-    path = tmp_path / "cluster.yaml"
-    path.write_text("name: orders\n")
-    code, _, err = run_rmqkit("check", path)
-    assert code == EXIT_USAGE
-    assert err == f"rmqkit: {path} describes a cluster, not a run\nWhat to do: to check it: rmqkit doctor {path}\n"
-
-
 # ---- sql
 
 

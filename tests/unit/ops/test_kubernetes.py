@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
@@ -14,8 +13,6 @@ import yaml
 from rmqkit.errors import SpecError
 from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.deployment import DeploymentPlan
-from rmqkit.ops.diagnosis import examine_paths
-from rmqkit.ops.host_files import write_folder
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.spec.broker_conf import broker_config
 
@@ -306,14 +303,6 @@ def test_errors_in_the_kubernetes_section_name_the_line(section: str, expected: 
     with pytest.raises(SpecError) as caught:
         plan(f"{ONE_GROUP}kubernetes: {section}\n")
     assert any(text.startswith("cluster.yaml:10: kubernetes") and expected in text for text in caught.value.details)
-
-
-@pytest.mark.parametrize("name", [name for name in SPECIFICATIONS if name != "options"])
-def test_the_doctor_finds_nothing_in_the_manifests(name: str, tmp_path: Path) -> None:
-    write_folder(tmp_path, kubernetes_files(plan(SPECIFICATIONS[name].replace("5.3.2", "5.5.1"))), force=False)
-    diagnosis = examine_paths([tmp_path])
-    assert diagnosis.brokers >= 3
-    assert {finding.check.name for finding in diagnosis.findings} <= {"vulnerable-version"}  # accounts on 4.x
 
 
 def test_a_proxy_fits_beside_a_large_broker() -> None:

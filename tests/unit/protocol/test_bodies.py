@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from rmqkit.errors import WireError
 from rmqkit.protocol import bodies
-from rmqkit.protocol.bodies import parse_json, parse_json_tolerantly, parse_properties, property_entries
+from rmqkit.protocol.bodies import parse_json, parse_json_tolerantly, parse_properties
 
 PARSERS = [
     bodies.parse_cluster_info,
@@ -121,29 +121,6 @@ def test_invalid_json_is_a_wire_error_that_shows_the_text(text: str) -> None:
 def test_endless_nesting_is_a_wire_error(opening: str) -> None:
     with pytest.raises(WireError, match="nested deeper"):
         parse_json(opening * 100_000)
-
-
-@pytest.mark.parametrize(
-    ("line", "expected"),
-    [
-        ("a=b", {"a": "b"}),
-        ("  a  =  b ", {"a": "b "}),
-        ("a:b", {"a": "b"}),
-        ("a b", {"a": "b"}),
-        ("a", {"a": ""}),
-        ("a==b", {"a": "=b"}),
-        ("a\\=b=c", {"a\\=b": "c"}),
-        ("a=one\\\n   two", {"a": "onetwo"}),
-        ("a=end\\\\\nb=c", {"a": "end\\\\", "b": "c"}),
-        ("# comment\n! too\n\na=b", {"a": "b"}),
-        ("a=1\na=2", {"a": "2"}),
-        ("a=b\r\nc=d\re=f", {"a": "b", "c": "d", "e": "f"}),
-        ("a=x\\", {"a": "x"}),
-        ("dLegerPeers=n0-h:1;n1-h:2", {"dLegerPeers": "n0-h:1;n1-h:2"}),
-    ],
-)
-def test_properties_are_split_as_in_java(line: str, expected: dict[str, str]) -> None:
-    assert dict(entry.groups() for _, entry in property_entries(line)) == expected
 
 
 def test_the_configuration_of_a_windows_broker_keeps_its_backslashes() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 
 from rmqkit.errors import ConnectFailedError, UsageError
+from rmqkit.protocol.frames import Command
 from rmqkit.transport.connect import dial, parse_address
 from rmqkit.transport.pool import ChannelPool
 
@@ -63,31 +63,20 @@ def test_a_socket_connected_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.fixture
-def silent_addresses() -> Iterator[list[str]]:
-    """Three addresses with full backlogs, which drop connection requests like hosts that are powered off."""
+def silent_address() -> Iterator[str]:
+    """An address that ignores connection requests, because its backlog is full."""
     with ExitStack() as stack:
-        addresses = []
-        for _ in range(3):
-            listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
-            for _ in range(8):
-                filler = stack.enter_context(socket.socket())
-                filler.setblocking(False)
-                filler.connect_ex(listener.getsockname())
-            addresses.append(f"127.0.0.1:{listener.getsockname()[1]}")
-        yield addresses
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+        for _ in range(8):
+            filler = stack.enter_context(socket.socket())
+            filler.setblocking(False)
+            filler.connect_ex(listener.getsockname())
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_several_silent_hosts_cost_one_timeout(silent_addresses: list[str], dead_address: str) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener, ChannelPool(connect_timeout_s=1.0) as pool:
-        alive = f"127.0.0.1:{listener.getsockname()[1]}"
-        began = time.monotonic()
-        failed = pool.connect_all([*silent_addresses, dead_address, alive, alive], timeout_s=5.0)
-        took = time.monotonic() - began
-    assert set(failed) == {*silent_addresses, dead_address}
-    for silent in silent_addresses:
-        assert "no answer to the connection request, after 1." in str(failed[silent])
-    assert "Connection refused" in str(failed[dead_address])
-    assert 1.0 <= took < 2.9, "three times the time-out if they were tried one after the other"
+def test_a_silent_host_causes_a_timeout(silent_address: str) -> None:
+    with ChannelPool(connect_timeout_s=0.1) as pool, pytest.raises(ConnectFailedError, match="no answer to the conn"):
+        pool.request(silent_address, Command.request(1), timeout_s=5)
 
 
 def test_all_addresses_of_a_host_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:

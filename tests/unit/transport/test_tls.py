@@ -6,7 +6,6 @@ import contextlib
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -101,20 +100,13 @@ def test_threads_share_a_connection(start_peer: Start, certificates: Certificate
     assert peer.connections == 1
 
 
-def test_a_frozen_server_does_not_delay_other_connections(start_peer: Start, certificates: Certificates) -> None:
-    with contextlib.ExitStack() as stack:
-        frozen = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        silent = [f"127.0.0.1:{item.getsockname()[1]}" for item in frozen]
-        peers = [start_peer(server(certificates)) for _ in range(3)]
-        client = stack.enter_context(pool(ca=certificates.ca))
-        began = time.monotonic()
-        failed = client.connect_all([*silent, *(peer.address for peer in peers)], timeout_s=0.6)
-        assert time.monotonic() - began < 1.5
-        assert sorted(failed) == sorted(silent)
-        assert all("with TLS (no answer, after" in str(error) for error in failed.values())
-        for peer in peers:
-            assert ask(client, peer.address) == b"hello"
-        assert [peer.connections for peer in peers] == [1, 1, 1]
+def test_a_frozen_server_causes_a_timeout(certificates: Certificates) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as frozen,
+        pool(ca=certificates.ca) as client,
+        pytest.raises(ConnectFailedError, match=r"with TLS \(no answer, after"),
+    ):
+        ask(client, f"127.0.0.1:{frozen.getsockname()[1]}", timeout_s=0.3)
 
 
 def test_a_peer_that_does_not_read_causes_a_timeout(start_peer: Start, certificates: Certificates) -> None:

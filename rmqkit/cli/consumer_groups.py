@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rmqkit.cli.output import columns
+from rmqkit.cli.output import table
 from rmqkit.cluster.consumer_groups import ERROR, WARNING, ConsumerGroupStatus, Inspector, Problem
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import RmqkitError, UsageError, error_summary
@@ -74,4 +74,4 @@ def _queue_table(group: ConsumerGroupStatus) -> list[str]:
         numbers = (queue.queue_id, queue.committed, queue.end, queue.lag)
         members = "(hidden)" if queue.hidden else ", ".join(queue.members) or "-"
         rows.append([queue.topic, queue.group, *("-" if each is None else str(each) for each in numbers), members])
-    return columns([["TOPIC", "GROUP", "QUEUE", "COMMITTED", "END", "LAG", "MEMBER"], *rows]) if rows else []
+    return table([["TOPIC", "GROUP", "QUEUE", "COMMITTED", "END", "LAG", "MEMBER"], *rows]) if rows else []

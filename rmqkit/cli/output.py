@@ -10,12 +10,10 @@ import sys
 import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import zip_longest
 from typing import Any, TextIO
 
 from rmqkit.errors import printable
-
-_WORD = re.compile(r"\S+(?: m?s\b)?")  # a unit stays beside its number
+from rmqkit.system.terminal import table_lines
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -111,41 +109,6 @@ def wrap_line(line: str, width: int) -> list[str]:
     return textwrap.wrap(line, width, subsequent_indent=" " * max([*cells, 2]), break_on_hyphens=False) or [""]
 
 
-def columns(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
-    """Align rows of short cells as a table. The first ``text_columns`` are left-aligned, the others right."""
-    widths = [max(map(len, cells)) for cells in zip(*rows, strict=True)]
-    lines = []
-    for row in rows:
-        left = map(str.ljust, row[:text_columns], widths[:text_columns])
-        right = map(str.rjust, row[text_columns:], widths[text_columns:])
-        lines.append("  ".join([*left, *right]).rstrip())
-    return lines
-
-
-def table(rows: Sequence[Sequence[str]], *, text_columns: int = 1000) -> list[str]:
-    """Align a heading and rows like :func:`columns`, and fit them into the terminal without leaving anything out.
-
-    Cells are wrapped between words. If that is not enough, each row becomes a list of headings and values.
-    """
-    rows = [list(map(printable, row)) for row in rows]
-    widths = [max(1, *map(len, cells)) for cells in zip(*rows, strict=True)]  # textwrap refuses a width of 0
-    room = (terminal_width() or sys.maxsize) - len("  ") * (len(widths) - 1)
-    if sum(widths) > room:
-        longest_word = [max(map(len, _WORD.findall("\n".join(cells))), default=1) for cells in zip(*rows, strict=True)]
-        if sum(longest_word) > room:
-            return _as_records(rows[0], rows[1:])
-        while sum(widths) > room:
-            spare = [width - word for width, word in zip(widths, longest_word, strict=True)]
-            widths[spare.index(max(spare))] -= 1
-        rows = [line for row in rows for line in zip_longest(*map(textwrap.wrap, row, widths), fillvalue="")]
-    return columns(rows, text_columns=text_columns)
-
-
-def _as_records(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return each row as a paragraph of headings and values; without rows, only the headings."""
-    lines: list[str] = []
-    for row in rows:
-        if lines:
-            lines.append("")
-        lines += columns(list(zip(headings, row, strict=True)))
-    return lines or list(headings)
+def table(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return a heading and rows as lines that fit standard output."""
+    return table_lines(rows, terminal_width())

@@ -18,7 +18,7 @@ import typer
 from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, columns, show, show_json
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json
 from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
@@ -28,6 +28,7 @@ from rmqkit.cluster.security import security_for, verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.system.terminal import table_lines
 from rmqkit.transport.connect import NO_SECURITY, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
@@ -316,7 +317,7 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
             changes.update(status)
             clock = time.strftime("%H:%M:%SZ now; press Ctrl-C to stop", time.gmtime())
             rows = table_rows(status, width=screen.width, wide=wide)
-            lines = [*columns(rows), "", *view_lines(status), "", clock]
+            lines = [*table_lines(rows, screen.width), "", *view_lines(status), "", clock]
             lines += reversed(changes.last)  # a short terminal cuts off the oldest changes
             display.update(text.Text(printable("\n".join(lines))), refresh=True)
             return True

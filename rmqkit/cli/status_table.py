@@ -6,11 +6,12 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from rmqkit.cli.output import columns, show, table, terminal_width
+from rmqkit.cli.output import show, table, terminal_width
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
 from rmqkit.errors import installed_paths
 from rmqkit.replication import mode_of
+from rmqkit.system.terminal import display_width, table_lines
 
 if TYPE_CHECKING:
     from rmqkit.ops.processes import Process
@@ -53,7 +54,7 @@ def table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[st
     names = [*COLUMNS, *(WIDE_COLUMNS if wide else ())]
     for dispensable in (*(WIDE_COLUMNS if wide else ()), *OPTIONAL_COLUMNS, None):
         rows = [names, *([cells.get(name, "-") for name in names] for cells in peers)]
-        if dispensable is None or max(map(len, columns(rows))) <= width:
+        if dispensable is None or display_width(table_lines(rows, None)) <= width:
             break
         names.remove(dispensable)
     return rows

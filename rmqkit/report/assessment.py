@@ -11,6 +11,7 @@ from rmqkit.artifacts.run_folder import escape_markdown
 from rmqkit.checks import Role
 from rmqkit.errors import printable
 from rmqkit.services.assessment import Assessment, Cell, Outcome, ServiceFinding
+from rmqkit.system.terminal import table_lines
 
 _MAX_TRACE_LINES: Final = 8
 _INDENT: Final = "   "
@@ -75,7 +76,7 @@ def terminal_lines(assessment: Assessment, *, width: int | None, tails: bool = T
     lines = _wrapped([f"{assessment.status}: {assessment.reason}"], width)
     found, footnotes = tables(assessment)
     for table in found:
-        lines += ["", *_aligned(table, width)]
+        lines += ["", *table_lines(table, width)]
     if footnotes:
         lines += ["", *_wrapped(footnotes, width)]
     for finding, heading, facts, advice in _described(assessment.findings):
@@ -96,23 +97,6 @@ def _one_line(text: str) -> str:
 def _wrapped(texts: Iterable[str], width: int, indent: str = "") -> list[str]:
     wrapper = textwrap.TextWrapper(width, indent, indent + _INDENT, break_on_hyphens=False, break_long_words=False)
     return [line for text in texts for line in wrapper.wrap(_one_line(text))]
-
-
-def _aligned(table: Sequence[Sequence[str]], width: int) -> list[str]:
-    """A name that does not fit continues on the next line, so that the cells stay below their headings."""
-    name_width, *widths = (max(map(len, column)) for column in zip(*table, strict=True))
-    room = width - sum(widths) - len("  ") * len(widths)
-    name_width = min(name_width, max(room, 10))
-    lines = []
-    for name, *cells in table:
-        label = _one_line(name)
-        if len(label) > name_width:
-            group, _, topic = label.partition(" ")
-            fits = len(topic) + 2 <= name_width
-            lines.append(group if fits else label)
-            label = f"  {topic}" if fits else ""
-        lines.append("  ".join([label.ljust(name_width), *map(str.ljust, cells, widths)]).rstrip())
-    return lines
 
 
 # ---- Markdown --------------------------------------------------------------------------------------------------------

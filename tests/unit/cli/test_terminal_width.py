@@ -47,14 +47,21 @@ def test_json_is_never_wrapped(run_rmqkit: RunRmqkit) -> None:
     assert json.loads(run_rmqkit("sql", DRILL, "select repeat('a ', 99) as a", "--json")[1]) == [{"a": "a " * 99}]
 
 
-@pytest.mark.usefixtures("terminal")
-def test_cells_are_wrapped_if_that_is_enough() -> None:
-    rows = [("scenario", "without service", "all back after", "lost"), ("kill-leader", "16.37 s", "9.10 s", "0")]
-    assert output.table(rows, text_columns=1) == [
-        "scenario     without  all back  lost",
-        "             service     after",
-        "kill-leader  16.37 s    9.10 s     0",
+def test_cells_are_aligned_by_display_width_and_are_never_markup() -> None:
+    rows = [("group", "state"), ("订单服务", "[red]a[/b] :smile:"), ("a\nb", "\x1b[2J")]
+    assert output.table(rows) == [
+        "group     state",
+        "订单服务  [red]a[/b] :smile:",
+        "a b       \\u001b[2J",
     ]
+
+
+@pytest.mark.usefixtures("terminal")
+@pytest.mark.parametrize("count", [1, 4, 20])
+def test_a_wide_table_fits_and_is_complete(count: int) -> None:
+    lines = output.table([["name"] * count, ["单" * 30] * count])
+    assert max(len(line) + line.count("单") for line in lines) <= WIDTH
+    assert "".join(lines).count("单") == 30 * count
 
 
 @pytest.mark.usefixtures("terminal")

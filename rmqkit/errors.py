@@ -125,7 +125,7 @@ class UnsafeDatabaseError(DatabaseError):
 
 
 class RowChangedError(UnsafeDatabaseError):
-    """Rows were not put back, because somebody else has changed them or refers to them."""
+    """Rows were not restored, because somebody else has changed them or refers to them."""
 
 
 class LockBusyError(DatabaseError):

@@ -63,7 +63,7 @@ def relay_outbox():
 def charge(database, order):
     was_new = database.execute("UPDATE orders SET status = 'paid' WHERE id = :id AND status = 'new'", order).rowcount
     if FIXED and not was_new:
-        return  # Without this check, each copy of the message is charged.
+        return  # Without this check, each delivery of the message is charged.
     database.execute("UPDATE account SET balance = balance - ? WHERE id = ?", [PRICE, order["account"]])
 
 

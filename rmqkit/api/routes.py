@@ -183,7 +183,7 @@ def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = None) 
 
 @router.post("/wait/consumed")
 def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
-    """Wait until a consumer group has committed every message, including copies and retries."""
+    """Wait until a consumer group has committed every message, including duplicates and retries."""
     session.sandbox.wait_consumed(**(wait or Wait()).model_dump())
     return {}
 

@@ -338,18 +338,18 @@ class Aftermath:
         baseline = self._baseline
         answer = self._run.answer
         if self.was_told_success:
-            lines = [f"the caller got the usual answer ({answer})"]
+            lines = [f"the caller got the same answer as in the baseline ({answer})"]
         else:
-            lines = [f"the caller got a different answer than usual ({answer})"]
+            lines = [f"the caller got a different answer than in the baseline ({answer})"]
         stored = count_routes(self._run.sent)
         for route, count in baseline.routes.items():
             name = f"{SENDS}{route.topic} {route.tag}".strip()
-            lines.append(f"{name}   usually: {plural(count, 'message')}   now: {stored[route] or 'nothing'}")
+            lines.append(f"{name}   baseline: {plural(count, 'message')}   now: {stored[route] or 'nothing'}")
         if not baseline.surplus(self._run.sent):
             lines += [f"{each.place}   stays: {each.seen}" for each in self._kept[:_MAX_LINES]]
             lines += [f"{each.place}   by a handler: {each.seen}" for each in self._handlers_work()[:_MAX_LINES]]
-        lines += [f"{d.place}   usually: {d.usual}   now: {d.seen}" for d in self._traces if d.excuse][:_MAX_LINES]
-        return [*lines, *self.whole.with_suspects().lines("now", usual_label="usually")]
+        lines += [f"{d.place}   baseline: {d.usual}   now: {d.seen}" for d in self._traces if d.excuse][:_MAX_LINES]
+        return [*lines, *self.whole.with_suspects().lines("now", usual_label="baseline")]
 
 
 def _value_of(difference: Difference) -> str:

@@ -90,11 +90,11 @@ class Excuse(Enum):
     GENERATED = "generated values"
     BOOKKEEPING = "versions and attempts"
     LOG = "logs and metrics"
-    MARK = "duplicate marks and locks"
+    MARK = "dedup records and locks"
     MAILBOX = "inboxes and outboxes"
     EXPIRING = "keys that expire"
     RESENT = "the same message, sent again"
-    ELSEWHERE = "outside the usual effect"
+    ELSEWHERE = "outside the baseline"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +131,7 @@ class Comparison:
     excused: Sequence[Difference]
     done: Sequence[Difference]
     marks: Sequence[Difference] = ()
-    """The duplicate marks that were stored as usual."""
+    """The dedup records that were stored as usual."""
 
     def of(self, kind: Kind) -> list[Difference]:
         return [difference for difference in self.differences if difference.kind is kind]
@@ -172,7 +172,7 @@ def shape_of(effect: Effect) -> frozenset[str]:
 
 
 class Usual:
-    """The usual effect of a step: what its undisturbed runs share. It takes two runs to find generated values."""
+    """The baseline of a step: what its undisturbed runs share. It takes two runs to find generated values."""
 
     def __init__(self, effects: Sequence[Effect], scope: Scope) -> None:
         self._scope = scope
@@ -192,7 +192,7 @@ class Usual:
         self.edits = [edit for edit in first if edit in partners]
         self.tables = sorted({edit.table for edit in self.edits})
         self.work = [edit for edit in self.edits if not self._purpose(edit)]
-        """The edits that are not logs, duplicate marks or the like."""
+        """The edits that are not logs, dedup records or the like."""
         for edit, partner in partners.items():
             for column in {*edit.new, *partner.new}:
                 if not self._agree(edit, partner, column, effects[-1]):
@@ -565,7 +565,7 @@ def _may_be_mark(edit: Edit) -> bool:
 
 
 def _has_only_id_of_mark(edit: Edit) -> bool:
-    """Return whether only the message id makes a row look like a duplicate mark. An order may store that id, too."""
+    """Return whether only the message id makes a row look like a dedup record. An order may store that id, too."""
     if edit.is_redis or not _may_be_mark(edit) or vocabulary.TECHNICAL.covers(edit.local_name):
         return False
     if all(value in (MESSAGE_ID, edit.key) or column in vocabulary.TIME for column, value in edit.new.items()):

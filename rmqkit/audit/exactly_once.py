@@ -62,7 +62,7 @@ def _is_lease(trace: Difference) -> bool:
 
 
 def _is_record(trace: Difference) -> bool:
-    """Return whether a row notes that work is missing. A leftover lock or duplicate mark only causes the loss."""
+    """Return whether a row notes that work is missing. A leftover lock or dedup record only causes the loss."""
     edit = trace.edit
     if can_be_resumed(edit) or any(value in vocabulary.UNSETTLED for value in edit.new.values()):
         return True
@@ -80,7 +80,7 @@ def _is_half_compensated(comparison: Comparison, records: list[Difference]) -> b
 
 
 def counted_per_delivery(usual: Usual, copy: Comparison) -> set[str]:
-    """Return the names of what a plain copy repeats, perhaps on purpose: receipts and counters of deliveries.
+    """Return the names of what a plain redelivery repeats, perhaps on purpose: receipts and counters of deliveries.
 
     That is plausible if the handler does its other work only once.
     """

@@ -67,7 +67,7 @@ class Lab:
         self.scope = Scope(self.plan.ignore, self.plan.watch)
         self.callers = Callers()
         self.may_write = self.plan.allow_writes
-        """Whether the user allows writes, and the rows can be put back."""
+        """Whether the user allows writes, and the rows can be restored."""
         self.resets_data = False
         """Whether a restart has changed the finished work of the traffic."""
         self.background: set[str] = set()
@@ -83,7 +83,7 @@ class Lab:
         self._answers: list[Future[Answer]] = []
         self._checkpoint = State()
         self._restored = self._checkpoint
-        """The data after the checkpoint was put back. Deadlines in Redis move, and the rows of schedulers stay."""
+        """The data after the checkpoint was restored. Deadlines in Redis move, and the rows of schedulers stay."""
         self._refusal = ""
         self._first_message = 0
         self._began_at = time.time()
@@ -93,7 +93,7 @@ class Lab:
         """The reason for the result if ``may_write`` is false, else ""."""
         if self.may_write:
             return ""
-        return "its rows cannot be put back" if self.plan.allow_writes else "it needs --allow-writes"
+        return "its rows cannot be restored" if self.plan.allow_writes else "it needs --allow-writes"
 
     # ---- states ------------------------------------------------------------------------------------------------------
 
@@ -128,7 +128,7 @@ class Lab:
         return without_jobs(effect) if self.background else effect
 
     def restore(self, checkpoint: State) -> State:
-        """Put the rows back, forget later sends, and return the state. No handler or request runs meanwhile."""
+        """Restore the rows, forget later sends, and return the state. No handler or request runs meanwhile."""
         self.recover()
         return self._put_back(checkpoint)
 

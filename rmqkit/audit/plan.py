@@ -27,7 +27,7 @@ class AuditPlan:
         ),
     ] = ()
     allow_writes: Annotated[
-        bool, Option("the databases are disposable: lock tables, fail writes and put rows back", in_file=False)
+        bool, Option("the databases are disposable: lock tables, fail writes and restore rows", in_file=False)
     ] = False
     messages: Annotated[
         str | None, Option("also deliver these messages: JSON lines with topic, body, tag and keys", metavar="FILE")

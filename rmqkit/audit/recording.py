@@ -258,7 +258,7 @@ class Recorder:
             self._delivered.append(held)
             for handler in lab.gate.handlers_of(held.message):
                 step = self._record_delivery(handler, held)
-                if step and all(change.before is None for change in step.effect.changes):  # such as a duplicate mark
+                if step and all(change.before is None for change in step.effect.changes):  # such as a dedup record
                     self._without_effect.setdefault((handler, held.message.tag), (handler, held))
             self._deliver_held()
 

@@ -71,7 +71,9 @@ class Auditor:
         if not plan.service:
             raise UsageError("there is no service to audit", hint="add --service 'java -jar shop.jar'")
         if not (self.argv or self.traffic or plan.messages):
-            raise UsageError("nothing makes traffic", hint="give a command such as curl after --, or --messages FILE")
+            raise UsageError(
+                "nothing generates traffic", hint="give a command such as curl after --, or --messages FILE"
+            )
         if self.argv and not shutil.which(self.argv[0]):
             hint = "give a program and its arguments after --, without quotes around them"
             raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
@@ -127,7 +129,7 @@ class Auditor:
                     was_called=lab.callers.have_come,
                 )
                 stack.enter_context(writing)
-                stack.callback(lab.kill)  # no handler may run while the rows are put back at the end
+                stack.callback(lab.kill)  # no handler may run while the rows are restored at the end
                 recorder.reassign_late_sends()
                 recorder.record_early_timeouts()
             recorded_sends = gate.messages()
@@ -178,7 +180,7 @@ class Auditor:
         if lab.may_write:
             obstacle = self._databases.obstacle([change for step in recorder.steps for change in step.effect.changes])
             if obstacle:
-                self.notes.append(f"only copies were delivered, as without --allow-writes: {obstacle}")
+                self.notes.append(f"only duplicates were delivered, as without --allow-writes: {obstacle}")
                 lab.may_write = False
         return recorder
 

@@ -18,7 +18,7 @@ _EXPIRY_TOLERANCE_S: Final = 0.05
 
 
 class StoredRow(dict[str, Any]):
-    """A row of which the database stores more than the columns show. That part is put back, but it is no effect."""
+    """A row of which the database stores more than the columns show. That part is restored, but it is no effect."""
 
     hidden: Hashable = None
 

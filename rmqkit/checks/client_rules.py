@@ -89,7 +89,7 @@ _REVIVED = """(
 """
 
 _LEASES = """
--- ``leases``: the deliveries through the proxy. A fault's copy shares the handle of its original, and a message that
+-- ``leases``: the deliveries through the proxy. A duplicate shares the handle of its original, and a message that
 -- a fault holds back loses some of its time. An acknowledgement right after an extension may have raced with it.
 WITH leases AS (
   SELECT client_group AS about, any_value(label) AS example,
@@ -373,7 +373,7 @@ EVIDENCE_RULES = (
         "SELECT DISTINCT kind AS about, kind || ' on ' || target AS example FROM fault_events WHERE step = 'no-effect'",
         text="the fault {about} hit nothing, so it was not tested",
         advice="check its topic and group, and send or consume while it is active; a message whose first delivery "
-        "fails gets no copy",
+        "fails gets no duplicate",
     ),
 )
 """The evidence that a verdict on clients requires."""

@@ -716,14 +716,14 @@ RULES = (
         VIOLATION,
         """
         -- A replica has a message of this run at more positions than the client may have transmitted it. During the
-        -- fault duplicate-send, the interceptor may have doubled each transmission. Some workloads only count their
+        -- fault duplicate-send, the interceptor may have duplicated each transmission. Some workloads only count their
         -- copies, because the broker itself moves these messages to their topic at least once.
         -- The copies in other broker groups count, too.
-        WITH doubled AS (
+        WITH sent_twice AS (
           SELECT message FROM sends s JOIN (FROM faults WHERE kind = 'duplicate-send') f
             ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never())),
         counted AS (SELECT replica, p.broker_group, message, allowed, count(*) AS copies
-          FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM doubled), 2, 1) AS allowed
+          FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM sent_twice), 2, 1) AS allowed
             FROM messages WHERE copies > greatest(1, attempts)) m JOIN locations p USING (message)
           JOIN replicas ON in_mask(p.replica_mask, number)
           WHERE topic NOT IN (SELECT topic FROM workloads WHERE workload IN ('delayed', 'timer', 'transaction'))

@@ -1,4 +1,4 @@
-"""``audit``: find doubled and missing work by watching the databases of a service."""
+"""``audit``: check that consumers are idempotent, and that sends are atomic with database writes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def audit(
     command: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[COMMAND]...", help="makes the traffic, after two dashes: -- curl -f localhost:8080/buy"
+            metavar="[COMMAND]...", help="generates the traffic, after two dashes: -- curl -f localhost:8080/buy"
         ),
     ] = None,
     *,

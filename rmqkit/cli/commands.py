@@ -30,7 +30,7 @@ class Subcommand(NamedTuple):
 
 COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Test your service": {
-        "audit": Subcommand("audit", "audit", "Find doubled and missing work in a service, without tests."),
+        "audit": Subcommand("audit", "audit", "Check that consumers are idempotent and sends are atomic."),
         "run": Subcommand("run", "run", "Run your tests against a cluster, and repeat them under faults."),
         "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
     },

@@ -23,7 +23,7 @@ from rmqkit.cli.status_table import show_processes, show_status, table_rows, vie
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine, fetch_and_examine
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, quorum_objections
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync, quorum_objections
 from rmqkit.cluster.security import security_for, verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
@@ -53,7 +53,8 @@ def status(
     engine: Engines = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="refresh every second until Ctrl-C")] = False,
     wait: Annotated[
-        bool, typer.Option("--wait", help="wait until the cluster is whole; with SPEC, fail unless any host may stop")
+        bool,
+        typer.Option("--wait", help="wait until all replicas are in sync; with SPEC, fail unless any host may stop"),
     ] = False,
     timeout: Timeout = None,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
@@ -137,7 +138,7 @@ def _cluster_status(
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
         deadline = Deadline.after(wait_s)
-        result = poll_until_whole(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
+        result = poll_until_in_sync(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
         proxy_error = _proxy_error(grpc_endpoint, deadline)
         consumption = fetch_consumption(pool, nameservers, consumer_groups, result)
         build = pending_build.result() if pending_build else ""
@@ -159,7 +160,7 @@ def _cluster_status(
 def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
     if wait_s and not status.healthy:
         error = NotReadyError(
-            f"the cluster is not whole after {wait_s:g} s: do not stop another host",
+            f"the cluster is not in sync after {wait_s:g} s: do not stop another host",
             details=describe_obstacles(status),
             hint="read the logs of these processes; a broker with a large store needs a longer --timeout",
         )
@@ -167,7 +168,7 @@ def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
 
 
 def _check_hosts_may_stop(spec: ClusterSpec) -> int:
-    """Report the hosts that a whole cluster cannot do without, and return the exit code."""
+    """Report the hosts that a healthy cluster cannot do without, and return the exit code."""
     objections = []
     for group in spec.groups:
         for host, replicas in Counter(peer.host for peer in group.peers).items():
@@ -176,7 +177,7 @@ def _check_hosts_may_stop(spec: ClusterSpec) -> int:
     if not objections:
         return EXIT_OK
     error = NotReadyError(
-        "the cluster is whole, but a rolling change is not safe",
+        "the cluster is in sync, but a rolling change is not safe",
         details=objections,
         hint="clients can use the cluster; to change it, plan an outage, and check it without --wait",
     )
@@ -210,7 +211,7 @@ def _deployment_status(
     nameservers = [server.address for server in plan.spec.nameservers]
     with ChannelPool(security=security) as pool:
         fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
-        result = poll_until_whole(pool, fetch, Deadline.after(wait_s)) if wait_s else fetch_and_examine(pool, fetch)
+        result = poll_until_in_sync(pool, fetch, Deadline.after(wait_s)) if wait_s else fetch_and_examine(pool, fetch)
     healthy = result.healthy and all(process.healthy for process in found)
     not_checked = [*result.not_checked, QUEUES_NOT_CHECKED]
     if wait_s:

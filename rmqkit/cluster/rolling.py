@@ -29,10 +29,10 @@ _AUTOMATIC_TOPIC: Final = re.compile(
 logger = logging.getLogger(__name__)
 
 
-def poll_until_whole(
+def poll_until_in_sync(
     pool: Requester, fetch: Callable[[], ClusterStatus], deadline: Deadline, *, alive: Callable[[], None] = lambda: None
 ) -> ClusterStatus:
-    """Wait until the cluster is whole, and return the last status. It is not ``healthy`` if the time ran out.
+    """Wait until the cluster is in sync, and return the last status. It is not ``healthy`` if the time ran out.
 
     Every broker must follow its leader, have its messages and topics, and be registered at every NameServer. Every
     controller must have joined the others, and nothing may refuse clients. ``fetch`` must include the metrics.
@@ -84,7 +84,7 @@ def _uncopied_topics(pool: Requester, group: GroupStatus) -> Iterator[BrokerProb
 
 
 def describe_obstacles(status: ClusterStatus) -> list[str]:
-    """Return the reasons why a cluster is not whole."""
+    """Return the reasons why a cluster is not in sync."""
     lines = [f"NameServer {server.address}: {server.error}" for server in status.nameservers if server.error]
     lines += status.stray_controllers.values()
     lines += [group.summary for group in status.groups if not group.healthy]

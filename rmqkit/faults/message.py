@@ -44,8 +44,8 @@ class MessageFault(Fault):
     """Whether it hits after a call of the client has returned. If so, the revert waits for what was sent until then."""
     stage: ClassVar[Stage] = Stage.OUTCOME
     """Faults of different stages can hit the same request."""
-    copies_take_s: ClassVar[float] = 0.0
-    """Without ``times``, how long the answer to a send may wait until consumers have handled this fault's copies."""
+    duplicates_take_s: ClassVar[float] = 0.0
+    """Without ``times``, how long the answer to a send may wait until consumers have handled the duplicates."""
     topic: str | None = None
     nth: int = 1
     times: int | None = None
@@ -89,9 +89,9 @@ class MessageFault(Fault):
             nth=self.nth,
             times=self.times,
             pacing=self.pacing().is_due,
-            waits_for_copies=Delays(per_burst=3).is_due,
+            waits_for_duplicates=Delays(per_burst=3).is_due,
             stage=self.stage,
-            copies_take_s=self.copies_take_s if self.times is None else 0.0,
+            duplicates_take_s=self.duplicates_take_s if self.times is None else 0.0,
         )
 
     def unsupported_reason(self, cluster: Cluster) -> str:
@@ -210,8 +210,8 @@ class Redeliver(ConsumerFault):
     advice: ClassVar[str] = (
         "RocketMQ delivers a message again after a rebalance or a failover. Make the handler idempotent."
     )
-    stage: ClassVar[Stage] = Stage.LATER_COPY
-    copies_take_s: ClassVar[float] = _ANSWER_S
+    stage: ClassVar[Stage] = Stage.LATER_DUPLICATE
+    duplicates_take_s: ClassVar[float] = _ANSWER_S
 
     def pacing(self) -> Pacing:
         return EachMessage()
@@ -222,7 +222,7 @@ class Redeliver(ConsumerFault):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliverConcurrently(ConsumerFault):
-    """Deliver two copies of a message at the same time. An orderly consumer usually drops one of them."""
+    """Deliver a message twice at the same time. An orderly consumer usually drops the duplicate."""
 
     kind: ClassVar[str] = "deliver-concurrently"
     round: ClassVar[str] = "duplicates"
@@ -231,14 +231,14 @@ class DeliverConcurrently(ConsumerFault):
         "During a rebalance, two handlers can have the same message at the same time. Check for a duplicate and do the "
         "work in one atomic step, for example with a unique key."
     )
-    stage: ClassVar[Stage] = Stage.COPY
-    copies_take_s: ClassVar[float] = _ANSWER_S
+    stage: ClassVar[Stage] = Stage.DUPLICATE
+    duplicates_take_s: ClassVar[float] = _ANSWER_S
 
     def pacing(self) -> Pacing:
         return EachMessage()
 
     def hit(self, delivery: Delivery, /) -> None:
-        delivery.deliver_with_copies()
+        delivery.deliver_with_duplicates()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -254,8 +254,8 @@ class DuplicateSend(ProducerFault):
         "A client sends again if an answer is lost or is an error, so a message can be stored twice. Make the handler "
         "idempotent."
     )
-    stage: ClassVar[Stage] = Stage.COPY
-    copies_take_s: ClassVar[float] = _ANSWER_S
+    stage: ClassVar[Stage] = Stage.DUPLICATE
+    duplicates_take_s: ClassVar[float] = _ANSWER_S
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:
@@ -278,7 +278,7 @@ class DuplicateSendNewId(DuplicateSend):
     kind: ClassVar[str] = "duplicate-send-new-id"
     covered_by: ClassVar[str] = ""
     advice: ClassVar[str] = (
-        "If a service or the C++ client sends a message again, the copy has a new message id. Recognize duplicates by "
+        "If a service or the C++ client sends a message again, the duplicate has a new message id. Recognize it by "
         "a business key, such as the order number."
     )
 
@@ -304,8 +304,8 @@ class RedeliverStale(ConsumerFault):
         "After a rebalance or a failover, an old message can come again when later ones are already handled. Compare "
         "versions before you overwrite anything, and remember a handled message even after its data is deleted."
     )
-    stage: ClassVar[Stage] = Stage.STALE_COPY
-    copies_take_s: ClassVar[float] = _ANSWER_S
+    stage: ClassVar[Stage] = Stage.STALE_DUPLICATE
+    duplicates_take_s: ClassVar[float] = _ANSWER_S
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:
@@ -606,7 +606,7 @@ class Rebalance(ConsumerFault):
         "the handler idempotent, and keep no state for a queue in memory."
     )
     stage: ClassVar[Stage] = Stage.ANSWER
-    copies_take_s: ClassVar[float] = 2.4
+    duplicates_take_s: ClassVar[float] = 2.4
 
     @classmethod
     def for_traffic(cls, traffic: Traffic) -> Self | None:

@@ -12,7 +12,7 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster, kill_if_running, wait_exited
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import METRICS_TIMEOUT_S
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_whole, transfer_targets, try_leadership_transfer
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync, transfer_targets, try_leadership_transfer
 from rmqkit.cluster.status import ClusterStatus, GroupStatus
 from rmqkit.errors import BrokerExitedError, EngineError, FaultError, NotReadyError, ReplacementError
 from rmqkit.faults.fault import Fault, Revert
@@ -147,7 +147,7 @@ def _replace(cluster: Cluster, service: str, version: str, *, kill: bool = False
     try:
         for group in cluster.peer_set.groups:
             cluster.wait_caught_up(group, alive=alive)  # also helps replicas that are stuck
-        status = poll_until_whole(cluster.pool, fetch, Deadline.after(cluster.timeout_s), alive=alive)
+        status = poll_until_in_sync(cluster.pool, fetch, Deadline.after(cluster.timeout_s), alive=alive)
     except (BrokerExitedError, NotReadyError) as error:
         problem = error.what
     else:

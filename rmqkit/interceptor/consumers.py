@@ -14,7 +14,7 @@ from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Delivery, Record, body_of, identity_of
 from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
-from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Copies, Delivered, Rewind, StaleCopy
+from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Delivered, Duplicates, Rewind, StaleDuplicate
 from rmqkit.interceptor.holding import HEAD_START_S
 from rmqkit.interceptor.triggers import Stage, count_all
 from rmqkit.protocol.bodies import parse_cached_messages, parse_consumer_ids
@@ -22,7 +22,7 @@ from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 
 COMMIT_TIMEOUT_S: Final = 10.0
-"""How long a copy waits for the commit of its original. It holds up its queue meanwhile."""
+"""How long a duplicate waits for the commit of its original. It holds up its queue meanwhile."""
 _WITHOUT_COMMIT_S: Final = 0.3
 """The same if the end of a handler shows only after some seconds, as with pull consumers, or never."""
 _REFUSAL_S: Final = 0.2
@@ -59,14 +59,14 @@ class _QueueExchange(Exchange):
         if progress.position >= 0:
             reached = max(progress.reached, self.groups.looked_up.get(self.queue, 0))
         self.record(EventKind.COMMIT, queue=self.queue.queue, offset=offset, reached=reached)
-        self._time_copy()
+        self._time_duplicate()
 
-    def _time_copy(self) -> None:
-        """Once an original is finished, give the copy that was delivered before that some more time."""
+    def _time_duplicate(self) -> None:
+        """Once an original is finished, give the duplicate that was delivered before that some more time."""
         progress = self.progress
-        if progress.doubled_at is not None and not progress.is_handling:
-            self.group.allow_for_copy(self.shared.clock.time() - progress.doubled_at)
-            progress.doubled_at = None
+        if progress.duplicated_at is not None and not progress.is_handling:
+            self.group.allow_for_duplicate(self.shared.clock.time() - progress.duplicated_at)
+            progress.duplicated_at = None
 
 
 class Commit(_QueueExchange):
@@ -166,7 +166,7 @@ class Pull(Delivery, _QueueExchange):
         super().__init__(groups, connection, request)
         self._offset = parse_int(self.ext["queueOffset"])
         self._clock = self.shared.clock
-        self._stale_copies: Sequence[Record] = ()
+        self._stale_duplicates: Sequence[Record] = ()
         # After a rebalance, Java announces its unchanged subscription under a new version. It skips that heartbeat if
         # another is under way (sendHeartbeatToAllBrokerWithLock), and the broker then refuses its pulls for 30 s.
         if self.ext.get("subVersion", "") == self.progress.unknown_version and self.can_shorten:
@@ -190,7 +190,7 @@ class Pull(Delivery, _QueueExchange):
 
     @property
     def is_handled(self) -> bool:
-        if not self.is_answered or self.progress.copies:
+        if not self.is_answered or self.progress.duplicates:
             return False
         return not (self.progress.is_handling and self.group.commits_in_pulls)
 
@@ -206,13 +206,13 @@ class Pull(Delivery, _QueueExchange):
             self.call_later(0.1, self.end_wait)
             return
         self._note_position()
-        pending = [copies for copies in self.progress.copies if copies.next_offset == self._offset]
-        self.progress.copies = pending
+        pending = [duplicates for duplicates in self.progress.duplicates if duplicates.next_offset == self._offset]
+        self.progress.duplicates = pending
         while pending and not self.is_answered:
             if self._must_wait(pending[0]):
                 self.call_later(min(0.005 + self._since_delivery_s / 10, 0.1), self.end_wait)
                 return
-            self._deliver_copies(pending.pop(0))
+            self._deliver_duplicates(pending.pop(0))
         if not self.is_answered:
             self._ask_broker()
 
@@ -267,7 +267,7 @@ class Pull(Delivery, _QueueExchange):
             progress.is_unknown = count is None
             if count == 0:
                 progress.committed = position
-                self._time_copy()
+                self._time_duplicate()
             self.call_later(min(0.02 + self._since_delivery_s / 10, 2.0), self._ask_about_handlers)
 
         if progress.is_asked:
@@ -277,25 +277,25 @@ class Pull(Delivery, _QueueExchange):
         ext = {"consumerGroup": self.client_group, "clientId": self.connection.client_id, "jstackEnable": False}
         self.connection.ask_client(Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext), on_answer)
 
-    def _must_wait(self, copies: Copies) -> bool:
+    def _must_wait(self, duplicates: Duplicates) -> bool:
         shows_end = self.group.is_push and not self.progress.is_unknown
-        timeout_s = copies.timeout_s if shows_end else min(copies.timeout_s, _WITHOUT_COMMIT_S)
+        timeout_s = duplicates.timeout_s if shows_end else min(duplicates.timeout_s, _WITHOUT_COMMIT_S)
         return self.progress.is_handling and self._since_delivery_s < timeout_s
 
-    def _deliver_copies(self, copies: Copies) -> None:
-        for stale in copies.stale:
-            self.group.allow_for_copy(self._since_delivery_s)
+    def _deliver_duplicates(self, duplicates: Duplicates) -> None:
+        for stale in duplicates.stale:
+            self.group.allow_for_duplicate(self._since_delivery_s)
             stale.replay(stale.record, self.progress.delivered_at)
         records = []
-        for record in copies.records:
+        for record in duplicates.records:
             if record.hit is not None and identity_of(record.fields) in self.group.retrying:
-                self.group.owed_copies[identity_of(record.fields)] = record.hit
+                self.group.owed_duplicates[identity_of(record.fields)] = record.hit
             else:
                 records.append(record)
         if records:
-            self.group.allow_for_copy(self._since_delivery_s)
-            if self.progress.is_handling and self.progress.doubled_at is None:
-                self.progress.doubled_at = self.progress.delivered_at
+            self.group.allow_for_duplicate(self._since_delivery_s)
+            if self.progress.is_handling and self.progress.duplicated_at is None:
+                self.progress.duplicated_at = self.progress.delivered_at
             self._note_deliveries(records)
             self._answer_here(ResponseCode.SUCCESS, "FOUND", body_of(records))
 
@@ -358,16 +358,18 @@ class Pull(Delivery, _QueueExchange):
 
     def deliver_again_after_later_ones(self) -> None:
         """Deliver the messages, and those that were taken again whenever a related one has been handled."""
-        self._stale_copies = self._make_copies()
+        self._stale_duplicates = self._make_duplicates()
         self.deliver()
 
-    def _replay(self, copy: Record, later_delivered_at: float) -> None:
+    def _replay(self, duplicate: Record, later_delivered_at: float) -> None:
         progress = self.progress
-        is_last_of_queue = copy.message.queue_offset + 1 == progress.delivered_end
+        is_last_of_queue = duplicate.message.queue_offset + 1 == progress.delivered_end
         if not progress.pulls or not (is_last_of_queue or self.group.is_concurrent):
             return
         progress.delivered_at = max(progress.delivered_at, later_delivered_at)
-        progress.copies.append(Copies([copy], max(progress.position, progress.delivered_end), COMMIT_TIMEOUT_S))
+        progress.duplicates.append(
+            Duplicates([duplicate], max(progress.position, progress.delivered_end), COMMIT_TIMEOUT_S)
+        )
         for pull in progress.pulls.values():
             pull.end_wait()
 
@@ -387,7 +389,7 @@ class Pull(Delivery, _QueueExchange):
             return
         self.progress.delivered_end = self.records[-1].message.queue_offset + 1
         self.progress.delivered_at = self._clock.time()
-        self.progress.copies = []
+        self.progress.duplicates = []
         first = list(self.records)
         overtaken: list[Record] = []
         stay_together = 2 if self._hits_if_batch and self.group.takes_batches else 1
@@ -398,38 +400,38 @@ class Pull(Delivery, _QueueExchange):
         if len(overtaken or first) > 1:
             count_all(self._hits_if_batch)
 
-        copies = self._concurrent_copies
-        if copies:
-            self.progress.doubled_at = self._clock.time()
-        if copies and self.request.language == "CPP":  # it handles a whole answer in one thread
-            self._keep(copies, timeout_s=0)
-            copies = ()
+        duplicates = self._concurrent_duplicates
+        if duplicates:
+            self.progress.duplicated_at = self._clock.time()
+        if duplicates and self.request.language == "CPP":  # it handles a whole answer in one thread
+            self._keep(duplicates, timeout_s=0)
+            duplicates = ()
         if self._hits_if_overtaken:  # even without messages, so that other queues learn of the commit at once
-            self._keep(_with_copies(overtaken, copies), timeout_s=HEAD_START_S)
-        self._keep_later_copies()
+            self._keep(_with_duplicates(overtaken, duplicates), timeout_s=HEAD_START_S)
+        self._keep_later_duplicates()
 
-        first = _with_copies(first, copies)
+        first = _with_duplicates(first, duplicates)
         self._note_deliveries(first)
         self.reply(self._answer if first == self.records else self._answer.changed(body=body_of(first)))
-        if self.progress.copies:
+        if self.progress.duplicates:
             for pull in self.progress.pulls.values():
                 pull.end_wait()
 
-    def _keep_later_copies(self) -> None:
-        stale = [copy for group in self.groups for copy in group.take_stale(self.records)]
-        for record in self._stale_copies:
-            self.group.keep_stale(StaleCopy(record, self._clock.time(), self._replay))
-        if stale and self._concurrent_copies and self.group.is_concurrent:
-            self._later_copies = ()  # one more copy could repair what the stale one has overwritten
-        self._add_owed_copies(self.group.owed_copies)
-        if self._later_copies:
-            self._keep(self._later_copies, timeout_s=COMMIT_TIMEOUT_S)
+    def _keep_later_duplicates(self) -> None:
+        stale = [duplicate for group in self.groups for duplicate in group.take_stale(self.records)]
+        for record in self._stale_duplicates:
+            self.group.keep_stale(StaleDuplicate(record, self._clock.time(), self._replay))
+        if stale and self._concurrent_duplicates and self.group.is_concurrent:
+            self._later_duplicates = ()  # one more duplicate could repair what the stale one has overwritten
+        self._add_owed_duplicates(self.group.owed_duplicates)
+        if self._later_duplicates:
+            self._keep(self._later_duplicates, timeout_s=COMMIT_TIMEOUT_S)
         if stale:
             self._keep((), timeout_s=COMMIT_TIMEOUT_S, stale=stale)
 
-    def _keep(self, records: Sequence[Record], *, timeout_s: float, stale: Sequence[StaleCopy] = ()) -> None:
+    def _keep(self, records: Sequence[Record], *, timeout_s: float, stale: Sequence[StaleDuplicate] = ()) -> None:
         next_offset = int(self._answer.command.ext["nextBeginOffset"])
-        self.progress.copies.append(Copies(list(records), next_offset, timeout_s, stale))
+        self.progress.duplicates.append(Duplicates(list(records), next_offset, timeout_s, stale))
 
     def _leave_out(self, replaced: Sequence[Record]) -> None:  # noqa: ARG002 - the offset moves past them
         code = ResponseCode.SUCCESS if self.records else ResponseCode.PULL_RETRY_IMMEDIATELY
@@ -449,10 +451,10 @@ class Pull(Delivery, _QueueExchange):
             self._record_delivery(record, is_orderly=self.group.is_orderly, is_concurrent=is_concurrent)
 
 
-def _with_copies(originals: list[Record], copies: Sequence[Record]) -> list[Record]:
-    """Let each copy follow its original, so that two threads start on them together."""
-    if not copies:
+def _with_duplicates(originals: list[Record], duplicates: Sequence[Record]) -> list[Record]:
+    """Let each duplicate follow its original, so that two threads start on them together."""
+    if not duplicates:
         return originals
     offsets = {record.message.queue_offset for record in originals}
-    own = [copy for copy in copies if copy.message.queue_offset in offsets]
+    own = [duplicate for duplicate in duplicates if duplicate.message.queue_offset in offsets]
     return sorted([*originals, *own], key=lambda record: record.message.queue_offset)

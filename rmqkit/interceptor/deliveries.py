@@ -40,7 +40,7 @@ def fields_of(message: StoredMessage) -> EventFields:
 
 @dataclass(frozen=True, eq=False)
 class Record:
-    """A message in a broker's answer, with its bytes. A copy has the ``hit`` that counts when it is delivered."""
+    """A message in a broker's answer, with its bytes. A duplicate has the ``hit`` that counts when it is delivered."""
 
     message: StoredMessage
     raw: bytes
@@ -82,8 +82,8 @@ class Delivery(Exchange):
     arrived_at = 0.0
     """When the broker answered."""
     # What faults have asked for:
-    _concurrent_copies: Sequence[Record] = ()
-    _later_copies: Sequence[Record] = ()
+    _concurrent_duplicates: Sequence[Record] = ()
+    _later_duplicates: Sequence[Record] = ()
     _hits_if_overtaken: Sequence[Hit] = ()
     _hits_if_batch: Sequence[Hit] = ()
 
@@ -127,14 +127,14 @@ class Delivery(Exchange):
         else:
             self.reply(self._answer)
 
-    def deliver_with_copies(self) -> None:
-        """Deliver the messages together with a copy of each that was taken."""
-        self._concurrent_copies = self._make_copies()
+    def deliver_with_duplicates(self) -> None:
+        """Deliver the messages together with a duplicate of each that was taken."""
+        self._concurrent_duplicates = self._make_duplicates()
         self.deliver()
 
     def deliver_again_later(self) -> None:
         """Deliver the messages, and those that were taken again once the client has finished them."""
-        self._later_copies = self._make_copies()
+        self._later_duplicates = self._make_duplicates()
         self.deliver()
 
     def deliver_after_later_ones(self, pause_s: float) -> None:
@@ -200,15 +200,15 @@ class Delivery(Exchange):
         """Change the answer as if a filter had kept only ``self.records``."""
         raise NotImplementedError
 
-    def _add_owed_copies(self, owed: MutableMapping[tuple[str, int], Hit | None]) -> None:
-        """Let each retry have the later copy that its failed attempt did not get."""
+    def _add_owed_duplicates(self, owed: MutableMapping[tuple[str, int], Hit | None]) -> None:
+        """Let each retry have the later duplicate that its failed attempt did not get."""
         for record in self.records:
             if record.message.reconsume_times and identity_of(record.fields) in owed:
-                copy = replace(record, hit=owed.pop(identity_of(record.fields)))
-                self._later_copies = [*self._later_copies, copy]
+                duplicate = replace(record, hit=owed.pop(identity_of(record.fields)))
+                self._later_duplicates = [*self._later_duplicates, duplicate]
 
-    def _make_copies(self) -> list[Record]:
-        """Return copies of the messages that were taken. They take the hits over from their originals."""
+    def _make_duplicates(self) -> list[Record]:
+        """Return duplicates of the messages that were taken. They take the hits over from their originals."""
         hits = self.defer_hits()
         return [replace(record, hit=hit) for record, hit in zip(self.taken, hits, strict=True)]
 

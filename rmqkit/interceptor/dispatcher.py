@@ -110,10 +110,10 @@ class Dispatcher:
             group.begin_test()
 
     def undo(self, trigger: Trigger) -> None:
-        """Remove a trigger, with the copies that it has not delivered yet."""
+        """Remove a trigger, with the duplicates that it has not delivered yet."""
         self.stop(trigger)
         for group in self.groups:
-            group.drop_copies(trigger)
+            group.drop_duplicates(trigger)
 
     def stop(self, trigger: Trigger) -> None:
         """Let a trigger take nothing more."""

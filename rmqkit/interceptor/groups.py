@@ -53,18 +53,18 @@ class OpenPull(Protocol):
 
 
 @dataclass
-class Copies:
-    """Messages for a pull at ``next_offset``: copies, or originals that were overtaken. They wait for a commit."""
+class Duplicates:
+    """Messages for a pull at ``next_offset``: duplicates, or originals that were overtaken. They wait for a commit."""
 
     records: list[Record]
     next_offset: int
     timeout_s: float
-    stale: Sequence[StaleCopy] = ()
+    stale: Sequence[StaleDuplicate] = ()
     """Older messages, of any queue or group, that wait for the same commit."""
 
 
 @dataclass
-class StaleCopy:
+class StaleDuplicate:
     """A message that is to come again after later ones. ``replay`` takes it, and the time of the later delivery."""
 
     record: Record
@@ -99,11 +99,11 @@ class Progress:
     hidden_by: Trigger | None = None
     """The last trigger that hid the stored offset."""
     rewind: Rewind | None = None
-    doubled_at: float | None = None
-    """When a message was last delivered together with a copy; None once it is committed."""
+    duplicated_at: float | None = None
+    """When a message was last delivered together with a duplicate; None once it is committed."""
     unknown_version: str | None = None
     """The last version of the subscription that the broker did not know."""
-    copies: list[Copies] = field(default_factory=list)
+    duplicates: list[Duplicates] = field(default_factory=list)
     is_asked: bool = False
     """Whether a broadcast consumer is being asked about its handlers."""
     is_unknown: bool = False
@@ -150,13 +150,13 @@ class ConsumerGroup:
         """The end of each queue before the first message that was sent while the group had members."""
         self.asked_for_members: dict[str, float] = {}
         """When each client last did so during a forced rebalance."""
-        self.owed_copies: LRUCache[tuple[str, int], Hit | None] = LRUCache(MAX_ENTRIES)
+        self.owed_duplicates: LRUCache[tuple[str, int], Hit | None] = LRUCache(MAX_ENTRIES)
         """The messages that are to be delivered again after a retry has succeeded."""
         self.busy_until = 0.0
-        """Until when handlers may be working on copies, whose end no commit shows."""
+        """Until when handlers may be working on duplicates, whose end no commit shows."""
         self.retrying: LRUCache[tuple[str, int], None] = LRUCache(MAX_ENTRIES)
         """The ids and checksums of messages that were sent back, and not yet delivered again."""
-        self._stale: list[StaleCopy] = []
+        self._stale: list[StaleDuplicate] = []
         self._left_behind: dict[Queue, Progress] = {}
         """The queues of the members that have left during this test."""
         self._progress: LRUCache[tuple[Queue, str], Progress] = LRUCache(MAX_ENTRIES)
@@ -188,10 +188,10 @@ class ConsumerGroup:
         return topic in self.topics() or any(queue.topic == topic for own in self.assigned.values() for queue in own)
 
     def is_busy_with(self, queue: Queue) -> bool:
-        """Return whether messages of a queue, or their copies, are still to be delivered or handled."""
+        """Return whether messages of a queue, or their duplicates, are still to be delivered or handled."""
         for member in self.members:
             progress = self.progress(queue, member)
-            if progress.position < self._shared.ends.get(queue, 0) or progress.copies or progress.rewind:
+            if progress.position < self._shared.ends.get(queue, 0) or progress.duplicates or progress.rewind:
                 return True
             if progress.is_handling and self.is_push and not progress.is_unknown:
                 return True
@@ -208,30 +208,38 @@ class ConsumerGroup:
         pulls = [pull for member in self.members for pull in self.progress(queue, member).pulls.values()]
         return self.is_concurrent and len(self.client_ids) == 1 and any(pull.wants_batch for pull in pulls)
 
-    def keep_stale(self, copy: StaleCopy) -> None:
-        self._stale = [*self._stale, copy][-_MAX_STALE_MESSAGES:]
+    def keep_stale(self, duplicate: StaleDuplicate) -> None:
+        self._stale = [*self._stale, duplicate][-_MAX_STALE_MESSAGES:]
 
-    def take_stale(self, later: Sequence[Record]) -> list[StaleCopy]:
-        """Return the copies that are to follow these messages.
+    def take_stale(self, later: Sequence[Record]) -> list[StaleDuplicate]:
+        """Return the duplicates that are to follow these messages.
 
-        Unrelated ones may belong to an earlier test, whose data is gone. No handler could recognize those as copies.
+        Unrelated ones may belong to an earlier test, whose data is gone. No handler could recognize those.
         """
         oldest = self._shared.clock.time() - _STALE_S
-        self._stale = [copy for copy in self._stale if copy.delivered_at > oldest and copy.replays < _MAX_REPLAYS]
-        related = [copy for copy in self._stale if any(record.is_related_to(copy.record) for record in later)]
-        for copy in related:
-            copy.replays += 1
+        self._stale = [
+            duplicate
+            for duplicate in self._stale
+            if duplicate.delivered_at > oldest and duplicate.replays < _MAX_REPLAYS
+        ]
+        related = [
+            duplicate for duplicate in self._stale if any(record.is_related_to(duplicate.record) for record in later)
+        ]
+        for duplicate in related:
+            duplicate.replays += 1
         return related
 
-    def drop_copies_of(self, message: EventFields) -> None:
+    def drop_duplicates_of(self, message: EventFields) -> None:
         if not message:
             return
-        self._stale = [copy for copy in self._stale if identity_of(copy.record.fields) != identity_of(message)]
+        self._stale = [
+            duplicate for duplicate in self._stale if identity_of(duplicate.record.fields) != identity_of(message)
+        ]
         for progress in self._progress.values():
-            for copies in progress.copies:
-                copies.records = [
+            for duplicates in progress.duplicates:
+                duplicates.records = [
                     record
-                    for record in copies.records
+                    for record in duplicates.records
                     if record.hit is None or identity_of(record.fields) != identity_of(message)
                 ]
 
@@ -275,25 +283,25 @@ class ConsumerGroup:
         is_last = was_connected and not self.is_connected
         if is_last:  # the next member may belong to another test
             self.backlog_ends.clear()
-            self.drop_copies()
+            self.drop_duplicates()
 
     def note_own_queue(self, connection: Connection, queue: Queue) -> None:
         """Note a pull that carries its own subscription. Unless the group divides the topic, the client chose it."""
         if queue.topic not in self.topics() and not queue.topic.startswith(RETRY_PREFIX):
             self.assigned.setdefault(connection, set()).add(queue)
 
-    def drop_copies(self, trigger: Trigger | None = None) -> None:
+    def drop_duplicates(self, trigger: Trigger | None = None) -> None:
         """Forget what a trigger, or with None any trigger, would still deliver again."""
-        self._stale = [copy for copy in self._stale if not is_hit_of(copy.record.hit, trigger)]
+        self._stale = [duplicate for duplicate in self._stale if not is_hit_of(duplicate.record.hit, trigger)]
         for progress in self._progress.values():
             if progress.rewind and is_hit_of(progress.rewind.hit, trigger):
                 progress.rewind = None
-            for copies in progress.copies:
-                copies.records = [record for record in copies.records if not is_hit_of(record.hit, trigger)]
-            progress.copies = [copies for copies in progress.copies if copies.records]
-        for identity, hit in list(self.owed_copies.items()):
+            for duplicates in progress.duplicates:
+                duplicates.records = [record for record in duplicates.records if not is_hit_of(record.hit, trigger)]
+            progress.duplicates = [duplicates for duplicates in progress.duplicates if duplicates.records]
+        for identity, hit in list(self.owed_duplicates.items()):
             if is_hit_of(hit, trigger):
-                del self.owed_copies[identity]
+                del self.owed_duplicates[identity]
 
     def begin_test(self) -> None:
         """Record the members again. Without any, wait for nothing that earlier ones left unfinished."""
@@ -302,7 +310,7 @@ class ConsumerGroup:
         for connection in self.members:
             self.record_member(connection)
         if not self.is_connected:
-            self.drop_copies()
+            self.drop_duplicates()
             self.retrying.clear()
             self.busy_until = 0.0
 
@@ -341,8 +349,8 @@ class ConsumerGroup:
         self.end_waits()
         self._notify_members()
 
-    def allow_for_copy(self, handled_s: float) -> None:
-        """Give the handler of a copy half as long again as that of its original took. No commit shows its end."""
+    def allow_for_duplicate(self, handled_s: float) -> None:
+        """Give the handler of a duplicate half as long again as that of its original took. No commit shows its end."""
         self.busy_until = max(self.busy_until, self._shared.clock.time() + 1.5 * handled_s + 0.1)
 
     def _notify_members(self) -> None:
@@ -384,14 +392,14 @@ class ConsumerGroup:
                 yield f"{self.name} has not received {plural(behind, 'message')} in {queue}"
 
     def under_fault(self) -> Iterator[str]:
-        """Describe the copies that are still due, and a rebalance that is not over."""
+        """Describe the duplicates that are still due, and a rebalance that is not over."""
         if self.is_rebalancing:
             yield f"{self.name} is rebalancing"
         for queue, progress in self._queues(self.topics()):
-            if progress.copies or progress.rewind:
+            if progress.duplicates or progress.rewind:
                 yield f"messages in {queue} are still to be delivered to {self.name} again"
         if self.busy_until > self._shared.clock.time():
-            yield f"{self.name} is handling copies"
+            yield f"{self.name} is handling duplicates"
 
     def unfinished(self) -> Iterator[str]:
         """Describe everything that the group has not consumed."""
@@ -487,7 +495,7 @@ class ConsumerGroups:
         return not all(group.is_concurrent for group in self.readers_of(topic))
 
     def are_busy_with(self, queue: Queue) -> bool:
-        """Return whether any group has not finished the messages of a queue and their copies."""
+        """Return whether any group has not finished the messages of a queue and their duplicates."""
         return any(group.is_busy_with(queue) for group in self.readers_of(queue.topic))
 
     def note_send(self, queue: Queue) -> None:

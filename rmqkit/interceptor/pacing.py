@@ -42,7 +42,7 @@ class Pacing:
 
 
 class EachMessage(Pacing):
-    """Chooses each message, but not its copies, and only part of a flood. Copies multiply in a chain of handlers."""
+    """Chooses each message, but not its duplicates, and only part of a flood. Handler chains multiply duplicates."""
 
     pause_s = 1.0
 

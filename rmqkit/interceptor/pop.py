@@ -32,14 +32,14 @@ _DEFAULT_POLICY: Final = {"type": "CUSTOMIZED"}  # GroupRetryPolicy
 _SHORT_POLICY: Final = {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [RETRY_MS] * 18}}
 _POLL_MS: Final = 1000
 """How long a push consumer's POP waits, instead of 20 s. A killed consumer is noticed when no further POP comes."""
-_POLL_FOR_COPY_MS: Final = 100
+_POLL_FOR_DUPLICATE_MS: Final = 100
 _FILTERED_S: Final = 1.5
 _IDLE_S: Final = 3.0
 _MEMBER_S: Final = 35.0
 """A member has missed at least two heartbeats after this time."""
 _REVIVE_S: Final = 15.0
 """How long to expect a message after its invisible time. Brokers need at least 2 s (PopReviveService)."""
-_MAX_COPY_BYTES: Final = 64 << 20
+_MAX_DUPLICATE_BYTES: Final = 64 << 20
 
 
 class _Place(NamedTuple):
@@ -61,7 +61,7 @@ class _Lease:
     is_acked: bool = False
     outdated_handles: set[str] = field(default_factory=set)
     blocks_queue: bool = False
-    """Whether the broker gets only the acknowledgement of a copy, so that later FIFO messages cannot overtake it."""
+    """Whether the broker gets only the acknowledgement of a duplicate, so no later FIFO message can overtake it."""
     withheld_ack: Exchange | None = None
 
     def is_being_handled(self, now: float) -> bool:
@@ -89,7 +89,7 @@ class PopGroup(ConsumerGroup):
         """Each queue (-1: all of a broker) with the numbers of POPs that were open at the same time."""
         self.positions: LRUCache[Queue, int] = LRUCache(MAX_ENTRIES)
         self.leases: LRUCache[_Place, _Lease] = LRUCache(MAX_ENTRIES)
-        self.copies: LRUCache[Pop, int] = LRUCache(_MAX_COPY_BYTES, lambda size: size)
+        self.duplicates: LRUCache[Pop, int] = LRUCache(_MAX_DUPLICATE_BYTES, lambda size: size)
         """The POPs whose messages are to be delivered again, with their sizes."""
         self.overtaken: list[_Overtaken] = []
 
@@ -110,7 +110,7 @@ class PopGroup(ConsumerGroup):
         if self.positions.get(queue, 0) < self._shared.ends.get(queue, 0):
             return True
         leases = [lease for place, lease in self.leases.items() if place.queue == queue]
-        return bool(self.copies) or any(lease.is_being_handled(self._now()) for lease in leases)
+        return bool(self.duplicates) or any(lease.is_being_handled(self._now()) for lease in leases)
 
     def advance(self, queue: Queue, position: int) -> None:
         self.positions[queue] = max(position, self.positions.get(queue, 0))
@@ -121,10 +121,10 @@ class PopGroup(ConsumerGroup):
         if not self.is_connected:
             self.leases.clear()
 
-    def drop_copies(self, trigger: Trigger | None = None) -> None:
-        super().drop_copies(trigger)
-        for pop in list(self.copies):
-            pop.drop_copies(trigger)
+    def drop_duplicates(self, trigger: Trigger | None = None) -> None:
+        super().drop_duplicates(trigger)
+        for pop in list(self.duplicates):
+            pop.drop_duplicates(trigger)
 
     def unread(self, *, members: int = 1) -> Iterator[str]:
         if len(self.client_ids) < members:
@@ -143,7 +143,7 @@ class PopGroup(ConsumerGroup):
     def under_fault(self) -> Iterator[str]:
         if self.overtaken or any(pop.records for pop in self.open_pops):
             yield f"messages for {self.name} are being held back"
-        if self.copies:
+        if self.duplicates:
             yield f"messages are still to be delivered to {self.name} again"
         if any(lease.is_being_handled(self._now()) for lease in self.leases.values()):
             yield f"{self.name} is handling messages"
@@ -168,7 +168,7 @@ def note_heartbeat(groups: ConsumerGroups, body: bytes) -> None:
     else:
         group.subscribed.pop(data["clientId"], None)
         if not group.subscribed:
-            group.drop_copies()
+            group.drop_duplicates()
 
 
 class _GroupExchange(Exchange):
@@ -222,14 +222,14 @@ class Pop(Delivery, _GroupExchange):
             if overtaken.by.queue == self.queue:
                 self._deliver_overtaken(overtaken)
                 return
-        originals = [pop for pop in group.copies if pop.queue == self.queue]
+        originals = [pop for pop in group.duplicates if pop.queue == self.queue]
         for original in originals:
             original.repeat_to(self)
             if self.is_answered:
                 return
         self._skip_filtered()
         if group.is_push and originals and not self.is_signed:
-            self.request = self.request.with_ext(pollTime=str(_POLL_FOR_COPY_MS))
+            self.request = self.request.with_ext(pollTime=str(_POLL_FOR_DUPLICATE_MS))
         elif group.is_push and self.can_shorten:
             self.request = self.request.with_ext(pollTime=str(_POLL_MS))
         self.forward(self._on_answer)
@@ -265,48 +265,48 @@ class Pop(Delivery, _GroupExchange):
     def _send(self) -> None:
         if len(self.records) > 1:
             count_all(self._hits_if_batch)
-        both = [*self.records, *self._concurrent_copies]
+        both = [*self.records, *self._concurrent_duplicates]
         self._lend(both)
-        self._add_owed_copies(self.group.owed_copies)
-        if self._later_copies:
-            self.group.copies[self] = min(4 * len(self._answer.raw) + 4096, _MAX_COPY_BYTES)
-        for copy in self._later_copies:
-            self._lease_of(copy).blocks_queue = self._is_orderly
-        if self._concurrent_copies:
+        self._add_owed_duplicates(self.group.owed_duplicates)
+        if self._later_duplicates:
+            self.group.duplicates[self] = min(4 * len(self._answer.raw) + 4096, _MAX_DUPLICATE_BYTES)
+        for duplicate in self._later_duplicates:
+            self._lease_of(duplicate).blocks_queue = self._is_orderly
+        if self._concurrent_duplicates:
             self.reply(_with_messages(self._answer, sorted(both, key=self._place)))
         else:
             self.reply(self._answer)
 
-    def drop_copies(self, trigger: Trigger | None) -> None:
-        """Forget the copies of a trigger, or all, and pass on the acknowledgements that were waiting for them."""
-        if not any(is_hit_of(copy.hit, trigger) for copy in self._later_copies):
+    def drop_duplicates(self, trigger: Trigger | None) -> None:
+        """Forget the duplicates of a trigger, or all, and pass on the acknowledgements that were waiting for them."""
+        if not any(is_hit_of(duplicate.hit, trigger) for duplicate in self._later_duplicates):
             return
-        del self.group.copies[self]
-        for copy in self._later_copies:
-            lease = self._lease_of(copy)
+        del self.group.duplicates[self]
+        for duplicate in self._later_duplicates:
+            lease = self._lease_of(duplicate)
             lease.blocks_queue = False
             if lease.withheld_ack is not None:
                 lease.withheld_ack.forward(lambda _answer: None)
 
     def repeat_to(self, other: Pop) -> None:
-        """Answer a later POP with the copies, if the handlers of their originals have succeeded."""
+        """Answer a later POP with the duplicates, if the handlers of their originals have succeeded."""
         now = self._clock.time()
-        if any(self._lease_of(copy).is_being_handled(now) for copy in self._later_copies):
+        if any(self._lease_of(duplicate).is_being_handled(now) for duplicate in self._later_duplicates):
             return
-        del self.group.copies[self]
-        copies = []
-        for copy in self._later_copies:
-            if self._lease_of(copy).is_acked:
-                copies.append(copy)
+        del self.group.duplicates[self]
+        duplicates = []
+        for duplicate in self._later_duplicates:
+            if self._lease_of(duplicate).is_acked:
+                duplicates.append(duplicate)
             else:
-                self.group.owed_copies[identity_of(copy.fields)] = copy.hit
-        if not copies:
+                self.group.owed_duplicates[identity_of(duplicate.fields)] = duplicate.hit
+        if not duplicates:
             return
-        # A copy gets a new invisible time, but brokers ignore the acknowledgement of a FIFO message that has one.
+        # A duplicate gets a new invisible time, but brokers ignore the acknowledgement of a FIFO message that has one.
         elapsed_s = 0 if self._is_orderly else now - self.arrived_at
         pop_ms = int(self._answer.command.ext["popTime"]) + int(elapsed_s * 1000)
-        answer = _with_messages(self._answer, copies).with_ext(popTime=str(pop_ms))
-        other._lend(copies)
+        answer = _with_messages(self._answer, duplicates).with_ext(popTime=str(pop_ms))
+        other._lend(duplicates)
         other.reply(answer.changed(opaque=other.request.command.opaque))
 
     def _note_reader(self) -> None:
@@ -322,7 +322,7 @@ class Pop(Delivery, _GroupExchange):
         if self.is_answered or self.records:
             return
         self.call_later(_FILTERED_S, self._skip_filtered)
-        if self._is_orderly and (self.group.leases or self.group.copies):  # later messages have to wait
+        if self._is_orderly and (self.group.leases or self.group.duplicates):  # later messages have to wait
             return
         for queue in self.shared.queues.get(self.topic, ()):
             if self.queue in (queue, queue._replace(queue=-1)):

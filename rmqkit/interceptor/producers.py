@@ -159,8 +159,8 @@ class Readers(Protocol):
 
 
 @dataclass
-class _Copy:
-    """The second copy of a send. Once it is stored, ``record`` adds it to the history."""
+class _Duplicate:
+    """The duplicate of a send. Once it is stored, ``record`` adds it to the history."""
 
     has_new_ids: bool
     hits: list[Hit]
@@ -201,7 +201,7 @@ class Send(Exchange):
         self._hits_if_stored: list[Hit] = []
         self._hits_if_overtaken: list[Hit] = []
         self.overtaken_at: float | None = None
-        self._copy: _Copy | None = None
+        self._duplicate: _Duplicate | None = None
         self._min_delay_s = 0.0
         self._max_delay_s = 0.0
 
@@ -244,7 +244,7 @@ class Send(Exchange):
 
     def store_twice(self, *, new_ids: bool) -> None:
         """Let the broker store the message twice. The client gets the first answer."""
-        self._copy = _Copy(new_ids, self.defer_hits())
+        self._duplicate = _Duplicate(new_ids, self.defer_hits())
         self.pass_on()
 
     def answer_late(self, *, min_s: float, max_s: float) -> None:
@@ -334,17 +334,17 @@ class Send(Exchange):
             held.overtaken_at = self.shared.clock.time()
         self._hits = self._hits_if_stored
         self._count_hits()
-        if self._copy is None:
+        if self._duplicate is None:
             self._when_stored(answer)
         else:
-            self._store_copy(self._copy, answer)
+            self._store_duplicate(self._duplicate, answer)
 
-    def _store_copy(self, copy: _Copy, first_answer: Frame) -> None:
-        request = self.connection.renumbered(self.fields.with_new_ids() if copy.has_new_ids else self.request)
+    def _store_duplicate(self, duplicate: _Duplicate, first_answer: Frame) -> None:
+        request = self.connection.renumbered(self.fields.with_new_ids() if duplicate.has_new_ids else self.request)
 
         def on_answer(answer: Frame) -> None:
             if answer.command.code == self._success:
-                copy.record = partial(self._record, SendFields(request), answer.command.code, answer.command.ext)
+                duplicate.record = partial(self._record, SendFields(request), answer.command.code, answer.command.ext)
             self._when_stored(first_answer)
 
         self.connection.ask(request, on_answer)
@@ -354,19 +354,19 @@ class Send(Exchange):
         self._record_outcome(answer.command.code if self.connection.is_open else NO_ANSWER)
         timeout_s = 0.0
         if answer.command.code == ResponseCode.SUCCESS:
-            timeout_s = max(self._max_delay_s, self._time_for_copies_s())
+            timeout_s = max(self._max_delay_s, self._time_for_duplicates_s())
         if timeout_s:
             self.call_when(self._may_answer, partial(self._reply_late, answer), timeout_s=timeout_s)
         else:
             super().reply(answer)
 
-    def _time_for_copies_s(self) -> float:
-        """A test that stops polling at the first right value misses a copy, unless its send returns after that."""
+    def _time_for_duplicates_s(self) -> float:
+        """A test that stops polling at the first right value misses a duplicate, unless its send returns after that."""
         timeout_s = 0.0
         for trigger in self.shared.triggers:
-            makes_copies = trigger.copies_take_s > 0 and trigger.topic in (None, self.topic)
-            if makes_copies and trigger.waits_for_copies(self, self.about):
-                timeout_s = max(timeout_s, trigger.copies_take_s)
+            makes_duplicates = trigger.duplicates_take_s > 0 and trigger.topic in (None, self.topic)
+            if makes_duplicates and trigger.waits_for_duplicates(self, self.about):
+                timeout_s = max(timeout_s, trigger.duplicates_take_s)
         return timeout_s
 
     def _may_answer(self) -> bool:
@@ -382,9 +382,9 @@ class Send(Exchange):
 
     def _record_outcome(self, code: int) -> None:
         self._record(self.fields, code, self._receipt)
-        if self._copy is not None and self._copy.record is not None:
-            self._hits = self._copy.hits
-            self._copy.record()
+        if self._duplicate is not None and self._duplicate.record is not None:
+            self._hits = self._duplicate.hits
+            self._duplicate.record()
             self._count_hits()
 
     def forward(self, then: OnAnswer) -> None:

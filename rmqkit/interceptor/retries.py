@@ -45,7 +45,7 @@ class _Retry(Exchange):
         if answer.command.code == ResponseCode.SUCCESS:
             if self._is_last:
                 self.record(EventKind.DEAD_LETTER, **self.about)
-                self._groups.get(self.client_group).drop_copies_of(self.about)
+                self._groups.get(self.client_group).drop_duplicates_of(self.about)
             elif self.about:
                 self._groups.get(self.client_group).retrying[identity_of(self.about)] = None
         super().reply(with_own_ids(answer, self.connection.endpoint))

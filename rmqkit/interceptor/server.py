@@ -199,8 +199,8 @@ class Interceptor(Closing):
     def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = 60.0) -> None:
         """Wait until a consumer group has committed all messages. None stands for all connected ones: at least one.
 
-        This includes retries, check-backs and the copies of faults, but not delayed messages. No commit shows the end
-        of a copy, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
+        This includes retries, check-backs and injected duplicates, but not delayed messages. No commit shows the end
+        of a duplicate, so its handler gets half as long again as that of the original took. Raises WaitTimeoutError.
         A broadcast consumer commits nothing, so its client is asked whether it still has messages.
         """
         began = time.monotonic()
@@ -220,7 +220,7 @@ class Interceptor(Closing):
         self.call(lambda: self._shared.triggers.append(trigger))
 
     def remove_trigger(self, trigger: Trigger) -> None:
-        """Remove a trigger, with the copies that it still owes. Does nothing if it was removed before."""
+        """Remove a trigger, with the duplicates that it still owes. Does nothing if it was removed before."""
         self.call(lambda: self._dispatcher.undo(trigger))
 
     def finish_trigger(self, trigger: Trigger) -> None:
@@ -242,7 +242,7 @@ class Interceptor(Closing):
             self._wait(undelivered, "deliveries", COMMIT_TIMEOUT_S)
         self.call(lambda: self._dispatcher.stop(trigger))
         with suppress(WaitTimeoutError):
-            self._wait(under_fault, "copies", COMMIT_TIMEOUT_S + 1)
+            self._wait(under_fault, "duplicates", COMMIT_TIMEOUT_S + 1)
 
     @contextmanager
     def repeating_sends(self, applies: Callable[[str, str], bool]) -> Iterator[None]:

@@ -24,9 +24,9 @@ class Stage(IntEnum):
     OUTCOME = auto()
     ORDER = auto()
     BATCH = auto()
-    COPY = auto()
-    LATER_COPY = auto()
-    STALE_COPY = auto()
+    DUPLICATE = auto()
+    LATER_DUPLICATE = auto()
+    STALE_DUPLICATE = auto()
     ANSWER = auto()
 
 
@@ -46,9 +46,9 @@ class Trigger:
     pacing: Callable[[Any, EventFields], bool] = lambda _exchange, _message: True
     """Chooses what is due if ``times`` is None."""
     stage: Stage = Stage.OUTCOME
-    copies_take_s: float = 0.0
-    """How long the answer to a send may wait until consumers have handled the copies of this fault."""
-    waits_for_copies: Callable[[Any, EventFields], bool] = lambda _send, _message: False
+    duplicates_take_s: float = 0.0
+    """How long the answer to a send may wait until consumers have handled the duplicates of this fault."""
+    waits_for_duplicates: Callable[[Any, EventFields], bool] = lambda _send, _message: False
     """Chooses the sends whose answers do so."""
     follows_first_message: bool = False
     """Whether the first message that is due stays due for ``times`` attempts, whatever comes in between."""

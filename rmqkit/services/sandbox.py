@@ -335,9 +335,7 @@ class SandboxPlan(NamespaceFaultOptions):
     shortcuts: Annotated[
         bool | None, Option("shorten retries, check-backs and other long waits of RocketMQ (default: yes)")
     ] = None
-    auto_create: Annotated[
-        bool | None, Option("create each topic on its first use (default, except with --namespace)")
-    ] = None
+    auto_create: Annotated[bool | None, Option("create each topic on its first use (default on a new cluster)")] = None
     namesrv_port: Annotated[
         int | None, Option("the NameServer's port (default: a free one; serve prefers 9876)", metavar="PORT")
     ] = None

@@ -73,7 +73,7 @@ def test_the_fixed_shop_passes(sqlite_shop, rmq_audit) -> None:
 
 def test_the_fixture_fails_for_a_finding_until_it_is_fixed(sqlite_shop, rmq_audit, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("rmqkit.fixtures.failure.artifacts_root", lambda *_: tmp_path / "kept")
-    options = {"db": "sqlite:///shop.db", "only": "billing", "experiment": "copy"}
+    options = {"db": "sqlite:///shop.db", "only": "billing", "experiment": "redeliver"}
     with pytest.raises(pytest.fail.Exception, match=r"(?s)FAILED: billing.*balance.*to repeat: pytest"):
         rmq_audit(lambda: runpy.run_path("order.py"), service="python shop.py", **options)
     assert list(tmp_path.glob("kept/*/service-1.log"))

@@ -47,7 +47,7 @@ class Shop:
         return f"{shlex.join([sys.executable, str(SERVICE)])} {self.port} {self.name} {quirks}"
 
     def audit(self, quirks: str, script: str, **options: Any) -> None:
-        defaults = {"service": (self.service(quirks),), "allow_writes": True, "experiment": ("copy",)}
+        defaults = {"service": (self.service(quirks),), "allow_writes": True, "experiment": ("redeliver",)}
         plan = AuditPlan(db=(self.database,), **defaults | options)
         argv = ["sh", "-c", script] if script else []
         self.auditor = Auditor(plan=plan, argv=argv, folder=Path(), backup_folder=Path())
@@ -140,14 +140,14 @@ def test_the_late_send_of_an_outbox_belongs_to_the_request_that_wrote_the_row(
     shop: Shop, table: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "rmqkit.audit")
-    shop.audit(f"outbox {table}", f"{shop.order} && {shop.pay}", experiment=("refused-send",))
+    shop.audit(f"outbox {table}", f"{shop.order} && {shop.pay}", experiment=("busy",))
     assert f"auditing 1 of 1: desk-{shop.name} → {shop.name} (POST /orders)" in caplog.messages
     assert shop.outcomes("desk") == {Outcome.SURVIVED}
 
 
 @pytest.mark.long
 def test_a_command_that_avoids_the_relay_is_one_request(shop: Shop) -> None:
-    shop.audit("twice", f"{shop.order} --noproxy '*'", experiment=("copy", "refused-send"))
+    shop.audit("twice", f"{shop.order} --noproxy '*'", experiment=("redeliver", "busy"))
     assert shop.outcomes("twice") == {Outcome.FAILED}
     assert shop.outcomes("desk") == {Outcome.REVIEW}
 
@@ -175,7 +175,7 @@ def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.M
 def test_an_audit_cannot_pass_if_a_request_did_nothing_and_a_handler_got_no_message(shop: Shop, rmq_audit) -> None:
     """The order is already paid, as after an earlier audit."""
     traffic = shlex.join(["sh", "-c", f"{shop.order} && {shop.pay}"])
-    options = {"db": DATABASE, "allow_writes": True, "experiment": "copy"}
+    options = {"db": DATABASE, "allow_writes": True, "experiment": "redeliver"}
     reason = "INCONCLUSIVE: POST /pay changed nothing, and a handler got no message"
     with pytest.raises(pytest.fail.Exception, match=reason):
         rmq_audit(traffic, service=shop.service("once silent"), **options)
@@ -191,7 +191,7 @@ def test_a_pattern_that_matches_nothing_is_an_error(shop: Shop) -> None:
 def test_a_restart_that_fails_keeps_the_earlier_results(shop: Shop) -> None:
     service = f"mkdir lock && {shop.service('once')}"
     with pytest.raises(UsageError, match="this was a restart"):
-        shop.audit("", shop.order, service=(service,), experiment=("copy", "restart"), only=("once-*",))
+        shop.audit("", shop.order, service=(service,), experiment=("redeliver", "restart"), only=("once-*",))
     assert shop.outcomes("once") == {Outcome.SURVIVED, Outcome.NOT_TESTED}
     assert balance() == 90
 
@@ -218,7 +218,7 @@ def test_a_handler_that_subscribes_after_its_message_was_sent_is_tested(shop: Sh
 
 @pytest.mark.long
 def test_a_handler_that_subscribes_during_the_experiments_is_tested(shop: Shop) -> None:
-    shop.audit("once after_restart", shop.order, experiment=("copy", "restart"), only=("once-*", "twice-*"))
+    shop.audit("once after_restart", shop.order, experiment=("redeliver", "restart"), only=("once-*", "twice-*"))
     assert Outcome.FAILED in shop.outcomes("twice")
     assert balance() == 90
 

@@ -176,7 +176,7 @@ def test_rows_are_put_back_exactly(kind, db, tmp_path):
         assert databases.snapshot().tables["ledger"] is before.tables["ledger"]
     assert contents() == changed
     [note] = databases.notes
-    assert note.startswith("took back")
+    assert note.startswith("reverted")
     assert b'["e", 3' in gzip.decompress((tmp_path / "backup-1.jsonl.gz").read_bytes())
 
 
@@ -229,7 +229,7 @@ def test_text_that_unicode_cannot_hold_is_an_obstacle(mysql, tmp_path):
     with Databases([mysql.url], allow_writes=True, folder=tmp_path) as databases:
         before = databases.snapshot()
         mysql.run("INSERT INTO common VALUES ('订单?'), (NULL)", "INSERT INTO rare VALUES (x'AAA1')")
-        assert "rows of rare cannot be put back" in databases.obstacle(diff(before, databases.snapshot()))
+        assert "rows of rare cannot be restored" in databases.obstacle(diff(before, databases.snapshot()))
 
 
 def test_a_row_that_fits_into_no_statement_is_an_obstacle(mysql, tmp_path):
@@ -419,7 +419,7 @@ def test_handlers_doubled_work_and_random_values_leave_no_row_and_name_none(kind
             db.run(f"UPDATE account SET name = '{token}'", *[insert(kind, "own"), CHARGE] * count)
     assert entries(kind, db) == ["own"]
     [note] = databases.notes
-    assert note.startswith("took back")
+    assert note.startswith("reverted")
 
 
 @contextmanager
@@ -561,14 +561,14 @@ def test_a_row_that_was_taken_back_is_counted_and_the_documented_script_inserts_
         databases.restore(before)
     backup = tmp_path / "backup-replaced.jsonl.gz"
     [note] = databases.notes
-    assert "took back 2 row changes" in note
+    assert "reverted 2 row changes" in note
     assert str(backup) in note
     db.run("DELETE FROM ledger" if kind in SQL else "DEL own")
     line = gzip.decompress(backup.read_bytes()).decode().splitlines()[0]
     url = db.url.replace("mysql:", "mysql+pymysql:").replace("postgresql:", "postgresql+psycopg:")
     monkeypatch.setattr(sys, "argv", ["script", line.replace('"id": 1, ', ""), url])
     page = (Path(__file__).parents[2] / "docs" / "audit-data.md").read_text()
-    exec(page.partition("## Get a row back")[2].split("```")[1].removeprefix("python"), {})
+    exec(page.partition("## Restore a row")[2].split("```")[1].removeprefix("python"), {})
     assert entries(kind, db) == ["own"]
 
 
@@ -771,7 +771,7 @@ def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
     with Databases([redis_db.url], allow_writes=True, folder=tmp_path) as databases:
         before = databases.snapshot()
         redis_db.run("SET own 1")
-        assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the right RESTORE")
+        assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the privilege RESTORE")
 
 
 def test_a_column_that_hides_the_rowid_is_an_obstacle(sqlite, tmp_path):
@@ -850,12 +850,12 @@ def test_every_change_of_a_large_table_is_seen_after_the_first(kind, db, tmp_pat
 
 
 @pytest.mark.parametrize("kind", ["mysql"])
-def test_mysql_needs_rights_and_a_primary(kind, db, mysql_server, tmp_path):
+def test_mysql_needs_privileges_and_a_primary(kind, db, mysql_server, tmp_path):
     mysql_server.run(f"REVOKE DELETE ON {db.name}.* FROM {db.user}")
     with Databases([db.url], allow_writes=True, folder=tmp_path) as databases:
         before = databases.snapshot()
         db.run(insert(kind, "own"))
-        assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the rights DELETE")
+        assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the privileges DELETE")
     mysql_server.run("SET GLOBAL read_only = 1")
     try:
         with pytest.raises(UnsafeDatabaseError, match="replicated"):

@@ -158,4 +158,4 @@ def test_an_audit_finds_the_mistakes(sandbox: Sandbox, tmp_path: Path, monkeypat
     print(*terminal_lines(assessment, width=None), sep="\n")
     assert {row.party.group for row in assessment.rows if row.was_tested} == {"atomic", "racy", "batched"}
     found = {(party.group, *each.faults) for each in assessment.findings for party in each.parties}
-    assert found == {("racy", "race"), ("batched", "batch")}
+    assert found == {("racy", "deliver-concurrently"), ("batched", "batch")}

@@ -26,15 +26,15 @@ SUITES = {
         "invisible": "not tested",
     },
     "unclear": {
-        "receipt": "review copy",
+        "receipt": "review redeliver",
         "compensating": "review failed-write",
         "lease_as_mark": "review failed-write",
-        "short_mark": "review late-copy",
+        "short_mark": "review redeliver-late",
     },
     "doubling": {
-        **dict.fromkeys(("naive", "points", "coupon", "new_payment_id"), "FAILED copy"),
-        "by_message_id": "FAILED new-id",
-        "check_then_act": "FAILED race",
+        **dict.fromkeys(("naive", "points", "coupon", "new_payment_id"), "FAILED redeliver"),
+        "by_message_id": "FAILED duplicate-send-new-id",
+        "check_then_act": "FAILED deliver-concurrently",
         "in_memory": "FAILED restart",
     },
     "swallowing": dict.fromkeys(
@@ -44,7 +44,7 @@ SUITES = {
         "early_ack": "FAILED failed-write",
         "mark_first": "FAILED crash",
         "try_lock": "FAILED crash",
-        "sends_once": "FAILED refused-send",
+        "sends_once": "FAILED busy",
     },
 }
 """The outcome of each handler, and the first experiment that shows it."""
@@ -79,8 +79,8 @@ def check(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
 
 @pytest.mark.short
 def test_wrong_handlers_fail_and_a_correct_one_survives(check: Check, mysql: Account) -> None:
-    expected = {"lease": "survived", "check_then_act": "FAILED race", "try_lock": "FAILED crash"}
-    check(mysql, expected, allow_writes=True, experiment=("copy", "race", "failed-write", "crash"))
+    expected = {"lease": "survived", "check_then_act": "FAILED deliver-concurrently", "try_lock": "FAILED crash"}
+    check(mysql, expected, allow_writes=True, experiment=("redeliver", "deliver-concurrently", "failed-write", "crash"))
 
 
 @pytest.mark.long
@@ -109,8 +109,8 @@ def test_a_start_may_repair_a_crash_but_a_reset_is_no_repair(check: Check, mysql
 
 @pytest.mark.long
 def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(check: Check, mysql: Account) -> None:
-    expected = {"no_rollback": "review copy", "naive": "FAILED copy"}
-    check(mysql, expected, allow_writes=True, experiment=("copy", "race"))
+    expected = {"no_rollback": "review redeliver", "naive": "FAILED redeliver"}
+    check(mysql, expected, allow_writes=True, experiment=("redeliver", "deliver-concurrently"))
 
 
 @pytest.mark.long

@@ -37,7 +37,7 @@ def test_the_same_request_from_another_user_stops_the_audit(rmq_audit, sqlite, t
             db=sqlite.url,
             allow_writes=True,
             only="billing",
-            experiment="copy",
+            experiment="redeliver",
         )
     assert sqlite.run("SELECT id FROM orders") == orders == [(1,), (2,)]
     assert "another client called the service" in str(raised.value)

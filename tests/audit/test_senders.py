@@ -22,37 +22,37 @@ pytestmark = pytest.mark.cluster
 
 DRIVER = "org.mariadb.jdbc:mariadb-java-client:3.3.3"
 EXPECTED = {
-    "swallows": ["FAILED refused-send"],
-    "unread": ["FAILED refused-send"],
-    "keeps-stock": ["FAILED refused-send"],
-    "ignores-status": ["FAILED lost-send"],
-    "oneway": ["FAILED refused-send"],
-    "async": ["FAILED refused-send"],
-    "returns-stock": ["FAILED unanswered-send"],
-    "new-id": ["FAILED unanswered-send"],
-    "second-send": ["FAILED refused-send"],
-    "early": ["FAILED early-delivery"],
-    "early-update": ["FAILED early-delivery"],
-    "outbox-marks-first": ["FAILED refused-send"],
+    "swallows": ["FAILED busy"],
+    "unread": ["FAILED busy"],
+    "keeps-stock": ["FAILED busy"],
+    "ignores-status": ["FAILED replica-timeout"],
+    "oneway": ["FAILED busy"],
+    "async": ["FAILED busy"],
+    "returns-stock": ["FAILED lost-ack"],
+    "new-id": ["FAILED lost-ack"],
+    "second-send": ["FAILED busy"],
+    "early": ["FAILED slow-ack"],
+    "early-update": ["FAILED slow-ack"],
+    "outbox-marks-first": ["FAILED busy"],
     "tx-commits-anyway": ["FAILED failed-write"],
-    "tx-always-commit": ["FAILED unanswered-send"],
+    "tx-always-commit": ["FAILED lost-ack"],
     "tx-always-rollback": ["FAILED lost-commit"],
     "tx-always-unknown": ["FAILED lost-commit"],
     "tx-memory": ["FAILED restart"],
-    "admission": ["review refused-send"],
+    "admission": ["review busy"],
     "once-only": ["not tested"],
     "tells-caller": [],
     "insists": ["FAILED crash"],
     "cancels": ["review crash"],
     "outbox": [],
-    "outbox-backs-off": ["review refused-send"],
+    "outbox-backs-off": ["review busy"],
     "tx": [],
     "outbox-after-failure": ["FAILED crash"],
     "outbox-apart-deletes": ["FAILED failed-write"],
     "outbox-deletes": [],
     "outbox-claims": ["FAILED crash"],
     "outbox-claims-until-start": [],
-    "outbox-new-id": ["FAILED unanswered-send"],
+    "outbox-new-id": ["FAILED lost-ack"],
 }
 """The findings of each sender, with the first experiment that shows them."""
 
@@ -108,7 +108,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
 @pytest.mark.short
 def test_wrong_senders_are_told_from_correct_ones(audit: Audit) -> None:
     names = ("ignores-status", "early", "tx-always-rollback", "outbox")
-    found = audit(*names, experiments=("lost-send", "early-delivery", "lost-commit"))
+    found = audit(*names, experiments=("replica-timeout", "slow-ack", "lost-commit"))
     assert found == {name: EXPECTED[name] for name in names}
 
 
@@ -120,9 +120,9 @@ def test_each_mistake_is_one_finding_and_nothing_correct_fails(audit: Audit, fir
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("repair_time_s", "expected"), [(None, []), (3, ["FAILED refused-send"])])
+@pytest.mark.parametrize(("repair_time_s", "expected"), [(None, []), (3, ["FAILED busy"])])
 def test_a_slow_job_gets_the_repair_time(audit: Audit, repair_time_s: float | None, expected: list[str]) -> None:
-    assert audit("reconciles", experiments=("refused-send",), repair_time_s=repair_time_s) == {"reconciles": expected}
+    assert audit("reconciles", experiments=("busy",), repair_time_s=repair_time_s) == {"reconciles": expected}
 
 
 @pytest.mark.long
@@ -133,5 +133,5 @@ def test_a_crash_loses_a_message_unless_the_next_start_repairs_it(audit: Audit) 
 
 @pytest.mark.long
 def test_nothing_fails_if_the_request_cannot_be_told_from_its_set_up(audit: Audit) -> None:
-    found = audit("swallows", experiments=("refused-send",), curl=("--noproxy", "*"))
-    assert found == {"swallows": ["review refused-send"]}
+    found = audit("swallows", experiments=("busy",), curl=("--noproxy", "*"))
+    assert found == {"swallows": ["review busy"]}

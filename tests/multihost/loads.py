@@ -39,7 +39,7 @@ class Load:
 
     @contextmanager
     def restarting(self) -> Iterator[None]:
-        """Record a block that restarts the hosts, and that ends when the cluster is whole."""
+        """Record a block that restarts the hosts, and that ends when the cluster is in sync."""
         self.note("restart", "injected", "all hosts")
         yield
         self.note("restart", "undone", "all hosts")

@@ -112,7 +112,7 @@ def test_run_sees_a_java_program_survive_a_busy_broker(rmq_settings) -> None:
 @pytest.mark.parametrize(
     ("options", "groups"),
     [
-        pytest.param(["--experiment=copy"], ["billing"], marks=pytest.mark.short, id="copy"),
+        pytest.param(["--experiment=redeliver"], ["billing"], marks=pytest.mark.short, id="redeliver"),
         pytest.param(["--allow-writes"], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
     ],
 )

@@ -117,7 +117,7 @@ class Catalog:
         replaced = [{"at": now, "table": each.table, "key": each.key, "row": _saved(each.before)} for each in changes]
         append_to_backup(self.replaced_file, map(pack, replaced))
         database, _ = self.locate(changes[0].table)
-        with database.explained("put rows back in"):
+        with database.explained("restore rows in"):
             database.write([replace(change, table=self.locate(change.table)[1]) for change in changes])
         self.replaced_count += len(changes)
 
@@ -185,7 +185,7 @@ class Catalog:
         failed = self.write_what_fits(inserts)
         inserted = [change for change in inserts if change not in failed]
         if inserted:
-            self.notes.append(f"put back, although another client may have deleted them: {row_names(inserted)}")
+            self.notes.append(f"restored, although another client may have deleted them: {row_names(inserted)}")
 
     def name_leftovers(self, home: State) -> None:
         """Add a note about the rows that are not as in ``home``."""
@@ -198,7 +198,7 @@ class Catalog:
         """Add a note about all that was undone. It is the only sign of a write that looks like the service's."""
         if self.replaced_count:
             self.notes.append(
-                f"took back {plural(self.replaced_count, 'row change')}; if anyone else wrote during the audit, "
+                f"reverted {plural(self.replaced_count, 'row change')}; if anyone else wrote during the audit, "
                 f"their rows may be among them: see {self.replaced_file}"
             )
 

@@ -100,7 +100,7 @@ class Database(Closing):
         return 0
 
     def obstacle(self, table: str) -> str:  # noqa: ARG002
-        """Return why rows of this table cannot be put back safely, or nothing."""
+        """Return why rows of this table cannot be restored safely, or nothing."""
         return ""
 
     def generated_key(self, table: str) -> str:  # noqa: ARG002

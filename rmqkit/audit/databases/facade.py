@@ -188,7 +188,7 @@ class Databases(Closing):
         with self._mutex:
             for table in sorted({change.table for change in changes}):
                 if self._catalog.has(table) and self._catalog.obstacle_of(table):
-                    return f"rows of {table} cannot be put back: {self._catalog.obstacle_of(table)}"
+                    return f"rows of {table} cannot be restored: {self._catalog.obstacle_of(table)}"
         return ""
 
     @contextmanager
@@ -271,7 +271,7 @@ class Databases(Closing):
     def restore(self, state: State) -> State:
         """Put a checkpoint back, and return the new state, in which the rows of others and deadlines may differ.
 
-        Raises UnsafeDatabaseError if there is another writer, or if a row cannot be put back exactly.
+        Raises UnsafeDatabaseError if there is another writer, or if a row cannot be restored exactly.
         """
         assert self._restorer is not None
         with self._mutex:

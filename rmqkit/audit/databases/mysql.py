@@ -183,7 +183,7 @@ class MySql(SqlDatabase):
                 if rights == "ALL PRIVILEGES":
                     return ""
                 missing -= set(rights.split(", "))
-        return f"the account lacks the rights {', '.join(sorted(missing))}" if missing else ""
+        return f"the account lacks the privileges {', '.join(sorted(missing))}" if missing else ""
 
     @contextmanager
     def transaction(self, begin: str) -> Iterator[None]:

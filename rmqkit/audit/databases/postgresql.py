@@ -138,7 +138,7 @@ class PostgreSql(SqlDatabase):
             FROM pg_class WHERE oid = %s::regclass""",
             self._relations[table],
         )
-        return "" if has_rights else "the account lacks one of the rights INSERT, UPDATE and DELETE"
+        return "" if has_rights else "the account lacks one of the privileges INSERT, UPDATE and DELETE"
 
     def apply_all(self, changes: Sequence[Change], references: Mapping[str, list[Reference]]) -> None:
         """Only a superuser can switch off triggers and foreign keys. Others need an order in which nothing cascades."""

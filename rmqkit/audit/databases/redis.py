@@ -127,7 +127,7 @@ class Redis(Database):
             value = value[:8] + value[16:]
         row = RedisRow(key=_text(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
         if kind == b"stream":
-            with suppress(redis.ResponseError):  # the key is gone, or the account lacks the right
+            with suppress(redis.ResponseError):  # the key is gone, or the account lacks the privilege
                 row["groups"] = [_text(group["name"]) for group in self._client.xinfo_groups(name)]
         row.hidden = _digest(kind, value)
         row.name = name
@@ -143,7 +143,7 @@ class Redis(Database):
                 self._client.execute_command(command, *arguments)
             except redis.ResponseError as error:
                 if isinstance(error, redis.exceptions.NoPermissionError) or "unknown command" in str(error):
-                    return f"the account lacks the right {command}"
+                    return f"the account lacks the privilege {command}"
         return ""
 
     def export(self, tables: dict[str, Table]) -> Iterator[bytes]:
@@ -153,7 +153,7 @@ class Redis(Database):
 
     def write(self, changes: Sequence[Change]) -> None:
         names = [cast("RedisRow", change.before or change.after).name for change in changes]
-        conflict = RowChangedError("a Redis key changed while rmqkit was putting it back")
+        conflict = RowChangedError("a Redis key changed while rmqkit was restoring it")
         if len(set(names)) < len(names):
             raise conflict
         with self._client.pipeline() as pipeline:

@@ -75,7 +75,7 @@ class Restorer:
     def restore(self, target: State) -> State:
         """Put a checkpoint back. Raises UnsafeDatabaseError, then also in every later call."""
         if self._has_stopped:
-            raise UnsafeDatabaseError("no more rows are put back after an earlier error")
+            raise UnsafeDatabaseError("no more rows are restored after an earlier error")
         try:
             for _ in range(_ATTEMPTS - 1):
                 with suppress(RowChangedError):
@@ -266,7 +266,7 @@ class Restorer:
         self._name_losses(renumbered, misfits)
         if failed:
             raise UnsafeDatabaseError(
-                f"could not put back {plural(len(failed), 'row')} of {table_names(failed)}",
+                f"could not restore {plural(len(failed), 'row')} of {table_names(failed)}",
                 hint=f"take the rows from the backup in {self._catalog.folder} (docs/audit-data.md)",
             )
 

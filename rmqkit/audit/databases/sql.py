@@ -1,4 +1,4 @@
-"""What all SQL databases share: cheap snapshots, and putting rows back."""
+"""What all SQL databases share: cheap snapshots, and restoring rows."""
 
 from __future__ import annotations
 
@@ -296,11 +296,11 @@ class SqlDatabase(Database):
                 self._check_definition(table)
             for change in changes:
                 if change.before is not None and not self._holds(change.table, change.before):
-                    raise RowChangedError(f"a row of {change.table} changed while rmqkit was putting it back")
+                    raise RowChangedError(f"a row of {change.table} changed while rmqkit was restoring it")
             self.apply_all(changes, references)
             for change in changes:
                 if change.after is not None and not self._holds(change.table, change.after):
-                    raise self.refusal(f"a row of {change.table} cannot be put back exactly")
+                    raise self.refusal(f"a row of {change.table} cannot be restored exactly")
 
     def _check_definition(self, table: str) -> None:
         """The values of a new column are in no backup, and a new trigger could change any row."""
@@ -319,10 +319,10 @@ class SqlDatabase(Database):
                 inserts.append(Change(change.table, change.key, None, change.after))
         for change in inserts:
             if not self.try_to_apply(change):
-                raise RowChangedError(f"another row of {change.table} has the key of a row that rmqkit must put back")
+                raise RowChangedError(f"another row of {change.table} has the key of a row that rmqkit must restore")
         for change in changes:
             if self.is_referred_to(change, references[change.table], only_if_gone=True):
-                raise RowChangedError(f"a row that rmqkit does not put back refers to a row of {change.table}")
+                raise RowChangedError(f"a row that rmqkit does not restore refers to a row of {change.table}")
 
     def is_referred_to(self, change: Change, references: list[Reference], *, only_if_gone: bool = False) -> bool:
         """Whether a foreign key refers to a value that the change removes."""

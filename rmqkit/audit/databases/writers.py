@@ -184,7 +184,7 @@ class Attribution:
         }
 
     def is_kept(self, change: Change) -> bool:
-        """Whether the row is never put back."""
+        """Whether the row is never restored."""
         return change.table in self.kept_tables or (change.table, change.key) in self.kept_rows
 
     def is_at_risk(self, change: Change) -> bool:

@@ -80,7 +80,7 @@ class Experiment(ABC):
 
     @abstractmethod
     def reset(self, lab: Lab) -> None:
-        """Put the data back to where each run begins."""
+        """Restore the data to where each run begins."""
 
     @abstractmethod
     def run(self, lab: Lab) -> Observation:

@@ -41,13 +41,13 @@ _MAX_WRITES: Final = 4
 """How many writes to one table are disturbed."""
 _MAX_LINES: Final = 3
 _SHORT_MARK_S: Final = 3500
-"""A duplicate mark that expires sooner may be gone when a copy comes. One that is set for an hour passes."""
+"""A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
 _REACTION_S: Final = 0.25
 """The time that a client gets to act on an answer."""
 _ARRIVAL_S: Final = 3.0
 """The least time that a handler gets to reach a write or a send."""
 _SECOND_COPY_S: Final = 1.5
-"""The longest wait for a client to fetch a copy while a table is blocked, and again for that copy's checks."""
+"""The longest wait for a client to fetch a duplicate while a table is blocked, and again for that copy's checks."""
 _REDIS_OUTAGE_S: Final = 1.5
 """How long a Redis command fails if its client keeps repeating it."""
 _REFUSAL_S: Final = 3.0
@@ -56,15 +56,15 @@ _CONFIRMING_S: Final = 4.0
 """The extra time that missing work gets in the run that confirms a finding."""
 
 _ATOMIC: Final = "Check for a duplicate and do the work in one atomic step."
-_ONE_TRANSACTION: Final = "Store the work and its duplicate mark in one transaction, or make each write idempotent."
+_ONE_TRANSACTION: Final = "Store the work and its dedup record in one transaction, or make each write idempotent."
 _FINISH: Final = "Make all writes in one transaction, or let the next delivery finish what the first one began."
 _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
 _NO_WRITE: Final = "no write waited at rmqkit's lock"
-_NO_SECOND_COPY: Final = "its client did not fetch the second copy while the first one waited"
-_NOT_REPEATABLE: Final = "it does not repeat its work when the data is put back; it may keep state in memory"
+_NO_SECOND_COPY: Final = "its client did not fetch the duplicate while the first delivery waited"
+_NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored; it may keep state in memory"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,11 +85,11 @@ class HandlerExperiment(Experiment):
 
     condition: ClassVar[str]
     """Completes "does its work twice if". It may contain ``{write}``."""
-    label: ClassVar[str] = "with the copy"
+    label: ClassVar[str] = "with the duplicate"
     """Names the disturbed run in the evidence."""
     if_doubled: ClassVar[str] = _ATOMIC
     """The advice for doubled work. The next two are for missing work, and for any other difference."""
-    if_lost: ClassVar[str] = "A copy must leave the result of the first delivery as it is."
+    if_lost: ClassVar[str] = "A duplicate must leave the result of the first delivery as it is."
     if_different: ClassVar[str] = if_lost
 
     step: DeliveryStep
@@ -140,11 +140,11 @@ class HandlerExperiment(Experiment):
             ending = Ending.RECORDED
         condition = self.condition.format(write=self.write)
         if ending is Ending.POSTPONED:
-            reason = "it asks for a retry while an abandoned lease or mark is there; check that this expires"
+            reason = "it asks for a retry while an abandoned lease or dedup record is there; check that this expires"
             return self.result(Outcome.NOT_TESTED, reason)
         notes = []
         if ending is Ending.ONCE and is_unfinished:
-            notes.append("fails on each retry of a copy, which would become a dead letter")
+            notes.append("fails on each retry of a duplicate, which would become a dead letter")
         if any(each.excuse is Excuse.RESENT for each in comparison.excused):
             notes.append("can send the same message twice, so its consumers must expect that")
         result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.usual.ignored | comparison.ignored)
@@ -208,14 +208,14 @@ def _has_stored_message(observation: Observation) -> bool:
     return observation.stored_at_ack is not None and any(map(can_be_resumed, edits_of(observation.stored_at_ack)))
 
 
-# ---- a copy after the work is done -----------------------------------------------------------------------------------
+# ---- a duplicate after the work is done ------------------------------------------------------------------------------
 
 
 class SameId(HandlerExperiment):
     """Deliver the message again, as a broker does when a commit is lost."""
 
-    name = "copy"
-    column = "copy"
+    name = "redeliver"
+    column = "duplicate"
     needs_writes = False
     condition = "a message is delivered again"
     keeps_id: ClassVar[bool] = True
@@ -254,25 +254,25 @@ class SameId(HandlerExperiment):
             result,
             outcome=Outcome.REVIEW,
             evidence=[*result.evidence, f"{mark.place()} expires after {mark.lifetime_s:.0f} s"],
-            advice="A copy can come hours later. Keep the mark for days, or store it with the work.",
+            advice="A duplicate can come hours later. Keep the dedup record for days, or store it with the work.",
         )
 
 
 class NewId(SameId):
     """Deliver the same body under another message id, as when a sender tries again."""
 
-    name = "new-id"
+    name = "duplicate-send-new-id"
     condition = "a message is sent again with a new message id"
     if_doubled = "Recognize a duplicate by a business key, such as the order's id, and not by the message id."
     keeps_id = False
 
 
 class LateCopy(SameId):
-    """Deliver a copy without the Redis keys that the handler has set for less than an hour."""
+    """Deliver a duplicate without the Redis keys that the handler has set for less than an hour."""
 
-    name = "late-copy"
+    name = "redeliver-late"
     needs_writes = True
-    condition = "a copy arrives after its duplicate mark has expired"
+    condition = "a duplicate arrives after its dedup record has expired"
 
     def fits(self) -> bool:
         return bool(_short_marks(self.step.effect))
@@ -287,7 +287,7 @@ class LateCopy(SameId):
 
 
 class AfterRestart(SameId):
-    """Kill the service, start it again, and deliver a copy."""
+    """Kill the service, start it again, and deliver a duplicate."""
 
     name = "restart"
     column = "restart"
@@ -415,7 +415,7 @@ class WriteDisturbance(Disturbance):
         return lab.until(block.waiters, _arrival_s(self.step))
 
     def let_run(self, lab: Lab, copy: Copy, block: Block | None = None) -> bool:
-        """Give a copy the time to get as far as it can. Return False if its client does not fetch it.
+        """Give a duplicate the time to get as far as it can. Return False if its client does not fetch it.
 
         It need not reach the block, because it may wait for a lock that rmqkit cannot see.
         """
@@ -436,11 +436,11 @@ def _has_sends(usual: Usual) -> bool:
 
 
 class Race(WriteDisturbance):
-    """Hold one copy at a write until a second copy has made the same checks."""
+    """Hold one delivery at a write until a duplicate has made the same checks."""
 
-    name = "race"
+    name = "deliver-concurrently"
     column = "race"
-    condition = "two copies of a message arrive at the same time"
+    condition = "a message is delivered twice at the same time"
 
     def fits(self) -> bool:
         return self.write.number == 0 and self.step.handler.can_race
@@ -453,16 +453,16 @@ class Race(WriteDisturbance):
             if not self.let_run(lab, second, block):
                 missed = _NO_SECOND_COPY
             elif first.state is CopyState.RETRY:
-                missed = "its write timed out before the second copy had made its checks"
+                missed = "its write timed out before the duplicate had made its checks"
         return self.observe(lab, first, second, missed=missed)
 
 
 class Batch(WriteDisturbance):
-    """Deliver two copies in one pull. A handler with one thread may still check all its messages before it works."""
+    """Deliver a message twice in one pull. A handler with one thread may check all its messages before it works."""
 
     name = "batch"
     column = "race"
-    condition = "two copies of a message arrive in one batch"
+    condition = "a message is delivered twice in one batch"
 
     def fits(self) -> bool:
         return self.write == self.writes[0] and not self.step.handler.can_race
@@ -476,11 +476,11 @@ class Batch(WriteDisturbance):
 
 
 class Overtake(Disturbance):
-    """Hold one copy at its first send while another runs to its end."""
+    """Hold one delivery at its first send while another runs to its end."""
 
     name = "overtake"
     column = "race"
-    condition = "a copy arrives while the first delivery waits for its send"
+    condition = "a duplicate arrives while the first delivery waits for its send"
 
     def fits(self) -> bool:
         return _has_sends(self.usual) and self.step.handler.can_race
@@ -534,7 +534,7 @@ class FailedWrite(WriteDisturbance):
 class RefusedSend(Disturbance):
     """Refuse the handler's sends until it returns."""
 
-    name = "refused-send"
+    name = "busy"
     column = "failure"
     condition = "its send is refused"
     label = "with the refusal"
@@ -558,7 +558,7 @@ class RefusedSend(Disturbance):
 class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
-    This finds a commit before the work, a duplicate mark before the work, and a copy that is dropped for a held lock.
+    This finds a commit or a dedup record before the work, and a duplicate that is dropped for a held lock.
     A failure is confirmed with a real restart, because a service may repair its data when it starts.
     """
 
@@ -569,7 +569,7 @@ class Crash(WriteDisturbance):
     if_different = _FINISH
     if_doubled = _ONE_TRANSACTION
     if_lost = (
-        "Acknowledge a message only when its work is stored. Write the duplicate mark in the same transaction, "
+        "Acknowledge a message only when its work is stored. Write the dedup record in the same transaction, "
         "and ask for a retry (RECONSUME_LATER) if a lock is taken."
     )
 
@@ -626,7 +626,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 
 
 def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[None]:
-    """Find the usual effect of a delivery, and conduct the experiments that fit it."""
+    """Find the baseline of a delivery, and conduct the experiments that fit it."""
     usual = Usual([step.effect], lab.scope)
     untested = _why_untested(step, usual)
     if untested:
@@ -642,7 +642,7 @@ def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[
     results: list[Result] = []
     for kind in HANDLER_EXPERIMENTS:
         is_chosen = lab.plan.includes(kind.name)
-        if not is_chosen and kind is not SameId:  # the others need to know what a plain copy repeats
+        if not is_chosen and kind is not SameId:  # the others need to know what a plain redelivery repeats
             continue
         reason = _why_skipped(kind, results, obstacle)
         for experiment in kind(step, usual, writes=writes).variants(lab):
@@ -673,9 +673,9 @@ def _problem_with_copy(results: Sequence[Result]) -> str:
     """Return why further experiments with copies would show nothing new."""
     for result in results:
         if result.experiment == SameId.name and result.outcome is Outcome.FAILED:
-            return "a plain copy already doubles its work"
+            return "it is not idempotent even for a plain redelivery"
         if result.experiment == SameId.name and result.mistake is Mistake.OPEN_TRANSACTION:
-            return "a plain copy already leaves a transaction open"
+            return "a plain redelivery already leaves a transaction open"
     return ""
 
 
@@ -683,12 +683,12 @@ def _why_untested(step: DeliveryStep, usual: Usual) -> str:
     if step.handler.obstacle:
         return step.handler.obstacle
     if step.failed:
-        return "it fails even without a disturbance; see the service's log"
+        return "it fails even without a fault; see the service's log"
     if not usual.edits:
         return "it changed nothing that rmqkit can see"
     if not usual.work and not any(edit.local_name in vocabulary.LOG for edit in usual.edits):
         names = ", ".join(sorted({edit.name for edit in usual.edits}))
-        return f"it changed only what looks like a mark or a metric; if that is its work, use --watch: {names}"
+        return f"it changed only what looks like a dedup record or a metric; if that is its work, use --watch: {names}"
     return ""
 
 
@@ -702,7 +702,7 @@ def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) ->
 
 
 def _repeated(lab: Lab, step: DeliveryStep, recorded: Usual) -> tuple[Usual, str]:
-    """Return the usual effect of two runs. If they disagree, return the recorded one and a reason to skip tests."""
+    """Return the baseline of two runs. If they disagree, return the recorded one and a reason to skip tests."""
     second = _undisturbed(lab, step)
     if step.late_s and not recorded.compare(second).of(Kind.MISSING):
         second = _undisturbed(lab, step)  # a slow scheduler may have written during one wait, but not during two

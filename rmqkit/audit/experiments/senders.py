@@ -64,13 +64,13 @@ _MAX_CHAIN: Final = 5
 _MAX_BASELINE_RUNS: Final = 3
 _MAX_LINES: Final = 4
 
-_NOT_REPEATABLE: Final = "its request has a different effect when the data is put back"
+_NOT_REPEATABLE: Final = "its request has a different effect when the data is restored"
 _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use a transactional message."
 _CHECKER: Final = (
     "Answer a check-back from the database: commit if the local transaction's data is there, else roll back."
 )
 _TITLES: Final = {
-    Ending.HALF_DONE: "keeps its changes without their message",
+    Ending.HALF_DONE: "commits to the database but never publishes",
     Ending.FALSE_SUCCESS: "reports success although nothing happens",
     Ending.ORPHAN: "publishes a message for changes that it does not keep",
     Ending.DOUBLED: "starts the work twice",
@@ -78,7 +78,7 @@ _TITLES: Final = {
 
 
 class Repetition:
-    """One run of a request from its checkpoint. Creating it puts the data back."""
+    """One run of a request from its checkpoint. Creating it restores the data."""
 
     def __init__(self, lab: Lab, step: RequestStep) -> None:
         self._lab = lab
@@ -213,7 +213,7 @@ class SenderExperiment(Experiment):
     """An experiment on one send of a request. A subclass has ``run``, and the words for its findings."""
 
     condition: ClassVar[str]
-    """Completes "keeps its changes without their message if". It may contain ``{table}``."""
+    """Completes "commits to the database but never publishes if". It may contain ``{table}``."""
     if_unsent: ClassVar[str] = f"{_OUTBOX} An outbox must keep the message until it gets SEND_OK."
     if_orphan: ClassVar[str] = _OUTBOX
 
@@ -351,7 +351,7 @@ class SenderExperiment(Experiment):
 class RefusedSend(SenderExperiment):
     """Refuse a send and its retries, until the service gives up or the outage is over."""
 
-    name = "refused-send"
+    name = "busy"
     column = "refused"
     condition = "its send is refused"
     fate: ClassVar[Fate] = Fate.REFUSE
@@ -383,7 +383,7 @@ class RefusedSend(SenderExperiment):
 class LostSend(RefusedSend):
     """Answer FLUSH_SLAVE_TIMEOUT and drop the message, as when a master without replicas is replaced."""
 
-    name = "lost-send"
+    name = "replica-timeout"
     column = "lost"
     condition = "its send is lost with a status other than SEND_OK"
     if_unsent = "Treat each status other than SEND_OK as a failed send. Clients raise no error for it."
@@ -393,7 +393,7 @@ class LostSend(RefusedSend):
 class UnansweredSend(RefusedSend):
     """Store a message, but let the call that sends it fail."""
 
-    name = "unanswered-send"
+    name = "lost-ack"
     column = "unanswered"
     condition = "its send is stored, but not answered"
     if_orphan = (
@@ -410,7 +410,7 @@ class UnansweredSend(RefusedSend):
 class EarlyDelivery(SenderExperiment):
     """Hold a send. If the sender's data is not committed yet, deliver the message at once."""
 
-    name = "early-delivery"
+    name = "slow-ack"
     column = "commit"
 
     def fits(self) -> bool:
@@ -462,7 +462,7 @@ class EarlyDelivery(SenderExperiment):
         if end.has_missed_handlers() and not any(each.run.handler_fails for each in seen):
             text += ", and a fast handler misses its work"
             is_certain = True
-            evidence += end.whole.lines("delivered at once", usual_label="usually")
+            evidence += end.whole.lines("delivered at once", usual_label="baseline")
         else:
             evidence.append("if the commit fails, or the service crashes before it, the message is already out")
         result = self.finding(end, text, mistake=Mistake.ORPHAN, advice=_OUTBOX, is_certain=is_certain)
@@ -701,7 +701,7 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
 
 
 def examine_sender(lab: Lab, step: RequestStep, report: Report) -> Restarting[None]:
-    """Find the usual effect of a request, and disturb each of its sends in turn."""
+    """Find the baseline of a request, and disturb each of its sends in turn."""
     kinds = [kind for kind in SENDER_EXPERIMENTS if lab.plan.includes(kind.name)]
     untested = _why_untested(lab, step) if kinds else "no experiment on senders was chosen"
     baseline = None if untested else _baseline_of(lab, step)

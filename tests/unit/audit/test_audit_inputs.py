@@ -40,7 +40,7 @@ def test_a_wrong_message_is_named(tmp_path: Path, text: str, error: str) -> None
     ("options", "argv", "error"),
     [
         ({"service": ()}, ["true"], "no service"),
-        ({}, [], "nothing makes traffic"),
+        ({}, [], "nothing generates traffic"),
         ({}, ["curl localhost"], "is not a program"),
         ({"messages": "missing.jsonl"}, [], "cannot be read"),
         ({"ready": ("http://a..b/",)}, ["true"], "--ready takes"),

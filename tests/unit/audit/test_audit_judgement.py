@@ -20,8 +20,8 @@ def billing(experiment: str, outcome: Outcome, **fields: Any) -> Examination:
 
 def test_one_mistake_is_one_finding_with_its_worst_result() -> None:
     examinations = [
-        billing("copy", Outcome.REVIEW, mistake=Mistake.DOUBLED),
-        billing("race", Outcome.FAILED, mistake=Mistake.DOUBLED),
+        billing("redeliver", Outcome.REVIEW, mistake=Mistake.DOUBLED),
+        billing("deliver-concurrently", Outcome.FAILED, mistake=Mistake.DOUBLED),
         billing("crash", Outcome.FAILED, mistake=Mistake.LOST),
         MAILER,
     ]
@@ -29,30 +29,36 @@ def test_one_mistake_is_one_finding_with_its_worst_result() -> None:
     assert assessment.status is VerdictStatus.FAILED
     assert assessment.reason == "2 findings; 1 of 2 senders and handlers were tested"
     first = assessment.findings[0]
-    assert (first.title, first.faults, first.repeat) == ("billing fails race", ["race", "copy"], "billing race")
-    assert assessment.rows[1].cells["race"] == Cell(Outcome.NOT_TESTED, "it changed nothing")
+    assert (first.title, first.faults, first.repeat) == (
+        "billing fails deliver-concurrently",
+        ["deliver-concurrently", "redeliver"],
+        "billing deliver-concurrently",
+    )
+    assert assessment.rows[1].cells["deliver-concurrently"] == Cell(Outcome.NOT_TESTED, "it changed nothing")
     assert "not tested: mailer ← orders: it changed nothing" in assessment.notes
 
 
 def test_an_audit_that_tested_nothing_does_not_pass() -> None:
     assert assess([]).status is VerdictStatus.INCONCLUSIVE
-    assert assess([MAILER, billing("race", Outcome.NOT_TESTED)]).status is VerdictStatus.INCONCLUSIVE
+    assert assess([MAILER, billing("deliver-concurrently", Outcome.NOT_TESTED)]).status is VerdictStatus.INCONCLUSIVE
 
 
 def test_a_review_is_inconclusive_until_it_is_accepted() -> None:
-    review = [billing("copy", Outcome.REVIEW)]
-    assert assess(review, accepted={"race": {"billing orders"}}).status is VerdictStatus.INCONCLUSIVE
-    assessment = assess(review, accepted={"copy": {"billing orders"}})
+    review = [billing("redeliver", Outcome.REVIEW)]
+    assert assess(review, accepted={"deliver-concurrently": {"billing orders"}}).status is VerdictStatus.INCONCLUSIVE
+    assessment = assess(review, accepted={"redeliver": {"billing orders"}})
     assert assessment.status is VerdictStatus.PASSED
-    assert assessment.rows[0].cells == {"copy": Cell(Outcome.ACCEPTED)}
+    assert assessment.rows[0].cells == {"redeliver": Cell(Outcome.ACCEPTED)}
 
 
 def test_a_cell_that_survived_does_not_hide_an_experiment_that_missed() -> None:
-    missed = Result(experiment="overtake", column="race", outcome=Outcome.NOT_TESTED, text="it sent nothing")
-    assessment = assess([billing("race", Outcome.SURVIVED), Examination(BILLING, [missed])])
+    missed = Result(
+        experiment="overtake", column="deliver-concurrently", outcome=Outcome.NOT_TESTED, text="it sent nothing"
+    )
+    assessment = assess([billing("deliver-concurrently", Outcome.SURVIVED), Examination(BILLING, [missed])])
     assert assessment.notes == ["not fully tested with overtake: billing ← orders: it sent nothing"]
 
 
 def test_what_was_ignored_is_named() -> None:
-    assessment = assess([billing("copy", Outcome.SURVIVED, ignored={"a.at": "times", "b.at": "times"})])
+    assessment = assess([billing("redeliver", Outcome.SURVIVED, ignored={"a.at": "times", "b.at": "times"})])
     assert assessment.notes[0] == "ignored (times): a.at, b.at"

@@ -94,8 +94,8 @@ APOLOGY = [key("result:1", "QUEUED", "FAILED", DAY), key("stock:7", "4", "5")]
 def test_a_finding_shows_the_row_with_and_without_the_copy() -> None:
     result = judge(Race, [CHARGE], [TWO_CHARGES])
     assert result.outcome is FAILED
-    assert result.text == "changes account.balance twice if two copies of a message arrive at the same time"
-    assert result.evidence == ["account[2].balance   once: 100 -> 90   with the copy: 100 -> 80"]
+    assert result.text == "changes account.balance twice if a message is delivered twice at the same time"
+    assert result.evidence == ["account[2].balance   once: 100 -> 90   with the duplicate: 100 -> 80"]
     assert result.advice == "Check for a duplicate and do the work in one atomic step."
     assert judge(SameId, [CHARGE], [update("account", balance=(90, 80))]).evidence == result.evidence
 
@@ -196,7 +196,7 @@ def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome, sco
     result = judge(SameId, once, replaced(2, column, *values[1:]), scope=scope)
     assert result.outcome is outcome
     if outcome is FAILED:
-        assert result.evidence == ["account[3].balance   once: 100 -> 90   with the copy: 100 -> 80"]
+        assert result.evidence == ["account[3].balance   once: 100 -> 90   with the duplicate: 100 -> 80"]
 
 
 def test_copies_that_replace_a_new_row_confirm_each_other_without_a_restore() -> None:

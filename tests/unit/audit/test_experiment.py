@@ -110,7 +110,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
 
 def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> None:
     lab = Mock(plan=AuditPlan(allow_writes=True), may_write=False, why_read_only="a trigger", scope=Scope())
-    lab.restore.side_effect = AssertionError("rows were put back")
+    lab.restore.side_effect = AssertionError("rows were restored")
     lab.databases.block.side_effect = AssertionError("a table was locked")
     lab.effect.return_value = GOOD.effect
     step = DeliveryStep(
@@ -124,9 +124,9 @@ def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> 
     assert len(list(examine_handler(lab, step, examinations.append))) == 1  # it waits for one restart
     results = [result for each in examinations for result in each.results]
     tested = {each.experiment for each in results if each.outcome is not Outcome.NOT_TESTED}
-    assert tested == {"copy", "new-id", "restart"}
+    assert tested == {"redeliver", "duplicate-send-new-id", "restart"}
     skipped = {each.experiment for each in results if each.text == "a trigger"}
-    assert skipped == {"race", "failed-write", "crash"}
+    assert skipped == {"deliver-concurrently", "failed-write", "crash"}
 
 
 def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_restart(monkeypatch, tmp_path) -> None:
@@ -143,7 +143,7 @@ def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_
     monkeypatch.setattr("rmqkit.audit.runner.examine_handler", examine)
     plan = AuditPlan(allow_writes=True)
     databases = Mock()
-    databases.restore.side_effect = AssertionError("rows were put back")
+    databases.restore.side_effect = AssertionError("rows were restored")
     lab = Lab(plan=plan, gate=Mock(running=tuple, messages=tuple), databases=databases, services=Mock(), traffic=Mock())
     auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
     with pytest.raises(KeyboardInterrupt):
@@ -161,7 +161,7 @@ def test_a_finding_outlasts_a_later_error_in_its_step(error: BaseException, monk
     monkeypatch.setattr(senders, "_baseline_of", Mock(return_value=Mock(sent=sent, routes=count_routes(sent))))
     monkeypatch.setattr(senders.RefusedSend, "conduct", fail)
     monkeypatch.setattr(senders.FailedWrite, "variants", Mock(side_effect=error))
-    plan = AuditPlan(experiment=("refused-send", "failed-write"))
+    plan = AuditPlan(experiment=("busy", "failed-write"))
     auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
     with suppress(KeyboardInterrupt):
         auditor._examine_all(Mock(plan=plan), [RequestStep(request=None, answer=Mock(), before=State(), sent=sent)])

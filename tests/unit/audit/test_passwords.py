@@ -46,7 +46,7 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "env DBPASS=*** java -DdbPwd=*** -DdbPass=*** -Durl=jdbc:oracle:thin:app/***@host",
         "curl -b *** --oauth2-bearer *** localhost",
         "--service 'redis-server --requirepass *** --port 1'",
-        "--ignore redis:token:* --only token-desk --token *** --experiment copy",
+        "--ignore redis:token:* --only token-desk --token *** --experiment redeliver",
         """curl -d '{"password": "***", "item": 1}'""",
     ],
 )

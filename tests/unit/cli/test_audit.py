@@ -42,7 +42,7 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
         logging.getLogger("rmqkit.audit.runner").debug(text)
         auditor.notes.append(text)
         for party, outcome in script.outcomes.items():
-            result = Result(experiment="copy", column="copy", outcome=outcome, text=text, evidence=[text])
+            result = Result(experiment="redeliver", column="duplicate", outcome=outcome, text=text, evidence=[text])
             auditor.results += [Examination(party, [result]), Examination(replace(party, topic="x"), untested=text)]
         if script.error:
             raise script.error
@@ -85,14 +85,14 @@ def test_the_command_of_a_finding_repeats_only_that_experiment(run_rmqkit, scrip
     run_rmqkit(*shlex.split(repeat.replace("***", SECRET))[1:])
     first, second = scripted.plans
     assert first.ignore == ("visits",)
-    assert second == replace(first, only=("billing",), experiment=("copy",))
+    assert second == replace(first, only=("billing",), experiment=("redeliver",))
 
 
 def test_accepted_findings_share_their_file_with_run(run_rmqkit, scripted) -> None:
     path = Path("rmqkit-accepted.txt")
     path.write_text("busy OrderTest.pays\n")
     assert run_rmqkit(*AUDIT, "--accept", "true")[0] == 0
-    assert path.read_text().endswith("\naudit:copy billing orders\n")
+    assert path.read_text().endswith("\naudit:redeliver billing orders\n")
     assert read_accepted(path, missing_ok=False) == {"busy": {"OrderTest.pays"}}
     assert run_rmqkit(*AUDIT, "true")[0] == 0
     scripted.outcomes[replace(BILLING, group="refunds")] = Outcome.FAILED
@@ -131,7 +131,7 @@ def test_a_file_chooses_no_code_or_address_and_gives_no_consent(run_rmqkit, line
 def test_an_unknown_experiment_is_refused(run_rmqkit) -> None:
     code, out, err = run_rmqkit(*AUDIT, "--experiment", "raec", "true")
     assert (code, out) == (2, "")
-    assert "race" in err
+    assert "deliver-concurrently" in err
 
 
 def test_without_the_extra_there_is_help_and_one_error() -> None:

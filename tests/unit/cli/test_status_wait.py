@@ -53,7 +53,7 @@ def status(group: ScriptedGroup, run_rmqkit: Run, tmp_path: Path, monkeypatch: p
     return partial(run_rmqkit, "status", tmp_path / "cluster.yaml")
 
 
-def test_a_whole_cluster_fails_if_a_host_cannot_stop(status: Run) -> None:
+def test_a_cluster_in_sync_fails_if_a_host_cannot_stop(status: Run) -> None:
     code, _, err = status("--wait", "--timeout=0.01")
     assert code == 1
     assert "host 127.0.0.1: RaftNode00 has 3 replicas: stopping 3 would lose the quorum" in err
@@ -99,7 +99,7 @@ def test_the_timeout_says_why_no_host_may_stop(
     damage(group)
     code, _, err = status("--wait", "--timeout=0.01")
     assert code == 1
-    assert "not whole after 0.01 s: do not stop another host" in err
+    assert "not in sync after 0.01 s: do not stop another host" in err
     assert reason in err
 
 

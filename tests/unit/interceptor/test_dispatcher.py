@@ -294,7 +294,7 @@ def test_the_handler_of_a_copy_gets_time_after_the_commit(kind) -> None:
     wire.advance(1)
     client.pull(1, commit=1)
     wire.advance(1)
-    assert list(wire.dispatcher.unfinished(None)) == ["billing is handling copies"]
+    assert list(wire.dispatcher.unfinished(None)) == ["billing is handling duplicates"]
     wire.advance(1)
     assert not list(wire.dispatcher.unfinished(None))
 

@@ -95,10 +95,15 @@ def test_the_proxys_own_changes_of_the_invisible_time_are_not_failures(ext) -> N
 
 def test_messages_that_are_never_acknowledged_take_limited_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pop, "MAX_ENTRIES", 10)
-    monkeypatch.setattr(pop, "_MAX_COPY_BYTES", 6000)
+    monkeypatch.setattr(pop, "_MAX_DUPLICATE_BYTES", 6000)
     receive(wire := Wire(Redeliver()), count=30)
     group = wire.dispatcher.groups.get_as(pop.PopGroup, "billing")
-    assert [len(table) for table in (group.leases, group.positions, group.copies, group.open_pops)] == [10, 10, 1, 0]
+    assert [len(table) for table in (group.leases, group.positions, group.duplicates, group.open_pops)] == [
+        10,
+        10,
+        1,
+        0,
+    ]
 
 
 def test_rocketmq_4_has_no_proxy() -> None:

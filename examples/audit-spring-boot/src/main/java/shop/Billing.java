@@ -34,7 +34,7 @@ class Billing implements RocketMQListener<String> {
         if (fixed) {
             return sql.update("UPDATE orders SET status = 'paid' WHERE id = ? AND status = 'new'", order) == 1;
         }
-        // Mistake: two copies that arrive at the same time both read "new", even in a transaction.
+        // Mistake: two deliveries that arrive at the same time both read "new", even in a transaction.
         String status = sql.queryForObject("SELECT status FROM orders WHERE id = ?", String.class, order);
         sql.update("UPDATE orders SET status = 'paid' WHERE id = ?", order);
         return "new".equals(status);

@@ -10,7 +10,7 @@ from functools import cache
 
 from rmqkit.errors import installed_paths
 from rmqkit.resources import known_bugs_file
-from rmqkit.spec.versions import release
+from rmqkit.spec.versions import in_ranges
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,15 +92,7 @@ class KnownBug:
 
     def affects(self, number: tuple[int, ...] | None) -> bool:
         """Return whether a release has the bug. An unknown release has only the bugs of all releases."""
-        if not self.releases:
-            return True
-        if not number:
-            return False
-        for text in self.releases:
-            first, end = map(release, text.split(".."))
-            if (first is None or first <= number) and (end is None or number < end):
-                return True
-        return False
+        return in_ranges(number, self.releases)
 
 
 @cache

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
@@ -64,6 +65,7 @@ def status(
 ) -> int:
     """Checks whether clients can send and receive, without writing anything. The exit code is 0 if Raft, the brokers
     and the NameServers agree on the leader, every broker has caught up, and nothing is seen that refuses messages.
+    Warnings about dangerous versions and settings do not change it.
     """
     if wait and (watch or list_clusters):
         raise UsageError("--wait cannot be used with --watch or --list", hint="rmqkit status --wait")
@@ -139,6 +141,7 @@ def _cluster_status(
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
         deadline = Deadline.after(wait_s)
         result = poll_until_in_sync(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
+        result = with_warnings(result)
         proxy_error = _proxy_error(grpc_endpoint, deadline)
         consumption = fetch_consumption(pool, nameservers, consumer_groups, result)
         build = pending_build.result() if pending_build else ""
@@ -218,7 +221,7 @@ def _deployment_status(
         not_checked.append(HOSTS_NOT_CHECKED)
     elif healthy:
         verify_access_control(plan.spec, security, timeout_s=settings.timeout_s)
-    result = replace(result, not_checked=tuple(not_checked))
+    result = with_warnings(replace(result, not_checked=tuple(not_checked)))
     if as_json:
         show_json({**result.as_dict(), "healthy": healthy, "processes": [process.as_dict() for process in found]})
     else:

@@ -114,6 +114,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
     if status.timing:
         lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
     lines += [f"not checked: {text}" for text in status.not_checked]
+    lines += map(str, status.warnings)
     addresses = [nameserver.address for nameserver in status.nameservers]
     for group in status.groups:
         if group.in_sync:

@@ -42,6 +42,12 @@ class RuntimeInfo:
         return self.table.get("brokerVersionDesc", "")
 
     @property
+    def release(self) -> tuple[int, ...] | None:
+        """The numbers of :attr:`version`, or None if it has none."""
+        match = re.match(r"V?(\d+)[._](\d+)[._](\d+)", self.version)
+        return tuple(map(int, match.groups())) if match else None
+
+    @property
     def boot_ms(self) -> int:
         """When the store was started, in milliseconds since the epoch. Changes with every restart."""
         return int(self.number("bootTimestamp"))
@@ -486,14 +492,13 @@ class Capabilities:
 
     def _fetch_facts(self, address: str) -> BrokerFacts:
         broker = BrokerClient(self._pool, address, timeout_s=self._timeout_s)
-        text = broker.runtime_info().version
+        info = broker.runtime_info()
         config = broker.config()
-        version = re.match(r"V?(\d+)[._](\d+)[._](\d+)", text)  # such as V4_9_8
-        if version is None:
-            raise WireError(f"{address} reports an unrecognized version: {text!r}")
+        if info.release is None:
+            raise WireError(f"{address} reports an unrecognized version: {info.version!r}")
         return BrokerFacts(
             address=address,
-            version=tuple(map(int, version.groups())),
+            version=info.release,
             is_dledger=config.get("enableDLegerCommitLog", "").lower() == "true",
             delay_levels=tuple(config.get("messageDelayLevel", "").split()),
         )

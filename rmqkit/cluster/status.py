@@ -59,6 +59,19 @@ class BrokerProblem:
 
 
 @dataclass(frozen=True, slots=True)
+class BrokerWarning:
+    """A dangerous version or setting of some brokers, from :mod:`rmqkit.bugs.risks`. They still count as healthy."""
+
+    kind: str
+    brokers: tuple[str, ...]
+    cause: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"warning: {', '.join(self.brokers)}: {self.cause}. {self.remedy}"
+
+
+@dataclass(frozen=True, slots=True)
 class PeerStatus:
     """The status that one peer reports. ``leadership_error`` and ``broker_error`` are empty if it answered."""
 
@@ -177,6 +190,7 @@ class ClusterStatus:
     mode: str = DLEDGER.name
     problems: tuple[BrokerProblem, ...] = ()
     not_checked: tuple[str, ...] = ()
+    warnings: tuple[BrokerWarning, ...] = ()
 
     def with_problems(self, problems: Sequence[BrokerProblem], not_checked: Sequence[str]) -> ClusterStatus:
         """Return the status with these problems. Some may be about groups of which no broker answers."""
@@ -235,7 +249,8 @@ class ClusterStatus:
             "mode": self.mode,
             "timing": self.timing or None,
             "problems": [asdict(problem) for problem in self.problems],
-            "not_checked": list(self.not_checked) or ["whether clients can send and receive: run `rmqkit status`"],
+            "warnings": [asdict(warning) for warning in self.warnings],
+            "not_checked": list(self.not_checked) or ["sending, receiving, versions and settings: run `rmqkit status`"],
             "groups": [
                 {
                     "name": group.name,

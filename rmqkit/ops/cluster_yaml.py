@@ -21,7 +21,7 @@ from pydantic import (
     with_config,
 )
 
-from rmqkit.errors import SpecError, plural
+from rmqkit.errors import SpecError, UsageError, plural
 from rmqkit.ops.deployment import (
     BrokerSettings,
     Deployment,
@@ -34,11 +34,11 @@ from rmqkit.ops.deployment import (
     Ports,
     place_processes,
 )
-from rmqkit.ops.text_files import read_text
 from rmqkit.replication import DLEDGER
 from rmqkit.spec.security import AclSpec, TlsMode, TlsSpec
 from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 
+_MAX_FILE_BYTES: Final = 1024 * 1024
 _EMPTY: Final = object()
 """The value of a key with nothing after its colon. No type accepts it."""
 
@@ -76,7 +76,21 @@ class ParsedDeployment:
 
 def read_deployment(path: Path) -> DeploymentPlan:
     """Read a ``cluster.yaml`` and place its processes. Raises :class:`UsageError` if it is unreadable or invalid."""
-    return load_deployment(read_text(path), source=str(path))
+    return load_deployment(_read_text(path), source=str(path))
+
+
+def _read_text(path: Path) -> str:
+    try:
+        if path.stat().st_size > _MAX_FILE_BYTES:
+            raise UsageError(f"{path} is larger than {_MAX_FILE_BYTES} bytes", hint="name a cluster.yaml")
+        content = path.read_bytes()
+    except OSError as error:
+        raise UsageError(f"{path}: {error.strerror or error}", hint="name a file that exists and can be read") from None
+    encoding = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError:  # for example, comments in GBK
+        return content.decode("latin-1")
 
 
 def load_deployment(text: str, *, source: str) -> DeploymentPlan:
@@ -101,7 +115,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
     try:
         node = yaml.compose(bounded_yaml(text), Loader=YAML_LOADER)
     except yaml.YAMLError as error:
-        line, what = describe_yaml_error(error)
+        line, what = _describe_yaml_error(error)
         return ParsedDeployment(problems=[SpecProblem(line, "", what, "fix the line's indentation or quoting")])
     if not isinstance(node, yaml.MappingNode):
         fix = "begin with `name:`, `version:` and `hosts:`"
@@ -119,7 +133,7 @@ def parse_deployment(text: str) -> ParsedDeployment:
     return result
 
 
-def describe_yaml_error(error: yaml.YAMLError) -> tuple[int, str]:
+def _describe_yaml_error(error: yaml.YAMLError) -> tuple[int, str]:
     """Return the line of the error, from 1, and what is wrong there."""
     mark = getattr(error, "problem_mark", None)
     return mark.line + 1 if mark else 1, f"not YAML: {getattr(error, 'problem', None) or error}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -55,6 +55,22 @@ def release(version: str) -> tuple[int, ...] | None:
     return tuple(map(int, match.groups())) if match else None
 
 
+def in_ranges(number: tuple[int, ...] | None, ranges: Sequence[str]) -> bool:
+    """Return whether a release is in one of the ranges, such as ``..5.2.0`` or ``5.4.0..``, which exclude their end.
+
+    Without ranges, every release matches, even an unknown one.
+    """
+    if not ranges:
+        return True
+    if not number:
+        return False
+    for text in ranges:
+        first, end = map(release, text.split(".."))
+        if (first is None or first <= number) and (end is None or number < end):
+            return True
+    return False
+
+
 def unavailable_reason(version: str) -> str:
     """Return why this release cannot be built; "" if it probably can, or is newer than ``LAST_PATCH``."""
     if nearest := NOT_AVAILABLE.get(version):
@@ -79,51 +95,29 @@ def supports_transfer(version: str) -> bool | None:
 
 @dataclass(frozen=True, slots=True)
 class Vulnerability:
-    """A published vulnerability of RocketMQ's servers. ``affected`` holds the first and last release of each range."""
+    """A published vulnerability that allows remote commands. ``releases`` are ranges for :func:`in_ranges`."""
 
     id: str
     effect: str
-    affected: tuple[tuple[tuple[int, int, int], tuple[int, int, int]], ...]
+    releases: Sequence[str]
     fixed_in: str
-    runs_commands: bool = False
-    needs_acl: bool = False
-
-    def __str__(self) -> str:
-        return f"{self.id} ({self.effect}; fixed in {self.fixed_in})"
 
 
-VULNERABILITIES_AS_OF: Final = "July 2024"
-"""The date of the newest advisory in ``VULNERABILITIES``. Later ones may be missing."""
 VULNERABILITIES: Final = (
     Vulnerability(
-        "CVE-2019-17572",
-        "a topic's name can create folders outside the store",
-        (((4, 2, 0), (4, 6, 0)),),
-        "4.6.1",
-    ),
-    Vulnerability(
         "CVE-2023-33246",
-        "anyone who can reach a broker or a NameServer can run commands as its user",
-        (((0, 0, 0), (4, 9, 5)), ((5, 0, 0), (5, 1, 0))),
+        "Anyone who can reach a broker or a NameServer of this version can run commands as its user",
+        ("..4.9.6", "5.0.0..5.1.1"),
         "4.9.6 and 5.1.1",
-        runs_commands=True,
     ),
     Vulnerability(
         "CVE-2023-37582",
-        "anyone who can reach a NameServer can run commands as its user",
-        (((0, 0, 0), (4, 9, 6)), ((5, 0, 0), (5, 1, 1))),
+        "Anyone who can reach a NameServer of this version can run commands as its user",
+        ("..4.9.7", "5.0.0..5.1.2"),
         "4.9.7 and 5.1.2",
-        runs_commands=True,
-    ),
-    Vulnerability(
-        "CVE-2024-23321",
-        "with access control, any account or whitelisted address can read the administrator's secret",
-        (((4, 5, 2), (5, 2, 0)),),
-        "5.3.0",
-        needs_acl=True,
     ),
 )
-"""From the advisories of the Apache Software Foundation. Bundled libraries, clients and the dashboard are left out."""
+"""From the advisories of the Apache Software Foundation up to July 2024, without libraries, clients and dashboard."""
 
 
 def vulnerabilities(version: str) -> tuple[Vulnerability, ...] | None:
@@ -131,13 +125,13 @@ def vulnerabilities(version: str) -> tuple[Vulnerability, ...] | None:
     number = (4, 5, 1) if version == DLEDGER_BRANCH else release(version)
     if number is None:
         return None
-    return tuple(each for each in VULNERABILITIES if any(first <= number <= last for first, last in each.affected))
+    return tuple(each for each in VULNERABILITIES if in_ranges(number, each.releases))
 
 
 def open_port_risk(version: str) -> str:
     """Return a sentence about what anyone who reaches the ports of a version can do."""
     known = vulnerabilities(version.removesuffix("-SNAPSHOT"))
-    if holes := [each.id for each in known or () if each.runs_commands]:
+    if holes := [each.id for each in known or ()]:
         return f"On RocketMQ {version}, anyone who can reach them can run commands as its user ({', '.join(holes)})."
     unknown = f" rmqkit does not know the vulnerabilities of version {version}." if known is None else ""
     return f"Without access control, anyone who can reach them can read, send and delete messages.{unknown}"

@@ -78,6 +78,16 @@ def test_a_healthy_cluster_has_no_problem(rmq_cluster: Cluster, status: Status) 
     assert not [text for text in found["not_checked"] if re.search("permissions? (of|at)|did not report|closed", text)]
 
 
+def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Status) -> None:
+    with start_cluster(settings=rmq_settings, mode="single") as cluster:
+        found = status(cluster, "--wait")
+        assert found["healthy"], found
+        assert "lost-at-power-failure" in {warning["kind"] for warning in found["warnings"]}
+        assert not [text for text in found["not_checked"] if text.startswith("the version")]
+        with setting(cluster, "flushDiskType", "SYNC_FLUSH"):
+            assert "lost-at-power-failure" not in {warning["kind"] for warning in status(cluster)["warnings"]}
+
+
 @pytest.mark.scenario
 def test_closed_brokers_and_routes_are_named(rmq_settings: Settings, status: Status) -> None:
     with start_cluster(settings=rmq_settings, mode="single") as cluster:

@@ -77,7 +77,6 @@ class Site:
         kube.render(self.name, self.folder, **{"brokers": QUICK_START, "nameservers": QUICK_START, **settings})
         output = self.shell(APPLY.replace("10m", "4m"))
         assert f"kubectl create namespace {self.name}" in output
-        assert set(re.findall(r"warning: ([\w-]+)", output)) <= {"vulnerable-version"}, output  # accounts on 4.x
         self.settle()
 
     def settle(self) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from scripted_group import GROUP, IDLE_RUNTIME, N0, N1, N2, NAMESRV, PEER_SET, ControlledGroup, ScriptedGroup
 
+from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cluster import problems, rolling
@@ -110,6 +112,41 @@ def test_what_could_not_be_seen_is_listed(status: Status) -> None:
     assert found["healthy"]
     for unseen in ("whether RaftNode00/n0 accepts", "the disk of RaftNode00/n1", "the write permissions", "sending"):
         assert f"not checked: {unseen}" in found["text"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "version", "settings", "expected"),
+    [
+        ("dledger", "V4_5_1", {}, {"CVE-2023-33246", "CVE-2023-37582", "lagging-peer-leads"}),
+        ("dledger", "V4_9_8", {"recheckReputOffsetFromCq": "false"}, set()),
+        ("dledger", "V5_3_2", {"recheckReputOffsetFromCq": "true"}, {"damaged-queues", "delayed-skipped"}),
+        ("dledger", "V5_5_1", {"recheckReputOffsetFromCq": "false"}, {"damaged-queues", "queue-ends-cut"}),
+        ("controller", "V5_5_1", {"allAckInSyncStateSet": "false", "inSyncReplicas": "1"}, {"lost-at-failover"}),
+        ("controller", "V5_5_1", {"allAckInSyncStateSet": "true", "inSyncReplicas": "1"}, set()),
+        ("master-slave", "V5_5_1", {"inSyncReplicas": "1"}, {"slave-not-awaited"}),
+        ("master-slave", "V4_9_8", {"inSyncReplicas": "1"}, set()),
+    ],
+)
+def test_warnings_depend_on_mode_version_and_settings(
+    mode: str, version: str, settings: dict[str, str], expected: set[str]
+) -> None:
+    group = ScriptedGroup()
+    group.settings["n0"] = settings
+    group.metrics["n0"] = {"brokerVersionDesc": version}
+    found = replace(views.fetch_status(group.pool, PEER_SET, [NAMESRV]), mode=mode)
+    assert {warning.kind for warning in with_warnings(found).warnings} == expected
+
+
+def test_the_status_names_the_brokers_at_risk_and_those_that_it_could_not_ask(status: Status) -> None:
+    group = ScriptedGroup()
+    group.metrics["n0"] = group.metrics["n1"] = {"brokerVersionDesc": "V4_9_6"}
+    found = status(group, PEER_SET)
+    assert found["healthy"]
+    assert [warning["brokers"] for warning in found["warnings"]] == [["RaftNode00/n0", "RaftNode00/n1"]]
+    assert "warning: RaftNode00/n0, RaftNode00/n1: " in found["text"]
+    assert "not checked: the version of RaftNode00/n2" in found["text"]
+    group.silent.add("n2")
+    assert "not checked: the version and settings of RaftNode00/n2" in status(group, PEER_SET)["text"]
 
 
 def test_closed_topics_are_listed(status: Status) -> None:

@@ -286,6 +286,8 @@ ORDER BY party, since_ns
 def _query_gaps(db: DuckDBPyConnection, kinds: Sequence[str], *, min_s: float) -> list[AckGap]:
     """Return all gaps of these kinds, sorted by kind, name and time."""
     parties = sorted(((kind, name), routes) for (kind, name), routes in _parties(db).items() if kind in kinds)
+    if not parties:
+        return []
     db.execute("CREATE OR REPLACE TEMP TABLE parties (party INTEGER, sender names, address names)")
     insert(db, "parties", [(party, *route) for party, (_, routes) in enumerate(parties) for route in routes])
     rows = execute(db, _ACK_GAPS, {"min_ns": max(1, int(min_s * 1e9))})
@@ -347,15 +349,14 @@ def outages(history: History, *, each_sender: bool = False) -> tuple[Outage, ...
         return query_outages(db, each_sender=each_sender)
 
 
-def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> int:
-    """Create the table ``faults``. Returns its number of rows."""
+def insert_faults(db: DuckDBPyConnection, events: Iterable[Event]) -> None:
+    """Create the table ``faults``."""
     faults = fault_intervals(events)
     db.execute("""
         CREATE TABLE faults (number BIGINT, kind VARCHAR, target VARCHAR, start_ns BIGINT, end_ns BIGINT,
           brokers VARCHAR[], broker_groups VARCHAR[])
         """)
     insert(db, "faults", [(number, *astuple(fault)) for number, fault in enumerate(faults)])
-    return len(faults)
 
 
 _OUTAGES = """
@@ -397,7 +398,7 @@ GROUP BY number, l.name, kind, target, f.start_ns, gap ORDER BY number, l.name
 def query_outages(db: DuckDBPyConnection, *, each_sender: bool = False) -> tuple[Outage, ...]:
     """Return the outages of an open database with the table ``faults``, as :func:`outages` does."""
     name = "sender" if each_sender else "split_part(sender, '/', 1)"
-    return tuple(Outage(*row) for row in db.execute(_OUTAGES.format(name=name)).fetchall())
+    return tuple(Outage(*row) for row in execute(db, _OUTAGES.format(name=name)))
 
 
 def longest_gap_s(history: History) -> float:

@@ -111,6 +111,7 @@ _ORDER_RULES = (
         f"{_SPLIT_KEYS} WHERE is_sharded AND in_order",
         text="messages with one sharding key went to several queues of {about}, but only a queue is consumed in order",
         advice=_ONE_QUEUE,
+        needs_rows_in="client_events WHERE is_orderly OR sharding_key <> ''",
     ),
     Rule(
         "key-in-several-queues",
@@ -118,6 +119,7 @@ _ORDER_RULES = (
         f"{_SPLIT_KEYS} WHERE is_sharded <> in_order",
         text="messages with one key went to several queues of {about}, so they can arrive in any order",
         advice=f"if their order matters, {_ONE_QUEUE}",
+        needs_rows_in="client_events WHERE is_orderly OR sharding_key <> ''",
     ),
     Rule(
         "consumed-without-order",
@@ -130,6 +132,7 @@ _ORDER_RULES = (
         """,
         text="{about} does not consume in order, but received several messages with one sharding key",
         advice="if their order matters, use an orderly listener; a gRPC client needs --consumer-group NAME:FIFO",
+        needs_rows_in="client_events WHERE is_orderly OR sharding_key <> ''",
     ),
 )
 
@@ -140,6 +143,7 @@ _DELAY_RULES = (
         "SELECT DISTINCT topic AS about, label AS example FROM client_events WHERE delay = 'no-timers'",
         text="RocketMQ 4 has no timer messages, so it did not delay {count:message} to {about}",
         advice="test with --version 5.5.1 (pytest: --rmq-version), or use a delay level if you run RocketMQ 4",
+        needs_rows_in="client_events WHERE delay <> ''",
     ),
     Rule(
         "delay-ignored",
@@ -155,6 +159,7 @@ _DELAY_RULES = (
         FROM client_events WHERE kind = 'send' AND example IS NOT NULL
         """,
         text="the broker ignored the delay of {count:message} to {about}",
+        needs_rows_in="client_events WHERE delay <> ''",
     ),
     Rule(
         "delay-level-too-high",
@@ -165,6 +170,7 @@ _DELAY_RULES = (
         """,
         text="messages to {about} have a delay level above 18, which with the default levels means 2 hours",
         advice="a level is a position in the broker's messageDelayLevel, not a duration",
+        needs_rows_in="client_events WHERE delay <> ''",
     ),
 )
 
@@ -175,6 +181,7 @@ TRANSACTION_RULES = (
         f"{_TRANSACTIONS} WHERE answer <> own AND answer_came_first",
         text="{about} decided {count:transaction} at a check-back, and the local transaction then ended the other way",
         advice="answer UNKNOWN while the local transaction may still be running",
+        needs_rows_in="client_events WHERE is_half",
     ),
     Rule(
         "rollback-committed",
@@ -182,6 +189,7 @@ TRANSACTION_RULES = (
         f"{_TRANSACTIONS} WHERE {_REVIVED}",
         text="{about} rolled back {count:transaction}, and then answered COMMIT at a check-back",
         advice="answer COMMIT only if the stored data shows that the local transaction succeeded",
+        needs_rows_in="client_events WHERE is_half",
     ),
     Rule(
         "check-back-contradicts",
@@ -189,6 +197,7 @@ TRANSACTION_RULES = (
         f"{_TRANSACTIONS} WHERE answer <> own AND NOT answer_came_first AND NOT {_REVIVED}",
         text="{about} ended {count:transaction}, and answered the opposite at a check-back",
         advice="unless a test had deleted the data, answer check-backs from what the local transaction has stored",
+        needs_rows_in="client_events WHERE is_half",
     ),
     Rule(
         "check-back-unanswered",
@@ -197,6 +206,7 @@ TRANSACTION_RULES = (
         text="{about} did not answer the check-back of {count:transaction} within 3 s",
         advice="no consumer gets the message until then; every producer of the group needs a transaction listener, "
         "and in Go its own instance name, because only the first client of an instance gets check-backs",
+        needs_rows_in="client_events WHERE is_half",
     ),
     Rule(
         "transaction-open",
@@ -204,6 +214,7 @@ TRANSACTION_RULES = (
         f"{_TRANSACTIONS} WHERE NOT is_decided AND NOT is_ignored AND (own IS NULL OR is_answered)",
         text="{about} left {count:transaction} undecided",
         advice="commit or roll back at a check-back at the latest; by default, a broker drops the message after 15",
+        needs_rows_in="client_events WHERE is_half",
     ),
 )
 
@@ -215,6 +226,7 @@ _INVISIBLE_TIME_RULES = (
         text="{about} extended the invisible time of {count:message}, and then acknowledged with the outdated receipt "
         "handle, which has no effect",
         advice="use the handle that the extension returns; the Python client 5.0.3 does not, but 5.1.2 does",
+        needs_rows_in="client_events WHERE is_pop",
     ),
     Rule(
         "invisible-time-expired",
@@ -222,6 +234,7 @@ _INVISIBLE_TIME_RULES = (
         f"{_LEASES} AND came_again AND NOT kept_old_handle",
         text="{about} received {count:message} again, because the invisible time ended without a valid acknowledgement",
         advice="unless the handler failed, ask for more time or extend it, and acknowledge with the newest handle",
+        needs_rows_in="client_events WHERE is_pop",
     ),
 )
 
@@ -241,6 +254,7 @@ CLIENT_RULES = (
         """,
         text="the members of {about} have different subscriptions, so some messages reach none of them",
         advice="give each subscription its own consumer group",
+        needs_rows_in="client_events WHERE kind = 'subscribe'",
     ),
     Rule(
         "duplicate-client-id",
@@ -252,6 +266,7 @@ CLIENT_RULES = (
         """,
         text="two members of {about} have the same client id, so both read the same queues and nobody reads the others",
         advice="give each process its own instance name",
+        needs_rows_in="client_events WHERE kind = 'subscribe'",
     ),
     Rule(
         "commit-beyond-delivery",
@@ -286,6 +301,7 @@ CLIENT_RULES = (
         """,
         text="{about} did not commit what it had received in {count:queue}, so a restart delivers it again",
         advice="unless the service stores its offsets elsewhere, commit them, and check that no handler is stuck",
+        needs_rows_in="client_events WHERE kind = 'deliver'",
     ),
     Rule(
         "lost-after-send-back",
@@ -293,12 +309,14 @@ CLIENT_RULES = (
         f"{_DROPPED} SELECT client_group AS about, label AS example FROM dropped WHERE after_s < 1",
         text="{about} lost {count:message}: the handler failed, the send-back was refused, and the client went on",
         advice="retry inside the handler, or use a client without this bug (docs/known-bugs.md)",
+        needs_rows_in="client_events WHERE kind = 'send-back'",
     ),
     Rule(
         "send-back-refused",
         NOTE,
         f"{_DROPPED} SELECT client_group AS about, label AS example FROM dropped WHERE after_s >= 1",
         text="{about} lost {count:message} after a refused send-back, unless the client retried by itself",
+        needs_rows_in="client_events WHERE kind = 'send-back'",
     ),
     Rule(
         "dead-letter",

@@ -102,22 +102,20 @@ class Rule:
     compares_replicas: bool = False
     """Whether the rule compares the replicas of a group, which requires that their groups are known."""
     needs_rows_in: str = ""
-    """A table that the query reads: one of :data:`TABLES`, ``faults`` or ``committed_offsets``. If that table has no
-    rows, the query is skipped to save time."""
+    """A table, with an optional WHERE clause. Without such rows, the query can find nothing, and is skipped: for most
+    histories, DuckDB needs longer to plan a query than to run it."""
 
 
 @dataclass(frozen=True, slots=True)
 class DerivedTable:
-    """A query that creates a table, or adds rows to an earlier table with the same name.
-
-    Queries run in parallel. Each waits for the earlier entries of :data:`TABLES` whose names occur in its SQL. So
-    macros and views must not read these tables, and other queries should follow the last entry of a table.
-    """
+    """A query that creates a table, or adds rows to an earlier table with the same name."""
 
     name: str
     sql: str
     needs_rows_in: str = ""
-    """As for a :class:`Rule`. Only for a query that adds rows, because other queries expect the table to exist."""
+    """As for a :class:`Rule`."""
+    columns: str = ""
+    """The columns of the empty table that other queries read if this one is skipped. Not for a query that adds rows."""
 
 
 MACROS = """
@@ -202,6 +200,9 @@ TABLES = (
         LEFT JOIN (SELECT replica, topic, queue, end_offset FROM queue_ranges WHERE shrank)
           USING (replica, topic, queue) GROUP BY ALL
         """,
+        needs_rows_in="reads",
+        columns="broker_group names, topic names, queue BIGINT, queue_offset BIGINT, message HUGEINT, "
+        "replica_mask mask",
     ),
     DerivedTable(
         "deletions",
@@ -234,6 +235,8 @@ TABLES = (
           GROUP BY replica, topic, queue, first_offset)
         WHERE kept_from > 0
         """,
+        needs_rows_in="queue_ranges WHERE first_offset > 0",
+        columns="replica names, topic names, queue BIGINT, kept_from BIGINT",
     ),
     DerivedTable(
         "delayed_messages",
@@ -244,6 +247,8 @@ TABLES = (
         FROM send_effects SEMI JOIN (SELECT message FROM sends WHERE delay_ms <> 0) USING (message)
         WHERE NOT refused GROUP BY message HAVING bool_or(delay_ms <> 0)
         """,
+        needs_rows_in="sends WHERE delay_ms <> 0",
+        columns="message HUGEINT, due_ns BIGINT, last_due_ns BIGINT",
     ),
     DerivedTable(
         "messages",
@@ -267,6 +272,9 @@ TABLES = (
           acked_ns, soonest_ns, replica_mask, copies
         FROM expected LEFT JOIN decisions USING (message) LEFT JOIN found USING (message)
         """,
+        needs_rows_in="sends",
+        columns="message HUGEINT, sent BOOLEAN, acknowledged BOOLEAN, rolled_back BOOLEAN, possible BOOLEAN, "
+        "attempts HUGEINT, acked_ns BIGINT, soonest_ns BIGINT, replica_mask mask, copies BIGINT",
     ),
     DerivedTable(
         "deliveries",
@@ -279,6 +287,9 @@ TABLES = (
           FROM receives GROUP BY ALL)
         LEFT JOIN messages USING (message)
         """,
+        needs_rows_in="receives",
+        columns="consumer_group names, message HUGEINT, sent BOOLEAN, acknowledged BOOLEAN, early BOOLEAN, "
+        "again BOOLEAN",
     ),
     DerivedTable(
         "never_sent",
@@ -315,6 +326,8 @@ TABLES = (
           USING (replica, topic)
         LEFT JOIN (SELECT topic, bit_or(replica_mask) AS shown_by FROM locations GROUP BY topic) USING (topic)
         """,
+        needs_rows_in="sends",
+        columns="replica names, topic names, complete BOOLEAN, has_acknowledged BOOLEAN, at_ns BIGINT",
     ),
     DerivedTable(
         "responsible_groups",
@@ -341,6 +354,9 @@ TABLES = (
           WHERE NOT several_groups() AND acknowledged
             AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)
         """,
+        needs_rows_in="messages WHERE several_groups() "
+        "OR acknowledged AND replica_mask IS DISTINCT FROM (SELECT bit_or(bit) FROM replicas)",
+        columns="message HUGEINT, broker_group names",
     ),
     DerivedTable(
         "not_on_replica",
@@ -366,15 +382,7 @@ TABLES = (
         """
         -- Each acknowledged message that a replica or consumer group (``owner``) lacks, with the reason in ``why``.
         -- ``label`` names the owner in a finding. ``trimmed``: the replica has deleted the message, or may have.
-        -- This query only defines the columns. The next two add the rows.
-        SELECT '' AS label, replica AS owner, message, '' AS why, false AS trimmed, true AS owner_is_replica
-        FROM not_on_replica LIMIT 0
-        """,
-    ),
-    DerivedTable(
-        "missing",
-        """
-        -- Adds the messages that replicas lack.
+        -- This query finds what replicas lack.
         WITH in_time AS (  -- had it been acknowledged when the replica was asked for its topic?
           SELECT replica, message, bool_or(end_ns <= at_ns) AS in_time, bool_or(at_ns = 0) AS not_asked
           FROM not_on_replica JOIN send_effects USING (message) JOIN read_times USING (replica, topic)
@@ -405,6 +413,7 @@ TABLES = (
         CROSS JOIN (SELECT clock_was_skewed() AS skewed)
         """,
         needs_rows_in="not_on_replica",
+        columns="label VARCHAR, owner names, message HUGEINT, why VARCHAR, trimmed BOOLEAN, owner_is_replica BOOLEAN",
     ),
     DerivedTable(
         "missing",
@@ -427,13 +436,6 @@ TABLES = (
         needs_rows_in="groups_missing_messages",
     ),
     DerivedTable(
-        "damaged_reads",
-        """
-        -- The reads whose message is not intact.
-        FROM reads WHERE NOT intact
-        """,
-    ),
-    DerivedTable(
         "displaced",
         """
         -- Messages that some replica does not have at the position that a receipt names (``receipt``), or from which a
@@ -446,6 +448,9 @@ TABLES = (
             AND coalesce(l.broker_group = e.broker_group, true)
         WHERE EXISTS (FROM replicas)
         """,
+        needs_rows_in="replicas",
+        columns="message HUGEINT, broker_group names, topic names, queue BIGINT, queue_offset BIGINT, at_ns BIGINT, "
+        "receipt BOOLEAN",
     ),
     DerivedTable(
         "divergent_offsets",
@@ -461,22 +466,17 @@ TABLES = (
           USING (broker_group)
         WHERE messages > 1 OR mask_here NOT IN (0, complete)
         """,
+        needs_rows_in="locations",
+        columns="broker_group names, topic names, queue BIGINT, queue_offset BIGINT, message HUGEINT, "
+        "messages BIGINT, mask_here mask",
     ),
     DerivedTable(
         "replica_gaps",
         """
         -- The positions at which a replica that was read to its end has no message, while another replica has one, even
-        -- from another run. This query only defines the columns.
-        SELECT broker_group, topic, queue, queue_offset, replica
-        FROM divergent_offsets JOIN replicas USING (broker_group) LIMIT 0
-        """,
-    ),
-    DerivedTable(
-        "replica_gaps",
-        """
-        -- Adds the rows. Not counted: messages in "missing"; positions that the replica has deleted; delayed messages
-        -- that may not have been due; and messages that may have been stored after the replica was read: these are
-        -- beyond the end that it reported, and no other replica had them yet.
+        -- from another run. Not counted: messages in "missing"; positions that the replica has deleted; delayed
+        -- messages that may not have been due; and messages that may have been stored after the replica was read:
+        -- these are beyond the end that it reported, and no other replica had them yet.
         SELECT u.broker_group, topic, queue, queue_offset, replica
         FROM (FROM divergent_offsets WHERE messages = 1) u
         JOIN (FROM replicas WHERE complete) r ON r.broker_group = u.broker_group AND NOT in_mask(mask_here, number)
@@ -493,6 +493,7 @@ TABLES = (
               AND (coalesce(l.asked_ns, 0) <= h.asked_ns OR e.at_ns <= h.asked_ns AND e.end_offset > u.queue_offset)))
         """,
         needs_rows_in="divergent_offsets",
+        columns="broker_group names, topic names, queue BIGINT, queue_offset BIGINT, replica names",
     ),
     DerivedTable(
         "unexpected_deliveries",
@@ -504,6 +505,9 @@ TABLES = (
         FROM (FROM deliveries WHERE early OR again) SEMI JOIN messages USING (message)
         JOIN receives USING (consumer_group, message) GROUP BY ALL
         """,
+        needs_rows_in="deliveries WHERE early OR again",
+        columns="consumer_group names, message HUGEINT, early BOOLEAN, again BOOLEAN, delayed BOOLEAN, "
+        "by_several BOOLEAN",
     ),
     DerivedTable(
         "received_not_stored",
@@ -540,6 +544,8 @@ TABLES = (
           AND c.sharding_key = s.sharding_key AND c.start_ns >= s.end_ns
         WHERE c.came < last[1]
         """,
+        needs_rows_in="keyed_messages",
+        columns="about names, example VARCHAR, message HUGEINT, promised BOOLEAN",
     ),
     DerivedTable(
         "unsettled_halves",
@@ -559,6 +565,8 @@ TABLES = (
         FROM halves LEFT JOIN workloads USING (topic) JOIN messages USING (message) ANTI JOIN deliveries USING (message)
         WHERE half_ns IS NOT NULL AND NOT settled AND NOT on_any_replica(replica_mask)
         """,
+        needs_rows_in="sends WHERE transaction <> ''",
+        columns="message HUGEINT, overdue BOOLEAN",
     ),
     DerivedTable(
         "groups_of_topics",
@@ -567,6 +575,8 @@ TABLES = (
         SELECT DISTINCT topic, broker_group FROM sends JOIN brokers USING (address) WHERE outcome = 'ACKNOWLEDGED'
         UNION SELECT topic, broker_group FROM sends JOIN responsible_groups USING (message) WHERE broker_group <> ''
         """,
+        needs_rows_in="brokers",
+        columns="topic names, broker_group names",
     ),
     DerivedTable(
         "groups_of_positions",
@@ -576,6 +586,8 @@ TABLES = (
         FROM (FROM locations UNION ALL BY NAME FROM acked_positions) WHERE several_groups() AND broker_group <> ''
         GROUP BY ALL HAVING min(broker_group) = max(broker_group)
         """,
+        needs_rows_in="brokers WHERE several_groups()",
+        columns="message HUGEINT, queue BIGINT, queue_offset BIGINT, broker_group names",
     ),
     DerivedTable(
         "unordered_queues",
@@ -584,6 +596,8 @@ TABLES = (
         SELECT DISTINCT consumer_group, topic, queue FROM receives WHERE queue_offset >= 0
         QUALIFY queue_offset < lag(queue_offset) OVER (PARTITION BY consumer_group, topic, queue ORDER BY at_ns, seq)
         """,
+        needs_rows_in="receives",
+        columns="consumer_group names, topic names, queue BIGINT",
     ),
     DerivedTable(
         "faults_without_sends",
@@ -605,6 +619,8 @@ TABLES = (
           SELECT kind, target FROM faults_without_sends f WHERE kind IN ('disk-full', 'slow-disk') AND NOT EXISTS (
             FROM recorded r WHERE (r.kind, r.target) = (f.kind, f.target) AND r.at_ns BETWEEN f.start_ns AND f.end_ns))
         """,
+        needs_rows_in="fault_events",
+        columns="fault VARCHAR, all_faults BOOLEAN",
     ),
     DerivedTable(
         "evidence",
@@ -710,6 +726,7 @@ RULES = (
         """,
         text="phantom: {count:message} {about}",
         advice="check which attempt was reported as refused, and what the broker at that address logged",
+        needs_rows_in="messages WHERE NOT acknowledged AND NOT possible",
     ),
     Rule(
         "duplicated",
@@ -735,6 +752,7 @@ RULES = (
         """,
         text="duplicated: {about} has more copies of {count:message} than the client sent",
         advice="check the client's retries; if there are many, the replica may have dispatched its log twice",
+        needs_rows_in="messages WHERE copies > 1",
     ),
     Rule(
         "divergent",
@@ -769,11 +787,11 @@ RULES = (
         -- bytes that cannot be decoded in its place.
         SELECT DISTINCT '' AS about, format('{} at {} queue {} offset {} on {}', readable_id(message), topic, queue,
           queue_offset, replica) AS example
-        FROM damaged_reads
+        FROM reads WHERE NOT intact
         """,
         text="corrupt: found {count:damaged message}",
         advice="read the message from another replica, and check the disk of this one",
-        needs_rows_in="damaged_reads",
+        needs_rows_in="reads WHERE NOT intact",
     ),
     Rule(
         "vanished",
@@ -1075,6 +1093,7 @@ RULES = (
         """,
         text="{about}",
         advice="read back every replica once all have caught up",
+        needs_rows_in="read_times WHERE at_ns <= 0",
     ),
     Rule(
         "reader-incomplete",
@@ -1240,6 +1259,7 @@ RULES = (
         """,
         text="{about}",
         advice="read back every replica once all have caught up",
+        needs_rows_in="brokers WHERE several_groups()",
     ),
     Rule(
         "unknown-broker-group",
@@ -1250,6 +1270,7 @@ RULES = (
         """,
         text="the broker group of {count:replica} is unknown, so the replicas cannot be compared",
         advice="give each replica its own name, as replica_addresses does, and record its address and its group",
+        needs_rows_in="brokers WHERE several_groups()",
     ),
     Rule(
         "possibly-in-another-group",
@@ -1282,6 +1303,7 @@ RULES = (
         """,
         text="{about}",
         advice="check the topic's route, and allow more time with --timeout",
+        needs_rows_in="brokers WHERE several_groups()",
     ),
     # ---- Notes
     Rule(
@@ -1294,6 +1316,7 @@ RULES = (
         HAVING (SELECT count(*) FROM message_sends WHERE outcome = 'UNKNOWN') > 0
         """,
         text="recovered: the brokers stored {count} of {unknown:send} with an unknown outcome",
+        needs_rows_in="sends WHERE outcome = 'UNKNOWN'",
     ),
     Rule(
         "lost-at-power-cut",
@@ -1321,7 +1344,7 @@ RULES = (
         FROM before WHERE EXISTS (FROM cuts)
         """,
         text="{count:lost message} had been acknowledged {about}",
-        needs_rows_in="missing",
+        needs_rows_in="fault_events WHERE kind = 'power-cut'",
     ),
     Rule(
         "replacement-failed",

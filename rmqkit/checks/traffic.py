@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields, replace
 from operator import attrgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, execute, open_database
+from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, TransactionEnd
 from rmqkit.history.table import escape_surrogates
 from rmqkit.protocol.codes import ResponseCode, response_name
 
@@ -30,27 +31,28 @@ class Traffic:
     unconsumed_topics: tuple[str, ...] = ()
 
 
-_TRAFFIC = """
-SELECT count(*) > 0, count(*) FILTER (kind = 'send'), count(*) FILTER (kind = 'deliver'),
-  count(*) FILTER (kind = 'send-back' AND NOT is_pop AND NOT as_new_message),
-  count(*) FILTER (kind = 'send' AND is_half),
-  count(*) FILTER (kind = 'end-transaction' AND decision = 'commit'),
-  count(*) FILTER (kind = 'end-transaction' AND decision = 'rollback'),
-  EXISTS (
-    SELECT client_group FROM client_events WHERE kind = 'deliver' AND NOT is_pop
-    INTERSECT SELECT client_group FROM client_events WHERE kind = 'subscribe' AND NOT is_broadcast),
-  ARRAY(
-    SELECT topic FROM client_events WHERE kind = 'send'
-    EXCEPT SELECT topic FROM client_events WHERE kind = 'deliver' ORDER BY topic)
-FROM client_events
-"""
-
-
 def traffic_of(history: History) -> Traffic:
     """Summarize the events of clients in a history."""
-    with open_database(history) as db:
-        ((*values, topics),) = execute(db, _TRAFFIC)
-    return Traffic(*[*values, tuple(topics)])
+    events: dict[EventKind, list[ClientEvent]] = defaultdict(list)
+    for event in history.client_events():
+        events[event.kind].append(event)
+    sends = events[EventKind.SEND]
+    deliveries = events[EventKind.DELIVER]
+    decisions = [end.decision for end in events[EventKind.END_TRANSACTION]]
+    pulling_groups = {delivery.client_group for delivery in deliveries if not delivery.is_pop}
+    clustering_groups = {member.client_group for member in events[EventKind.SUBSCRIBE] if not member.is_broadcast}
+    unconsumed_topics = {send.topic for send in sends} - {delivery.topic for delivery in deliveries}
+    return Traffic(
+        connected=history.client_event_count > 0,
+        sends=len(sends),
+        deliveries=len(deliveries),
+        send_backs=sum(not event.is_pop and not event.as_new_message for event in events[EventKind.SEND_BACK]),
+        half_messages=sum(send.is_half for send in sends),
+        committed_transactions=decisions.count(TransactionEnd.COMMIT),
+        rolled_back_transactions=decisions.count(TransactionEnd.ROLLBACK),
+        divides_queues=bool(pulling_groups & clustering_groups),
+        unconsumed_topics=tuple(sorted(map(escape_surrogates, unconsumed_topics))),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,14 +180,6 @@ def _describe_send_back(event: ClientEvent) -> str:
 _NOT_ON_PATHS = frozenset(
     {EventKind.HIT, EventKind.ROUTE, EventKind.SUBSCRIBE, EventKind.LEAVE, EventKind.START, EventKind.REJECTED}
 )
-_MATCHING_MESSAGES = """
-SELECT message_id, checksum FROM (
-  SELECT message_id, checksum, min(seq) AS first_seq FROM client_events WHERE kind IN ('send', 'deliver')
-  GROUP BY ALL
-  HAVING bool_or($topic IN ('', topic)) AND bool_or(regexp_matches(concat_ws(' ', message_id, keys, body), $pattern))
-  ORDER BY bool_or(fault <> '' OR code <> 0 OR attempt > 1) DESC, first_seq LIMIT $limit)
-ORDER BY first_seq
-"""
 
 
 def traces(history: History, *, key: str | None = None, topic: str | None = None, limit: int = 100) -> list[Trace]:
@@ -194,10 +188,21 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
     They are in the order in which they were first seen. If there are more than ``limit``, those with a fault, an
     error or a retry are preferred.
     """
-    escaped = re.sub(r"[!-/:-@\[-`{-~]", r"\\\g<0>", key or "")
-    pattern = f"(^|[^[:alnum:]]){escaped}($|[^[:alnum:]])" if key else ""
-    with open_database(history) as db:
-        messages = execute(db, _MATCHING_MESSAGES, {"topic": topic or "", "pattern": pattern, "limit": limit})
+    word = re.compile(f"(?<![A-Za-z0-9]){re.escape(key)}(?![A-Za-z0-9])" if key else "")
+    is_disturbed: dict[tuple[str, int], bool] = defaultdict(bool)
+    in_topic = set()
+    with_key = set()
+    for event in history.client_events():
+        if event.kind in (EventKind.SEND, EventKind.DELIVER):
+            message = (event.message_id, event.checksum)
+            is_disturbed[message] |= bool(event.fault or event.code or event.attempt > 1)
+            if not topic or event.topic == topic:
+                in_topic.add(message)
+            if word.search(f"{event.message_id} {event.keys} {event.body}"):
+                with_key.add(message)
+    matching = [message for message in is_disturbed if message in in_topic and message in with_key]
+    preferred = set(sorted(matching, key=lambda message: not is_disturbed[message])[:limit])
+    messages = [message for message in matching if message in preferred]
     return follow_messages(messages, history.client_events(), since_ns=history.start_ns)
 
 

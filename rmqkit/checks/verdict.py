@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, fields, replace
 from enum import StrEnum
-from functools import cache
 from string import Formatter
 from typing import TYPE_CHECKING, Any
 
@@ -32,19 +30,14 @@ from rmqkit.checks.rules import (
 )
 from rmqkit.checks.workload_rules import WORKLOAD_COUNTS, WORKLOAD_RULES, WORKLOAD_TABLES, describe_counts
 from rmqkit.errors import UsageError, installed_paths, marked_breaks, plural, printable
-from rmqkit.history import History, QueryPool, Task, driver_of, execute, open_database
+from rmqkit.history import History, driver_of, execute, open_database
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
 
-_Inputs = Mapping[str, Task[Any]]
-"""The tasks that create tables, views and macros, by their names. The result for a table is its number of rows."""
-
 _MAX_SHOWN = 10
 _MAX_REPLICAS = 127
 """The rules keep a set of replicas in the bits of a HUGEINT."""
-_PARALLEL_ROWS = 500_000
-"""A larger history is judged by one query at a time, because each query already uses all cores and much memory."""
 _COMPARES_REPLICAS = {rule.kind for rule in RULES if rule.compares_replicas}
 
 LOST = frozenset(rule.kind for rule in RULES if rule.finds_lost)
@@ -155,11 +148,10 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
     bound_s = thresholds.max_outage_s
     # Gaps above the limit are always listed, even if they are shorter than min_window_s.
     min_s = min(thresholds.min_window_s, bound_s) if bound_s > 0 else thresholds.min_window_s
-    with _open_pool(history) as (db, pool):
-        pending_gaps = pool.submit(query_ack_gaps, min_s=min_s)
-        counts, findings = _evaluate_rules(history, db, pool, thresholds)
+    with open_database(history) as db:
+        ack_gaps = query_ack_gaps(db, min_s=min_s)
+        counts, findings = _evaluate_rules(history, db, thresholds)
         workloads = _workload_counts(history, db)
-    ack_gaps = pending_gaps.result()
     findings[VIOLATION] += _outage_violations(ack_gaps, bound_s)
     findings[DOUBT] += _open_outage_doubts(ack_gaps, bound_s)
     driver = min((record.client for record in history.workloads if record.client), default="")
@@ -168,14 +160,11 @@ def judge(history: History, thresholds: Thresholds | None = None) -> Verdict:
 
 def judge_clients(history: History) -> Verdict:
     """Judge the clients whose traffic the interceptor recorded. This says nothing about the brokers or the handlers."""
-    rules = (*CLIENT_RULES, *EVIDENCE_RULES)
-    thresholds = Thresholds()
-    with _open_pool(history) as (db, pool):
-        results = [pool.submit(_run_rule, rule, {}, thresholds, all_examples=False) for rule in rules]
-        pool.wait()
+    with open_database(history) as db:
         events = {row[0]: row[1] for row in execute(db, "SELECT kind, count(*) FROM client_events GROUP BY kind")}
-    counts = {"sent": events.get("send", 0), "received": events.get("deliver", 0), "hits": events.get("hit", 0)}
-    return conclude(history, _findings(rules, results, thresholds, counts), counts)
+        counts = {"sent": events.get("send", 0), "received": events.get("deliver", 0), "hits": events.get("hit", 0)}
+        findings = _findings(db, (*CLIENT_RULES, *EVIDENCE_RULES), Thresholds(), counts)
+    return conclude(history, findings, counts)
 
 
 def conclude(
@@ -205,8 +194,8 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     This takes as long as ``judge``.
     """
     thresholds = thresholds or Thresholds()
-    with _open_pool(history) as (db, pool):
-        _, findings = _evaluate_rules(history, db, pool, thresholds, all_examples=True)
+    with open_database(history) as db:
+        _, findings = _evaluate_rules(history, db, thresholds, all_examples=True)
     return tuple(
         sorted(
             {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}
@@ -214,23 +203,14 @@ def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[st
     )
 
 
-@contextmanager
-def _open_pool(history: History) -> Iterator[tuple[DuckDBPyConnection, QueryPool]]:
+def _evaluate_rules(
+    history: History, db: DuckDBPyConnection, thresholds: Thresholds, *, all_examples: bool = False
+) -> tuple[dict[str, int], dict[Severity, list[Finding]]]:
+    """Return the verdict's counts and the findings of all rules."""
     replicas = len({*history.readers, *(record.replica for record in history.ranges)})
     if replicas > _MAX_REPLICAS:
         hint = "use a separate history for each group of brokers"
         raise UsageError(f"the history has {replicas} replicas; at most {_MAX_REPLICAS} can be compared", hint=hint)
-    with open_database(history) as db, QueryPool(db, parallel=history.row_count <= _PARALLEL_ROWS) as pool:
-        yield db, pool
-
-
-def _evaluate_rules(
-    history: History, db: DuckDBPyConnection, pool: QueryPool, thresholds: Thresholds, *, all_examples: bool = False
-) -> tuple[dict[str, int], dict[Severity, list[Finding]]]:
-    """Return the verdict's counts and the findings of all rules."""
-    tasks = dict.fromkeys(re.findall(r"CREATE (?:MACRO|VIEW) (\w+)", MACROS), pool.execute(MACROS))
-    tasks["faults"] = pool.submit(insert_faults, history.fault_events)
-    tasks["committed_offsets"] = pool.submit(lambda _db: history.offset_count)
     tables = list(TABLES)
     rules = list(RULES)
     if history.workloads:
@@ -238,15 +218,11 @@ def _evaluate_rules(
         rules += WORKLOAD_RULES
     if history.client_event_count:
         rules += CLIENT_RULES
-    for table in tables:
-        inputs = _inputs(f"{table.name} {table.sql}", tasks)
-        tasks[table.name] = pool.submit(_fill_table, table, inputs, thresholds)
-    results = [
-        pool.submit(_run_rule, rule, _inputs(rule.sql, tasks), thresholds, all_examples=all_examples) for rule in rules
-    ]
-    pool.wait()
+    execute(db, MACROS)
+    insert_faults(db, history.fault_events)
+    _create_tables(db, tables, thresholds)
     counts = _counts(history, db)
-    findings = _findings(rules, results, thresholds, counts)
+    findings = _findings(db, rules, thresholds, counts, all_examples=all_examples)
     if any(finding.kind == "unknown-broker-group" for finding in findings[DOUBT]):
         findings[NOTE] += _mark_not_counted(
             [finding for finding in findings[VIOLATION] if finding.kind in _COMPARES_REPLICAS]
@@ -256,12 +232,20 @@ def _evaluate_rules(
 
 
 def _findings(
-    rules: Sequence[Rule], results: Sequence[Task[Any]], thresholds: Thresholds, counts: Mapping[str, int]
+    db: DuckDBPyConnection,
+    rules: Sequence[Rule],
+    thresholds: Thresholds,
+    counts: Mapping[str, int],
+    *,
+    all_examples: bool = False,
 ) -> dict[Severity, list[Finding]]:
     values = {**asdict(thresholds), **counts}
     findings: dict[Severity, list[Finding]] = {severity: [] for severity in Severity}
-    for rule, result in zip(rules, results, strict=True):
-        for about, count, examples in result.result():
+    has_input = {source: _has_input(db, source) for source in {rule.needs_rows_in for rule in rules}}
+    for rule in rules:
+        if not has_input[rule.needs_rows_in]:
+            continue
+        for about, count, examples in _run_rule(db, rule, thresholds, all_examples=all_examples):
             text = describe_finding(rule, about=about, count=count, **values)
             severity = NOTE if rule.only_note(thresholds) else rule.severity
             findings[severity].append(Finding(rule.kind, count, text, tuple(examples or ()), str(about or "")))
@@ -273,42 +257,26 @@ def describe_finding(rule: Rule, **values: object) -> str:
     return _PluralFormatter().format(rule.text, **values)
 
 
-def _inputs(sql: str, tasks: _Inputs) -> _Inputs:
-    """Return the tasks that create the tables, views and macros in a query."""
-    identifiers = _identifiers(sql)
-    return {name: task for name, task in tasks.items() if name in identifiers}
+def _has_input(db: DuckDBPyConnection, needs_rows_in: str) -> bool:
+    return not needs_rows_in or bool(execute(db, f"SELECT 1 FROM {needs_rows_in} LIMIT 1"))
 
 
-@cache
-def _identifiers(sql: str) -> frozenset[str]:
-    return frozenset(re.findall(r"\w+", re.sub("--.*", "", sql)))
-
-
-def _should_run(inputs: _Inputs, *, needs_rows_in: str) -> bool:
-    """Return False if the table ``needs_rows_in`` has no rows. Otherwise wait for all inputs, and return True."""
-    if needs_rows_in and not inputs[needs_rows_in].result():
-        return False
-    for task in inputs.values():
-        task.result()
-    return True
-
-
-def _fill_table(db: DuckDBPyConnection, table: DerivedTable, inputs: _Inputs, thresholds: Thresholds) -> int:
-    """Create a table or add rows to it. Returns how many rows it has then."""
-    exists = table.name in inputs
-    rows = inputs[table.name].result() if exists else 0
-    if _should_run(inputs, needs_rows_in=table.needs_rows_in):
-        statement = f"INSERT INTO {table.name} BY NAME" if exists else f"CREATE TABLE {table.name} AS"
-        rows += _write_rows(db, f"{statement} {table.sql}", thresholds)
-    return rows
+def _create_tables(db: DuckDBPyConnection, tables: Iterable[DerivedTable], thresholds: Thresholds) -> None:
+    created: set[str] = set()
+    for table in tables:
+        exists = table.name in created
+        if _has_input(db, table.needs_rows_in):
+            statement = f"INSERT INTO {table.name} BY NAME" if exists else f"CREATE TABLE {table.name} AS"
+            _write_rows(db, f"{statement} {table.sql}", thresholds)
+        elif not exists:
+            execute(db, f"CREATE TABLE {table.name} ({table.columns})")
+        created.add(table.name)
 
 
 def _run_rule(
-    db: DuckDBPyConnection, rule: Rule, inputs: _Inputs, thresholds: Thresholds, *, all_examples: bool
+    db: DuckDBPyConnection, rule: Rule, thresholds: Thresholds, *, all_examples: bool
 ) -> list[tuple[str, int, list[str] | None]]:
-    """Run a rule as soon as its inputs exist. Returns the subject, count and examples of each finding."""
-    if not _should_run(inputs, needs_rows_in=rule.needs_rows_in):
-        return []
+    """Return the subject, count and examples of each finding of a rule."""
     # Most rules find nothing. Check that first, because DuckDB needs longer to plan the lookup of ids than to run it.
     if not _write_rows(db, f"CREATE OR REPLACE TEMP TABLE problems AS {rule.sql}", thresholds):
         return []

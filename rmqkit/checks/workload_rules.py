@@ -45,6 +45,9 @@ WORKLOAD_TABLES = (
         LEFT JOIN consumer_ends e USING (consumer_group) LEFT JOIN dead_letters USING (message)
         GROUP BY message, consumer_group HAVING is_dead OR bool_or(failed)
         """,
+        needs_rows_in="workloads WHERE workload IN ('retry', 'pop')",
+        columns="message HUGEINT, consumer_group names, is_dead BOOLEAN, is_open BOOLEAN, is_beyond_limit BOOLEAN, "
+        "exhausted BOOLEAN, is_official BOOLEAN, overdue BOOLEAN",
     ),
 )
 

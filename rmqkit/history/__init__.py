@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.history.database import QueryPool, Task, open_database, query
+from rmqkit.history.database import open_database, query
 from rmqkit.history.files import load_history, record_history, save_history
 from rmqkit.history.history import (
     COMMIT,
@@ -42,12 +42,10 @@ __all__ = [
     "History",
     "OffsetRecord",
     "Outcome",
-    "QueryPool",
     "RangeRecord",
     "ReadRecord",
     "ReceiveRecord",
     "SendRecord",
-    "Task",
     "TransactionEnd",
     "WorkloadRecord",
     "driver_of",

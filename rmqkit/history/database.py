@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import re
 import tempfile
-import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import FIRST_EXCEPTION, Future, wait
-from contextlib import ExitStack, contextmanager, suppress
+import weakref
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import astuple
 from itertools import count
 from pathlib import Path
-from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from rmqkit.errors import MachineError, UsageError, error_summary
 from rmqkit.history.history import COMMIT, HALF, ROLLBACK, History
@@ -28,7 +25,6 @@ from rmqkit.history.table import (
     reading_files,
 )
 from rmqkit.resources import temp_prefix
-from rmqkit.system.signals import signals_deferred
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection
@@ -102,11 +98,11 @@ _ID_MACROS = """
 -- The parts that ids share (see table.py). Each has ``width`` numbers for its messages, from ``number * width`` on.
 -- Further ranges of the same size follow, for messages that share an id but have different topics.
 CREATE MACRO width() AS {width}::{number};
-CREATE MACRO ids() AS internal.width() * {stems};
+CREATE MACRO ids() AS width() * {stems};
 CREATE MACRO message_id(message) AS (
   SELECT {joined_id} FROM (
-    SELECT id_stem, (message % internal.width() + lowest)::BIGINT AS id_number
-    FROM internal.stems WHERE number = message % internal.ids() // internal.width()));
+    SELECT id_stem, (message % width() + lowest)::BIGINT AS id_number
+    FROM stems WHERE number = message % ids() // width()));
 """
 
 _INSERTS = {
@@ -158,45 +154,42 @@ _MAX_IDS = 1 << 53
 _MASK_BITS = 63
 """The bits of a BIGINT without its sign."""
 _IN_MEMORY_ROWS = 6_000_000
-"""The tables of a larger history are in a temporary file, where they are compressed. They are loaded one by one."""
+"""The tables of a larger history are in a temporary file, where they are compressed."""
 _SINGLE_THREADED_ROWS = 122_880
 """One row group. DuckDB cannot divide a table of this size among threads."""
-_THREADS = min(4, os.cpu_count() or 1)
-_POLL_INTERVAL_S = 0.05
-_CANCEL_TIMEOUT_S = 2.0
-"""How long Ctrl-C waits for a user's query. DuckDB cannot cancel one that is blocked, for example on a pipe."""
 _names = count()
 
-_Parameters = ParamSpec("_Parameters")
-_Result = TypeVar("_Result")
-Task = Future[_Result]
-"""A function that was submitted to a :class:`QueryPool`."""
+
+class _IdleDatabase(NamedTuple):
+    """A database that nobody is using. ``source`` identifies its history, and how much of it was recorded."""
+
+    source: object
+    db: DuckDBPyConnection
+    cleanup: ExitStack
+
+
+_idle: list[_IdleDatabase] = []
 
 
 @contextmanager
 def open_database(history: History) -> Iterator[DuckDBPyConnection]:
-    """Open a new database with the tables of a history. It is deleted when the block ends.
+    """Open a database with the tables of a history. Do not change them; new tables are dropped when the block ends.
 
-    Raises :class:`MachineError` if a temporary file cannot be written, or if a query needs too much memory.
+    A database in memory is kept until another one is needed, so that a run is loaded once for its verdict, timelines
+    and charts. Raises :class:`MachineError` if a temporary file cannot be written, or a query needs too much memory.
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
+    metadata = _Metadata.of(history)
+    source = (weakref.ref(history), history.row_count, metadata, query_memory())
     try:
         with ExitStack() as stack:
-            is_small = history.row_count <= _SINGLE_THREADED_ROWS
-            db = stack.enter_context(connect(single_threaded=is_small, memory=query_memory()))
-            path = ":memory:"
-            in_memory = history.row_count <= _IN_MEMORY_ROWS
-            if not in_memory:
-                path = duckdb_path(
-                    Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))) / "history.duckdb"
-                )
-            name = f"history_{next(_names)}"
-            stack.callback(db.execute, f"USE memory; DETACH DATABASE IF EXISTS {name}")
-            db.execute(f"ATTACH '{path}' AS {name}; CREATE SCHEMA {name}.internal; USE {name}.internal")
-            with reading_files(), QueryPool(db, parallel=in_memory) as pool:
-                _load(history, db, pool)
+            db = _reuse(source, stack) or stack.enter_context(_new_database(history, metadata))
+            db.execute("CREATE SCHEMA scratch; USE scratch")
             yield db
+            if history.row_count <= _IN_MEMORY_ROWS:
+                db.execute("USE main; DROP SCHEMA scratch CASCADE")
+                _idle.append(_IdleDatabase(source, db, stack.pop_all()))
     except duckdb.OutOfRangeException as error:
         what = f"the history has a time or another number that is out of range: {error_summary(error)}"
         raise UsageError(what, hint="record times with time.monotonic_ns(), and -1 for an unknown offset") from error
@@ -207,99 +200,33 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
         raise MachineError(f"the history could not be queried: {error_summary(error)}", hint=hint) from error
 
 
-class QueryPool:
-    """Runs tasks in parallel on the open database of a history. Leaving the ``with`` block cancels unfinished tasks.
+def _reuse(source: object, stack: ExitStack) -> DuckDBPyConnection | None:
+    """Take over the database that was used last if it has this source. Otherwise delete it."""
+    try:
+        idle = _idle.pop()
+    except IndexError:
+        return None
+    if idle.source != source:
+        idle.cleanup.close()
+        return None
+    stack.push(idle.cleanup)
+    return idle.db
 
-    DuckDB plans each query on one core, and for a small history, planning takes longer than running the query. Without
-    ``parallel``, the tasks run one at a time.
 
-    Call :meth:`wait` before reading the result of a task outside the pool. It defers Ctrl-C to a safe moment, because
-    a KeyboardInterrupt inside ``concurrent.futures`` can leave a lock held and block the threads forever.
-
-    The pool has its own threads: a ThreadPoolExecutor does not work in an ``atexit`` handler, and a blocked query in
-    one would keep Python from exiting.
-    """
-
-    def __init__(self, db: DuckDBPyConnection, *, parallel: bool = True) -> None:
-        self._db = db
-        ((self._database,),) = db.execute("SELECT current_database()").fetchall()
-        self._max_threads = _THREADS if parallel else 1
-        self._threads: list[threading.Thread] = []
-        self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._connections: dict[int, DuckDBPyConnection] = {}
-        self._cleanup = ExitStack()
-        self._tasks: list[Task[Any]] = []
-
-    def submit(
-        self,
-        function: Callable[Concatenate[DuckDBPyConnection, _Parameters], _Result],
-        *args: _Parameters.args,
-        **kwargs: _Parameters.kwargs,
-    ) -> Task[_Result]:
-        """Call ``function`` with a connection and the arguments. Tasks start in order and may wait for earlier ones."""
-        task: Task[_Result] = Future()
-
-        def run() -> None:
-            if task.set_running_or_notify_cancel():
-                try:
-                    task.set_result(function(self._connection(), *args, **kwargs))
-                except BaseException as error:  # noqa: BLE001 - raised again by wait()
-                    task.set_exception(error)
-
-        with signals_deferred():
-            self._tasks.append(task)
-            if len(self._threads) < self._max_threads:
-                with suppress(RuntimeError):  # Python 3.12 starts no threads while it exits
-                    thread = threading.Thread(target=self._work, name="rmqkit-query", daemon=True)
-                    thread.start()
-                    self._threads.append(thread)
-            if self._threads:
-                self._queue.put(run)
-            else:
-                run()
-        return task
-
-    def _work(self) -> None:
-        while run := self._queue.get():
-            run()
-
-    def execute(self, sql: str) -> Task[Any]:
-        """Submit a task that runs SQL statements."""
-        return self.submit(execute, sql)
-
-    def wait(self) -> None:
-        """Wait for all tasks. Raises the error of a task as soon as it fails."""
-        pending = set(self._tasks)
-        while pending:
-            with signals_deferred():
-                done, pending = wait(pending, timeout=_POLL_INTERVAL_S, return_when=FIRST_EXCEPTION)
-                for task in self._tasks:
-                    if task in done:
-                        task.result()
-
-    def _connection(self) -> DuckDBPyConnection:
-        """Return the connection of the current thread."""
-        thread = threading.get_ident()
-        if thread not in self._connections:
-            self._connections[thread] = self._cleanup.enter_context(self._db.cursor())
-            self._connections[thread].execute(f"USE {self._database}.internal")
-        return self._connections[thread]
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        with signals_deferred(), self._cleanup:
-            for task in reversed(self._tasks):
-                task.cancel()
-            while running := [task for task in self._tasks if not task.done()]:
-                for db in list(self._connections.values()):
-                    db.interrupt()  # only stops the current query of a task
-                wait(running, timeout=_POLL_INTERVAL_S)
-            for _ in self._threads:
-                self._queue.put(None)
-            for thread in self._threads:
-                thread.join()
+@contextmanager
+def _new_database(history: History, metadata: _Metadata) -> Iterator[DuckDBPyConnection]:
+    is_small = history.row_count <= _SINGLE_THREADED_ROWS
+    with connect(single_threaded=is_small, memory=query_memory()) as db, ExitStack() as stack:
+        path = ":memory:"
+        if history.row_count > _IN_MEMORY_ROWS:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
+            path = duckdb_path(Path(folder) / "history.duckdb")
+        name = f"history_{next(_names)}"
+        stack.callback(db.execute, f"USE memory; DETACH DATABASE IF EXISTS {name}")
+        db.execute(f"ATTACH '{path}' AS {name}; USE {name}")
+        with reading_files():
+            _load(history, metadata, db)
+        yield db
 
 
 def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]:
@@ -322,42 +249,28 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
             raise UsageError(str(error), hint="docs/verdict.md lists the tables and their columns") from error
         return [column[0] for column in db.description or ()], rows
 
-    # In the main thread, Ctrl-C does not always stop a long query.
-    with ExitStack() as stack:
-        pool = stack.enter_context(QueryPool(stack.enter_context(open_database(history))))
-        try:
-            task = pool.submit(run)
-            pool.wait()
-        except KeyboardInterrupt:
-            closing = threading.Thread(target=stack.pop_all().close, name="rmqkit-query-cancel", daemon=True)
-            closing.start()
-            closing.join(_CANCEL_TIMEOUT_S)
-            raise
-    return task.result()
+    with open_database(history) as db:
+        return run(db)
 
 
 def _publish(db: DuckDBPyConnection) -> None:
     """Show users only the documented tables, with the ids of messages instead of their numbers."""
-    db.execute("USE main")
     for name in re.findall(r"CREATE TABLE (\w+)", _TABLES):
         has_ids = name in ("sends", "reads", "receives")
-        columns = "internal.message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"
+        columns = "message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"
         if name == "sends":  # some string functions do not accept an ENUM
             columns += " REPLACE (outcome::VARCHAR AS outcome, transaction::VARCHAR AS transaction)"
-        db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM internal.{name}")
+        db.execute(f"CREATE VIEW {name} AS SELECT {columns} FROM main.{name}")
 
 
-def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
+def _load(history: History, metadata: _Metadata, db: DuckDBPyConnection) -> None:
     """Create the tables of a history."""
-    metadata = _Metadata.of(history)
-    pending = {table.name: pool.submit(table.select, shared=True) for table in history.tables}
-    pool.submit(_insert_other_names, metadata.names)
-    pool.wait()
-    selects = {name: select.result() for name, select in pending.items()}
-    pool.execute(_STEMS.format(**selects))
-    pool.execute(_NAMES.format(**selects))
-    pool.submit(_check_transaction_steps, selects["sends"])
-    pool.wait()
+    selects = {table.name: table.select(db, shared=True) for table in history.tables}
+    execute(db, "CREATE TABLE other_names (name VARCHAR)")
+    insert(db, "other_names", [(name,) for name in metadata.names])
+    execute(db, _STEMS.format(**selects))
+    execute(db, _NAMES.format(**selects))
+    _check_transaction_steps(db, selects["sends"])
     ((width, stems, name_count),) = execute(db, "SELECT max(width), count(*), len(enum_range(NULL::names)) FROM stems")
     number = "BIGINT" if width * stems < _MAX_IDS else "HUGEINT"
     mask = "BIGINT" if name_count <= _MASK_BITS else "HUGEINT"
@@ -365,11 +278,10 @@ def _load(history: History, db: DuckDBPyConnection, pool: QueryPool) -> None:
     message = f"number * {width}::{number} + (id_number::{number} - lowest)"
     for table in history.tables:
         if len(table):
-            pool.execute(_INSERTS[table.name].format(message=message, **selects))
-    pool.execute(_ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
+            execute(db, _INSERTS[table.name].format(message=message, **selects))
+    execute(db, _ID_MACROS.format(number=number, width=width, stems=stems, joined_id=JOINED_ID))
     for name, rows in metadata.tables.items():
-        pool.submit(insert, name, rows)
-    pool.wait()
+        insert(db, name, rows)
     ((several_topics,),) = execute(db, _HAS_SEVERAL_TOPICS)
     if several_topics:
         db.execute(_SEVERAL_TOPICS)
@@ -418,8 +330,3 @@ class _Metadata(NamedTuple):
         names |= {name for record in ranges for name in (record.replica, record.topic)}
         names |= {name for end in consumers for name in (end.consumer_group, *end.topics)}
         return cls(tables, names)
-
-
-def _insert_other_names(db: DuckDBPyConnection, names: Iterable[str]) -> None:
-    db.execute("CREATE TABLE other_names (name VARCHAR)")
-    insert(db, "other_names", [(name,) for name in names])

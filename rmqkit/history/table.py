@@ -247,7 +247,7 @@ class Table(Generic[Record]):
     def select(self, db: DuckDBPyConnection, *, shared: bool = False) -> str:
         """Return SQL that selects all rows with :attr:`columns`, for one query on this connection.
 
-        With ``shared``, the rows in memory are copied to a new table, so that any connection can run the SQL.
+        With ``shared``, the rows in memory are copied to a new table, so that several queries can use the SQL.
         """
         with self._storage.lock:
             parts = self.parts[:]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -117,9 +116,8 @@ def test_a_rule_finds_what_is_wrong(case: Case) -> None:
 
 
 @pytest.mark.parametrize("rule", [pytest.param(rule, id=f"{n}-{rule.kind}") for n, rule in enumerate(RULES)])
-def test_every_rule_has_advice_and_reads_the_table_that_it_needs(rule: Rule) -> None:
+def test_every_rule_has_advice(rule: Rule) -> None:
     assert rule.severity is NOTE or rule.kind in ADVICE
-    assert not rule.needs_rows_in or re.search(rf"FROM {rule.needs_rows_in}\b", rule.sql)
 
 
 @pytest.mark.parametrize("run", [Run(), plain_run(before=1, replicas=("n0",))])

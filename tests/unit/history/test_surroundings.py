@@ -96,13 +96,3 @@ def test_the_files_of_a_history_are_removed_after_the_last_atexit_handler(tmp_pa
     done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=100, check=False)
     assert (done.stdout, done.stderr, done.returncode) == ("FAILED\n", "", 0)
     assert list(tmp_path.iterdir()) == []
-
-
-def test_a_history_is_queried_if_no_thread_can_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in an ``atexit`` handler of Python 3.12."""
-
-    def refuse(_thread: object) -> None:
-        raise RuntimeError("can't create new thread at interpreter shutdown")
-
-    monkeypatch.setattr("threading.Thread.start", refuse)
-    assert query(history_with(SEND), "SELECT count(*) FROM sends")[1] == [(1,)]

@@ -286,7 +286,7 @@ def _run_rule(
         example = "message_id(message)" if "message" in columns else "example"
         examples = f"list({example})" if all_examples else f"min({example}, {_MAX_SHOWN})"
     counted = "sum(amount)" if "amount" in columns else "count(*)"
-    return db.execute(f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about").fetchall()
+    return execute(db, f"SELECT about, {counted}, {examples} FROM problems GROUP BY about ORDER BY about")
 
 
 def _write_rows(db: DuckDBPyConnection, sql: str, thresholds: Thresholds) -> int:

@@ -265,7 +265,8 @@ class Table(Generic[Record]):
         return " UNION ALL ".join(selects) or f"SELECT {nulls} WHERE false"
 
     def _select_new(self, db: DuckDBPyConnection, rows: Sequence[tuple[Any, ...]]) -> str:
-        db.register("new_rows", self._arrow(rows))
+        with signals_deferred():  # see execute()
+            db.register("new_rows", self._arrow(rows))
         expressions = {name: f'"{name}"::{kind}' for name, kind in self.columns.items()}
         for name, kind in self._types.items():
             if issubclass(kind, IntEnum):
@@ -351,10 +352,14 @@ def query_memory() -> str:
 
 
 def execute(db: DuckDBPyConnection, sql: str, parameters: object = None) -> list[tuple[Any, ...]]:
-    """Run SQL statements, and return the rows of the last one. If the same SQL is run again, it is not parsed again."""
-    for statement in _parse(sql):
-        db.execute(statement, parameters)
-    return db.fetchall()
+    """Run SQL statements, and return the rows of the last one. If the same SQL is run again, it is not parsed again.
+
+    Ctrl-C takes effect afterwards, because DuckDB can swallow it, or report it as invalid input.
+    """
+    with signals_deferred():
+        for statement in _parse(sql):
+            db.execute(statement, parameters)
+        return db.fetchall()
 
 
 @lru_cache(maxsize=256)
@@ -406,7 +411,7 @@ def insert(db: DuckDBPyConnection, table: str, rows: Sequence[Sequence[Any]]) ->
     if rows:
         columns = [list(map(_escaped, column)) for column in zip(*rows, strict=True)]
         values = ", ".join(f"unnest(${number})" for number in range(1, len(columns) + 1))
-        db.execute(f"INSERT INTO {table} SELECT {values}", columns)
+        execute(db, f"INSERT INTO {table} SELECT {values}", columns)
 
 
 def _escaped(value: object) -> object:

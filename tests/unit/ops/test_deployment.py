@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from pathlib import Path
 
 import pytest
 import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from rmqkit.cli import main
 from rmqkit.errors import SpecError
 from rmqkit.ops.cluster_yaml import load_deployment, parse_deployment
 from rmqkit.ops.deployment import DeploymentPlan
@@ -308,3 +310,22 @@ def test_a_deployment_in_controller_mode_takes_a_timing_profile() -> None:
     files = deployment_files(plan(SPEC.replace("4.9.8", "5.5.1") + "mode: controller\nbrokers: {timing: 500ms}\n"))
     assert "RMQ_TIMING=500ms" in files["a/.env"].splitlines()
     assert any("${RMQ_TIMING:-" in text for text in files.values())
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (SPEC + "colour: red", "unknown key"),
+        ("[" * 100, "levels deep"),
+        ("a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(30)), "aliases expand"),
+        ("#" * 2**21, "is larger than"),
+    ],
+    ids=["mistake", "deep", "aliases", "large"],
+)
+def test_render_refuses_an_invalid_file(
+    text: str, expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "cluster.yaml").write_text(text, encoding="utf-8")
+    assert main(["render", str(tmp_path / "cluster.yaml"), "-o", str(tmp_path / "deploy")]) == 2
+    assert expected in capsys.readouterr().err
+    assert not (tmp_path / "deploy").exists()

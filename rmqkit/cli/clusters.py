@@ -159,7 +159,7 @@ def up(
     with start_cluster(
         settings=settings,
         keep=True,
-        config=broker_keys(config),
+        config=broker_keys(config, version=settings.version),
         peers=peers,
         groups=groups,
         nameservers=nameservers,

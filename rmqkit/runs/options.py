@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_type_hints
 
+from rmqkit import resources
 from rmqkit.errors import UsageError
 from rmqkit.spec.security import hide_secrets
+from rmqkit.spec.versions import release
 from rmqkit.system.platforms import join_command
 
 if TYPE_CHECKING:
@@ -136,12 +139,25 @@ def check_namesrv_env(names: Iterable[str]) -> None:
             raise UsageError(f"--namesrv-env {name!r} is not the name of a variable", hint="for example MQ_ADDRESS")
 
 
-def broker_keys(options: Iterable[str] | None) -> dict[str, str]:
-    """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``."""
+def broker_keys(options: Iterable[str] | None, *, version: str = "") -> dict[str, str]:
+    """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``.
+
+    If ``version`` is a release, unknown keys are refused too, because RocketMQ ignores them. Other builds may add keys.
+    """
     keys = {}
     for option in options or ():
         key, equals, value = option.partition("=")
         if not equals:
             raise UsageError(f"--config {option!r} has no value", hint="for example --config minInSyncReplicas=1")
+        if release(version):
+            _refuse_unknown_key(key)
         keys[key] = value
     return keys
+
+
+def _refuse_unknown_key(key: str) -> None:
+    known = [name for line in resources.broker_keys().splitlines() if line.startswith(" ") for name in line.split()]
+    if key not in known:
+        similar = get_close_matches(key, known, n=1)
+        hint = f"did you mean {similar[0]}?" if similar else "`mqadmin getBrokerConfig` lists the keys of a broker"
+        raise UsageError(f"--config: {key!r} is not a known key of broker.conf", hint=hint)

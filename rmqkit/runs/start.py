@@ -91,7 +91,7 @@ def new_cluster(
     return start_cluster(
         settings=settings,
         if_supported={name: value for fault in planned for name, value in fault.spec_overrides.items()},
-        config={**defaults, **broker_keys(plan.config)},
+        config={**defaults, **broker_keys(plan.config, version=settings.version)},
         timing=settings.timing or STOCK,
         groups=plan.groups,
         nameservers=plan.nameservers,

@@ -423,7 +423,7 @@ def sandbox_cluster(plan: SandboxPlan, fault: Fault | None = None) -> Iterator[C
         starting = start_cluster(
             settings=settings,
             if_supported=fault.spec_overrides if fault else {},
-            config=config | broker_keys(plan.config),
+            config=config | broker_keys(plan.config, version=settings.version),
         )
     with starting as cluster:
         for wait in (False, True):  # all are created first, so that the followers copy them in one round

@@ -164,6 +164,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         (["status", "/nonexistent.yaml"], "/nonexistent.yaml: No such file"),
         (["up", "--timeout", "soon"], "Invalid value for '--timeout'"),
         (["up", "--timeout", "0"], "option timeout is '0.0': Input should be greater than 0"),
+        (["up", "--version", "4.9.8", "--config", "flushDiskTyp=SYNC_FLUSH"], "did you mean flushDiskType?"),
         (["up", "--peers", "0"], "peers is empty"),
         (["up", "--nameservers", "11"], "nameservers=11 in a local cluster"),
         (["drill", "--rate", "nan"], "--rate and --threads must be positive"),

@@ -1,7 +1,7 @@
 """Time and memory of the verdict for histories of different sizes.
 
 Ten producers send to eight queues, three replicas are read back, and two consumers receive everything, which gives five
-rows per send. Each size is checked in its own process, from files, as ``rmqkit check`` does. Small histories are
+rows per send. Each size is checked in its own process, from files, as ``rmqkit report`` does. Small histories are
 also timed in a process that has started DuckDB, as in a test suite. Needs no cluster.
 """
 

@@ -34,8 +34,6 @@ _EXPORTS = {
     "report": ["write_report"],
     "runs.execution": ["replica_addresses", "run_schedule"],
     "runs.plan": ["RandomFaults", "RunPlan"],
-    "runs.replay": ["replay_run"],
-    "runs.shrink": ["shrink_run"],
     "runs.start": ["run_plan"],
     "services.assessment": ["Assessment"],
     "settings": ["Settings"],

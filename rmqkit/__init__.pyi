@@ -24,8 +24,6 @@ from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_tra
 from rmqkit.report import write_report
 from rmqkit.runs.execution import replica_addresses, run_schedule
 from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.replay import replay_run
-from rmqkit.runs.shrink import shrink_run
 from rmqkit.runs.start import run_plan
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, open_sandbox
@@ -82,11 +80,9 @@ __all__ = [
     "record_check_backs",
     "record_history",
     "record_transaction",
-    "replay_run",
     "replica_addresses",
     "run_plan",
     "run_schedule",
-    "shrink_run",
     "start_cluster",
     "traces",
     "write_report",

@@ -298,10 +298,6 @@ class FaultError(RmqkitError):
     """A supported fault could not be injected, had no effect, or could not be reverted."""
 
 
-class ReplacementError(FaultError):
-    """A process did not start, or did not rejoin its cluster, with another version."""
-
-
 def check_platform() -> None:
     """Raise MachineError if the clock is too coarse to tell the order of events."""
     if sys.platform == "win32" and sys.version_info < (3, 13):

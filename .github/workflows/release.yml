@@ -41,7 +41,7 @@ jobs:
       - name: Check that the tag names this version
         run: test "$(rmqkit --version)" = "rmqkit ${GITHUB_REF_NAME#v}" && test -f "dist/rmqkit-${GITHUB_REF_NAME#v}.tar.gz"
       - run: rmqkit drill --backend process --version 4.9.7 --report drill
-      - run: rmqkit check drill
+      - run: rmqkit report drill
 
   publish:
     needs: [test, smoke-test]

@@ -53,9 +53,9 @@ def read_circumstances(
             for _, content in read_log_tails(files):
                 by_group[peer.group] += search(content.decode(errors="replace"))
         logged |= by_group[peer.group]
-    upgrades = (event.version for event in history.fault_events)
+    release = re.search(r"\d+\.\d+\.\d+", version)
     return Circumstances(
-        releases=tuple(dict.fromkeys(re.findall(r"\d+\.\d+\.\d+", " ".join([version, *upgrades])))),
+        release=release[0] if release else "",
         mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
         config={key: config[key] for signature in signatures for key in signature.config if key in config},
         logged=dict(logged),

@@ -246,7 +246,7 @@ ADVICE: Final = {
         "subscription and tags, and how its members handled the message"
     ),
     MessageState.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
-    MessageState.UNDECIDED: "start the peers again, or pass copies of their stores, and look again",
+    MessageState.UNDECIDED: "start the peers again, and look again",
     MessageState.PRESENT: "look again: the replicas were read too early, or at the wrong offset",
 }
 
@@ -387,23 +387,20 @@ class StoreFiles:
     incomplete: str = ""
 
 
-def read_files(
-    cluster: Cluster, peer: Peer, ids: Collection[str], *, store_folder: Path | None, copy: bool = True
-) -> StoreFiles:
-    """Search the store files of a peer, in the folder ``store_folder`` or in a copy from its container.
+def read_files(cluster: Cluster, peer: Peer, ids: Collection[str], *, copy: bool = True) -> StoreFiles:
+    """Search a copy of the store files of a peer.
 
     With ``copy=False`` nothing is copied. A container without a store, for example after its disk was lost, counts as
     an empty one.
     """
+    if not copy:
+        return StoreFiles(read_error="its store may be too large to copy")
     try:
         with ExitStack() as stack:
-            if store_folder is None:
-                if not copy:
-                    return StoreFiles(read_error="its store was not copied: run `rmqkit locate` to copy it")
-                folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
-                store_folder = copy_store(cluster, peer, Path(folder))
-                if not find_logs(store_folder):
-                    return StoreFiles(extent="it has no store")
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix=temp_prefix()))
+            store_folder = copy_store(cluster, peer, Path(folder))
+            if not find_logs(store_folder):
+                return StoreFiles(extent="it has no store")
             store = stack.enter_context(read_store(store_folder))
             extent = "; ".join((str(store), *(f"DAMAGED: {damage}" for damage in store.damage)))
             gap = ""
@@ -600,7 +597,6 @@ def locate(
     *,
     group: str | None = None,
     topic: str = "",
-    stores: Mapping[str, Path] | None = None,
     limit: int = DEFAULT_LIMIT,
     copy: bool = True,
 ) -> LocationReport:
@@ -612,8 +608,6 @@ def locate(
     ``history``: the producers' and consumers' results. An id sent to several topics means several messages, and has
     several results.
     ``topic``: search for the message in this topic only. Also needed for ids that are not in the history.
-    ``stores``: folders with the store files of peers, by name, such as ``n0`` or ``RaftNode00/n0``. By default they are
-    copied from the containers of a cluster that rmqkit started.
     ``copy``: set it to False if the stores are too large to be copied.
 
     Peers that are down or whose files cannot be read are noted in the result. Raises NotFoundError if there is no such
@@ -623,10 +617,7 @@ def locate(
     peers = cluster.peer_set.named(group)
     distinct = tuple(dict.fromkeys(ids))
     searched = distinct[: max(limit, MAX_IDS_IN_FILES)]
-    files = {
-        name: read_files(cluster, peer, searched, store_folder=(stores or {}).get(name), copy=copy)
-        for name, peer in peers.items()
-    }
+    files = {name: read_files(cluster, peer, searched, copy=copy) for name, peer in peers.items()}
     if all(store.read_error for store in files.values()):
         searched = searched[:limit]
     sends = find_sends(history, searched) if history is not None else {}

@@ -30,7 +30,7 @@ _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#
 _GAPS_SHOWN = 10
 
 
-def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str] = ()) -> str:
+def render_markdown(verdict: Verdict, saved: SavedRun) -> str:
     """Return a verdict as Markdown: a table of numbers, and every finding with advice."""
     lines = [f"## {verdict.status}: {escape_markdown(saved.title)}", "", "| | |", "|---|---|"]
     lines += [f"| {name} | {escape_markdown(value)} |" for name, value in _table_rows(verdict, saved) if value]
@@ -51,9 +51,8 @@ def render_markdown(verdict: Verdict, saved: SavedRun, *, remarks: Sequence[str]
     if bugs:
         lines += ["", "### Known bugs", ""]
         lines += [f"{'  ' if line.startswith(' ') else ''}- {escape_markdown(line)}" for line in bugs]
-    notes = [*saved.notes, *remarks]
-    if notes:
-        lines += ["", "### About the run", "", *(f"- {escape_markdown(note)}" for note in notes)]
+    if saved.notes:
+        lines += ["", "### About the run", "", *(f"- {escape_markdown(note)}" for note in saved.notes)]
     return "\n".join(lines) + "\n"
 
 
@@ -216,7 +215,7 @@ def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
         raise UsageError(f"{where} cannot be written as JSON: {error}", hint="use only plain values") from error
     if not isinstance(data, dict):
         raise UsageError(f"{where} is not a JSON object", hint="use a file that rmqkit wrote")
-    check_format(data, FORMAT, where=where)
+    _check_format(data, where=where)
     if not isinstance(data.get("command"), str) or not data["command"]:
         raise UsageError(f"{where} has no command", hint="use a file that rmqkit wrote")
     if not isinstance(data.get("notes") or [], list | tuple):
@@ -224,13 +223,12 @@ def validate_summary(summary: Any, *, where: str) -> dict[str, Any]:
     return data
 
 
-def check_format(
-    data: Any, expected: int, *, where: str, hint: str = "read it with the version of rmqkit that wrote it"
-) -> None:
-    """Raise UsageError unless ``data`` is a JSON object with the ``expected`` number as its ``format``."""
+def _check_format(data: Any, *, where: str) -> None:
+    """Raise UsageError unless ``data`` is a JSON object with the current ``format``."""
     found = data.get("format") if isinstance(data, Mapping) else None
-    if found != expected:
-        raise UsageError(f"{where} uses format {found!r}; this version reads format {expected}", hint=hint)
+    if found != FORMAT:
+        hint = "read it with the version of rmqkit that wrote it"
+        raise UsageError(f"{where} uses format {found!r}; this version reads format {FORMAT}", hint=hint)
 
 
 def save(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None = None, beside: Path | None = None) -> None:
@@ -294,47 +292,42 @@ def _save_files(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | Non
         (folder / VERDICT_TEXT).write_text(verdict.markdown, "utf-8", "backslashreplace")
 
 
-def is_about_service(folder: Path) -> bool:
+def _is_about_service(folder: Path) -> bool:
     """Return whether ``run`` or ``audit`` wrote a folder. Never raises: :func:`load` reports what is wrong."""
     with suppress(RmqkitError, OSError):
         if (folder / MANIFEST).is_file() and (folder / SUMMARY).is_file():
             refuse_links(folder, SUMMARY)
-            return SERVICE_RESULTS in validate_summary(read_json(folder / SUMMARY), where=SUMMARY)
+            return SERVICE_RESULTS in validate_summary(_read_json(folder / SUMMARY), where=SUMMARY)
     return False
 
 
 def refuse_service_results(path: Path) -> None:
     """Raise UsageError for the folder of ``run`` or ``audit`` or a part of it, where one history is needed."""
     for folder in (path, *path.absolute().parents[:2]):
-        if is_about_service(folder):
+        if _is_about_service(folder):
             raise UsageError(
                 f"{folder} is a result of `rmqkit run` or `rmqkit audit`, without a history of its own",
-                hint=f"for the verdict, and how to repeat a failure: rmqkit check {quote(str(folder))}. "
-                f'To query an attempt of run: rmqkit sql {quote(str(folder / "none"))} "from client_events"',
+                hint=f"for the verdict, and how to repeat a failure: rmqkit report {quote(str(folder))}",
             )
 
 
-def load(directory: Path, *, history: History | None = None, incomplete_ok: bool = False) -> SavedRun:
-    """Read the data that :func:`save` wrote. If ``history`` is given, it is used instead of the saved one.
+def load(directory: Path, *, incomplete_ok: bool = False) -> SavedRun:
+    """Read the data that :func:`save` wrote.
 
     Raises UsageError if a file is missing, damaged or a link. For ``incomplete_ok`` see
     :func:`~rmqkit.history.load_history`.
     """
-    if (directory / MANIFEST).exists():  # any other folder may be huge, and gets a better error below
-        refuse_links(directory)
-    else:
-        refuse_service_results(directory)
+    refuse_links(directory)
     try:
         values = _read_manifest(directory / MANIFEST)
-        summary = validate_summary(read_json(directory / SUMMARY), where=str(directory / SUMMARY))
+        summary = validate_summary(_read_json(directory / SUMMARY), where=str(directory / SUMMARY))
     except UsageError as error:
         _verify_checksums(directory, details=[error.what])
         raise
-    if history is None:
-        _verify_checksums(directory)
-        history = (
-            History() if SERVICE_RESULTS in summary else load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
-        )
+    _verify_checksums(directory)
+    history = (
+        History() if SERVICE_RESULTS in summary else load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
+    )
     return SavedRun(history=history, summary=summary, **values)
 
 
@@ -379,27 +372,26 @@ def _write_json(path: Path, value: Any) -> None:
         file.write("\n")
 
 
-def read_json(path: Path, *, hint: str = _COPY_HINT) -> Any:
-    """Read a file that rmqkit wrote. Raises MachineError, or UsageError with ``hint`` if it is damaged."""
+def _read_json(path: Path) -> Any:
+    """Read a file that rmqkit wrote. Raises MachineError, or UsageError if it is missing or damaged."""
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, NotADirectoryError) as error:
-        hint = "name the folder that --report wrote. A history by itself can only be judged: rmqkit check FILE"
-        raise UsageError(f"{path} does not exist", hint=hint) from error
+        raise UsageError(f"{path} does not exist", hint=_COPY_HINT) from error
     except OSError as error:
         raise MachineError(
             f"{path} cannot be read: {error.strerror}", hint="check its owner and permissions"
         ) from error
     except (ValueError, RecursionError) as error:
         raise UsageError(
-            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=hint
+            f"{path} is damaged or was not written by rmqkit: it is not valid JSON ({error})", hint=_COPY_HINT
         ) from error
 
 
 def _read_manifest(path: Path) -> dict[str, Any]:
     """Return the fields of :class:`SavedRun` that the manifest has. Raises UsageError if one is invalid."""
-    data = read_json(path)
-    check_format(data, FORMAT, where=str(path))
+    data = _read_json(path)
+    _check_format(data, where=str(path))
     try:
         values = read_fields(_Manifest, data, owner="the run")
         if values["thresholds"] is not None:

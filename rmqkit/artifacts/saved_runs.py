@@ -45,11 +45,10 @@ def judge_run(history: History, thresholds: Thresholds, summary: Mapping[str, An
 
 @dataclass(frozen=True, slots=True)
 class RecheckResult:
-    """The result of judging a saved run again, with ``thresholds``."""
+    """The result of judging a saved run again."""
 
     path: Path
     saved: SavedRun
-    thresholds: Thresholds
     verdict: Verdict
 
     @property
@@ -71,10 +70,7 @@ class RecheckResult:
     def remarks(self) -> list[str]:
         """Important remarks about the verdict."""
         if self.saved.thresholds is None:
-            limit = "which allow any outage; to limit it, add --max-outage"
-            if self.thresholds.max_outage_s:
-                limit = f"and outages of at most {self.thresholds.max_outage_s:g} s"
-            return [f"no thresholds were recorded for this run: it is judged with the defaults, {limit}"]
+            return ["no thresholds were recorded for this run: it is judged with the defaults, which allow any outage"]
         if self.saved.recorded not in (None, str(self.verdict.status)):
             return [f"the recorded verdict was {self.saved.recorded}; it is {self.verdict.status} now"]
         return []
@@ -96,11 +92,11 @@ class RecheckResult:
         }
 
 
-def recheck_run(path: Path, *, max_outage_s: float | None = None) -> RecheckResult:
+def recheck_run(path: Path) -> RecheckResult:
     """Judge a saved run again. ``path`` is the folder of a run, or only its history (a file or a folder).
 
-    Uses the saved thresholds; ``max_outage_s`` overrides the one for outages. The run of a failed test is never
-    PASSED. A run that was killed is always INCONCLUSIVE, even if messages are missing.
+    Uses the saved thresholds. The run of a failed test is never PASSED. A run that was killed is always
+    INCONCLUSIVE, even if messages are missing.
 
     Raises UsageError if ``path`` is not a saved run, has an unsupported format or cannot be read.
     """
@@ -117,9 +113,7 @@ def recheck_run(path: Path, *, max_outage_s: float | None = None) -> RecheckResu
         _check_is_saved_run(path)
         saved = run_folder.load(path, incomplete_ok=True)
     thresholds = saved.thresholds or LENIENT_THRESHOLDS
-    if max_outage_s is not None:
-        thresholds = replace(thresholds, max_outage_s=max_outage_s)
-    return RecheckResult(path, saved, thresholds, judge_run(saved.history, thresholds, saved.summary))
+    return RecheckResult(path, saved, judge_run(saved.history, thresholds, saved.summary))
 
 
 def _is_history(path: Path) -> bool:
@@ -140,7 +134,7 @@ def _check_is_saved_run(path: Path) -> None:
         refuse_links(path, run_folder.HISTORY)
         raise UsageError(
             f"{path} has a history but no {run_folder.MANIFEST}: it is still being written, or the run was killed",
-            hint=f"to judge only the history: rmqkit check {quote(str(path / run_folder.HISTORY))}",
+            hint=f"to judge only the history: rmqkit report {quote(str(path / run_folder.HISTORY))}",
         )
     raise UsageError(
         f"{path} is not the folder of a run: it has no {run_folder.MANIFEST}",
@@ -201,7 +195,7 @@ def write_artifacts(
         summary = run_folder.validate_summary(summary, where="the summary")
         try:
             verdict = judge_run(history, thresholds, summary)
-        except Exception as error:  # noqa: BLE001 - the data must be saved, and `rmqkit check` raises the same again
+        except Exception as error:  # noqa: BLE001 - the data must be saved, and `rmqkit report` raises the same again
             note = f"The run could not be judged when it was saved: {error_summary(error)}"
             summary = {**summary, "notes": [*(summary.get("notes") or ()), note]}
     saved = build_saved_run(

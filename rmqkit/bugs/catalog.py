@@ -30,7 +30,7 @@ class Signature:
     * ``config``: these keys of ``broker.conf`` match these regular expressions.
     * ``log``: a broker, the proxy or the user's command logged a match of this regular expression. The brokers of one
       group logged the same text at least ``log_times`` times.
-    * ``sql``: this query of the history returns a row, as in ``rmqkit sql``.
+    * ``sql``: this query of the history returns a row, as in ``rmqkit.query``.
 
     For a lost message, the faults and logs of other broker groups do not count.
 

@@ -47,7 +47,7 @@ class Loss:
 class Circumstances:
     """What matching needs besides the history. ``logged`` counts the texts that signatures look for."""
 
-    releases: Sequence[str] = ()
+    release: str = ""
     mode: str = ""
     config: Mapping[str, str] = field(default_factory=dict)
     logged: Mapping[str, int] = field(default_factory=dict)
@@ -130,7 +130,7 @@ def match_bugs(verdict: Verdict, history: History, run: Circumstances, *, tests_
     open_kinds = dict.fromkeys(finding.kind for finding in verdict.violations if finding not in explained)
     rest = [kind for kind in open_kinds if kind not in explained_kinds]
     rest += _describe(loss for loss in losses if loss not in explained)
-    return BugMatches(tuple(matches.values()), _describe(allowed), tuple(rest), not rest or bool(run.releases))
+    return BugMatches(tuple(matches.values()), _describe(allowed), tuple(rest), not rest or bool(run.release))
 
 
 def _losses_of(
@@ -184,14 +184,14 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
 
 def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circumstances, group: str) -> list[str] | None:
     """Describe the conditions on the cluster, its faults and its logs. Returns None if one does not hold."""
-    releases = [name for name in run.releases if bug.affects(release(name))]
+    is_affected = bool(run.release) and bug.affects(release(run.release))
     injected = [fault for fault in fault_intervals(history.fault_events) if may_affect(fault, group)]
     kinds = {fault.kind for fault in injected if _most_hit(fault, group) >= signature.together}
     faults = sorted(kinds.intersection(signature.faults or signature.lost_during))
     texts = run.logged_by_group.get(group, {}) if group else run.logged
     logged = [text for text, n in texts.items() if re.fullmatch(signature.log, text) and n >= signature.log_times]
     if (
-        (bug.releases and not releases)
+        (bug.releases and not is_affected)
         or (bug.modes and run.mode not in bug.modes)
         or ((signature.faults or signature.together) and not faults)
         or any(fault.kind in signature.without_faults for fault in injected)
@@ -202,7 +202,7 @@ def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circums
         return None
     reasons = [
         *(f"the fault {kind}" for kind in faults),
-        f"RocketMQ {' and '.join(releases)}" if bug.releases else "",
+        f"RocketMQ {run.release}" if bug.releases else "",
         f"the mode {run.mode}" if bug.modes else "",
         *(f"{key}={run.config[key]}" for key in signature.config),
         "another leader was elected" if signature.leader_replaced else "",

@@ -37,7 +37,6 @@ from rmqkit.history.history import (
     MEANING,
     NO_EFFECT,
     PROBE_ACKED,
-    REPLACEMENT_FAILED,
     RESTARTED,
     SLOWEST,
 )
@@ -92,8 +91,7 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
 
     Events between a fault's recovery and the next injection of the same kind belong to the next fault, because
     observation begins before the injection. If faults of one kind overlap, a change of leader belongs to the latest
-    one. The restart of a replica that stays out of sync belongs to the latest fault of any kind. A replacement can
-    still fail after its recovery.
+    one. The restart of a replica that stays out of sync belongs to the latest fault of any kind.
     """
     faults: list[list[Event]] = []
     open_faults: dict[str, list[list[Event]]] = {}
@@ -101,11 +99,6 @@ def _group_by_fault(events: Iterable[Event]) -> list[list[Event]]:
         if event.step == RESTARTED and faults:
             faults[-1].append(event)
             continue
-        if event.step == REPLACEMENT_FAILED:
-            replacements = [fault for fault in faults if fault[0].kind == event.kind]
-            if replacements:
-                replacements[-1].append(event)
-                continue
         same_kind = open_faults.setdefault(event.kind, [])
         if not same_kind or (event.step == INJECTED and _injection(same_kind[-1])):
             same_kind.append([])

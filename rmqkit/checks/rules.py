@@ -659,7 +659,7 @@ RULES = (
         SELECT owner AS about, message FROM missing WHERE why = 'acknowledged-lost'
         """,
         text="acknowledged-lost: {about} lacks {count} of {acknowledged:acknowledged message}",
-        advice="to find them, run `rmqkit locate --history FOLDER` (docs/lost-messages.md)",
+        advice="to see where they are, run `rmqkit report -v DIR` (docs/lost-messages.md)",
         finds_lost=True,
         compares_replicas=True,
         needs_rows_in="missing",
@@ -1345,16 +1345,6 @@ RULES = (
         """,
         text="{count:lost message} had been acknowledged {about}",
         needs_rows_in="fault_events WHERE kind = 'power-cut'",
-    ),
-    Rule(
-        "replacement-failed",
-        VIOLATION,
-        """
-        -- A broker or NameServer did not rejoin with another version, or exited by itself during an upgrade.
-        SELECT target AS about FROM fault_events WHERE step = 'replacement-failed'
-        """,
-        text="replacement-failed: {about}",
-        advice="see its log in the saved run, and docs/rehearse.md; a slow machine needs a longer --timeout",
     ),
     Rule(
         "exited",

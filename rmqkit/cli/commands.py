@@ -50,12 +50,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
     },
     "Look at results": {
-        "check": Subcommand("saved_runs", "check", "Check a saved run again."),
-        "report": Subcommand("saved_runs", "report", "Create the HTML report of a saved run."),
-        "sql": Subcommand("saved_runs", "sql", "Query the history of a saved run."),
-        "replay": Subcommand("drills", "replay", "Repeat a saved run on a new cluster."),
-        "shrink": Subcommand("shrink", "shrink", "Reduce a failed run to the fewest faults that reproduce it."),
-        "locate": Subcommand("saved_runs", "locate", "Find out where missing messages are."),
+        "report": Subcommand("report", "report", "Print the verdict of a saved run, and create its HTML page."),
     },
     "Prepare production": {
         "render": Subcommand("render", "render", "Generate Compose or Kubernetes files (experimental)."),

@@ -1,9 +1,9 @@
-"""``drill``, ``chaos``, ``rehearse`` and ``replay``: break a cluster under traffic, and look for lost messages."""
+"""``drill`` and ``chaos``: break a cluster under traffic, and look for lost messages."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -12,9 +12,10 @@ from typing import Annotated, Any
 
 import typer
 
+from rmqkit.artifacts.collect import SCHEDULE
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.attach import attach_own_cluster
-from rmqkit.cli.options import BackendName, MaxOutage, OutputOptions, Timeout, Trust, Verbose
+from rmqkit.cli.options import OutputOptions, Verbose
 from rmqkit.cli.output import show, show_json
 from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
@@ -25,7 +26,6 @@ from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import OnResult, RunRecorder
-from rmqkit.runs.replay import replay_run
 from rmqkit.runs.start import run_plan
 
 logger = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ def chaos(
     *,
     random: RandomFaults,
     schedule: Annotated[
-        Path | None, typer.Option(help="JSON file with faults to inject instead of random ones")
+        Path | None, typer.Option(help="JSON file with the faults to inject, such as a saved run's schedule.json")
     ] = None,
     plan: RunPlan,
     running: RunningCluster,
@@ -76,29 +76,6 @@ def chaos(
     return _run_plan(plan, faults, running, output, schedule=schedule, verbose=verbose)
 
 
-def replay(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="folder of a saved run of drill, chaos or rehearse")],
-    *,
-    backend: BackendName = None,
-    max_outage: MaxOutage = None,
-    timeout: Timeout = None,
-    trust: Trust = False,
-    output: OutputOptions,
-    verbose: Verbose = False,
-) -> int:
-    """Injects the same faults in the same order, with the same options, on a cluster of the same version and size.
-    The verdict and the exit code are those of the new run.
-    """
-    given: dict[str, Any] = {
-        "max_outage_s": max_outage,
-        "timeout_s": timeout,
-        "backend": backend,
-        "trust": trust or None,
-    }
-    run = partial(replay_run, directory, **{name: value for name, value in given.items() if value is not None})
-    return _run(run, lambda _recorder: command_line("replay", directory, **given), output, verbose=verbose)
-
-
 def _is_given(name: str, output: OutputOptions) -> bool:
     source = output.context.get_parameter_source(name)
     return source is not None and source.name == "COMMANDLINE"
@@ -113,56 +90,43 @@ def _run_plan(
     verbose: bool,
     schedule: Path | None = None,
 ) -> int:
-    """Run a plan on a running cluster, or on a new one. ``schedule`` is the file that ``faults`` came from."""
+    """Run a plan, print its result, and return the exit code. ``schedule`` is the file that ``faults`` came from."""
+    attached = running.open(plan)
+    is_chaos = faults is not None
 
-    def repeat(recorder: RunRecorder) -> str:
-        chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}
-        place = {name: value for name, value in asdict(running).items() if value}
-        return command_line(recorder.command, **chosen, **recorder.plan.changed(), **place)
-
-    cluster = running.open(plan)
-    last_step = "taking the cluster down" if cluster is None else "done; the cluster is still running"
-    return _run(partial(run_plan, plan, faults, cluster=cluster), repeat, output, verbose=verbose, last_step=last_step)
-
-
-def _run(
-    run: Callable[..., RunResult],
-    repeat: Callable[[RunRecorder], str],
-    output: OutputOptions,
-    *,
-    verbose: bool,
-    last_step: str = "taking the cluster down",
-) -> int:
-    """Call ``run``, print its result, and return the exit code.
-
-    ``repeat`` returns the command that repeats the run. A drill prints it only if it does not pass.
-    """
+    def on_result(cluster: Cluster, result: RunResult) -> None:
+        _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
+        logger.info("taking the cluster down" if attached is None else "done; the cluster is still running")
 
     @contextmanager
     def watch(recorder: RunRecorder) -> Iterator[OnResult]:
-        is_chaos = recorder.command == "chaos"
-
-        def on_result(cluster: Cluster, result: RunResult) -> None:
-            _show_result(cluster, result, as_json=output.as_json, verbose=verbose)
-            if is_chaos or result.verdict.status is not VerdictStatus.PASSED:
-                logger.warning("to repeat this run: %s", repeat(recorder))
-            logger.info(last_step)
-
+        repeat = partial(_repeat_command, recorder, running, schedule)
         if is_chaos:
-            logger.info("to repeat this run: %s", repeat(recorder))
+            logger.info("to repeat this run: %s", repeat())
         try:
             yield on_result
         except Exception as error:
-            if is_chaos:
-                error.add_note(f"To repeat this run: {repeat(recorder)}")
+            if is_chaos and recorder.result is None:
+                error.add_note(f"To repeat this run: {repeat()}")
             raise
         finally:
+            if recorder.result is not None and (is_chaos or recorder.result.verdict.status is not VerdictStatus.PASSED):
+                logger.warning("to repeat this run: %s", repeat())
             if output.report is not None:
                 draw_page(recorder.saved)
 
-    saving = {"folder": output.report, "history_folder": output.history, "argv": output.context.obj}
+    saving: dict[str, Any] = {"folder": output.report, "history_folder": output.history, "argv": output.context.obj}
     with showing_details("rmqkit", enabled=verbose):
-        return run(**saving, watch=watch).verdict.exit_code
+        return run_plan(plan, faults, cluster=attached, watch=watch, **saving).verdict.exit_code
+
+
+def _repeat_command(recorder: RunRecorder, running: RunningCluster, schedule: Path | None) -> str:
+    """Return the command that repeats a run. It has every option, because a saved file chooses only the faults."""
+    options = recorder.plan.changed() | {name: value for name, value in asdict(running).items() if value}
+    if recorder.saved is not None and (recorder.saved.directory / SCHEDULE).is_file():
+        return command_line("chaos", schedule=recorder.saved.directory / SCHEDULE, **options)
+    chosen = asdict(recorder.faults) if isinstance(recorder.faults, RandomFaults) else {"schedule": schedule}
+    return command_line(recorder.command, **chosen, **options)
 
 
 def _show_result(cluster: Cluster, result: RunResult, *, as_json: bool, verbose: bool) -> None:

@@ -21,7 +21,7 @@ _SECTIONS: Final = {
 """The options under each heading. All others come first, under "Options"."""
 
 _HEADINGS: Final = {option: heading for heading, options in _SECTIONS.items() for option in options.split()}
-_OTHER_MEANING: Final = {("build", "--backend"), ("locate", "--history")}
+_OTHER_MEANING: Final = {("build", "--backend")}
 """The options of single commands that do not belong under the usual heading of their name."""
 
 

@@ -20,9 +20,7 @@ from rmqkit.errors import UsageError
 from rmqkit.runs.options import (
     BACKEND,
     GROUP,
-    MAX_OUTAGE,
     NamespaceOptions,
-    check_duration,
     declared_options,
     option_name,
 )
@@ -36,10 +34,6 @@ def duration(text: str | float) -> float:
         return parse_duration(str(text))
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-
-
-def _max_outage(text: str) -> float:
-    return check_duration("--max-outage", duration(text))
 
 
 def timeout_option(default_s: float) -> Any:
@@ -73,12 +67,6 @@ Engines = Annotated[
 ]
 Group = Annotated[str | None, typer.Option("--group", GROUP.short, help=GROUP.help)]
 Timeout = Annotated[float | None, timeout_option(Settings().timeout_s)]
-MaxOutage = Annotated[
-    float | None, typer.Option("--max-outage", parser=_max_outage, metavar="<duration>", help=MAX_OUTAGE.help)
-]
-Trust = Annotated[
-    bool, typer.Option("--trust", help="also use saved settings that can run commands, such as JVM options and paths")
-]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="do not ask for confirmation")]
 ReportFolder = Annotated[Path | None, typer.Option(help="write an HTML report and all data to this new folder")]
 MarkdownFile = Annotated[

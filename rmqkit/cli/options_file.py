@@ -17,10 +17,10 @@ from typing import Any, Final, TypeVar
 import typer
 
 from rmqkit.audit.plan import AuditPlan
+from rmqkit.cli.harmless_keys import is_harmless_key
 from rmqkit.errors import RmqkitError, UsageError
 from rmqkit.fields import read_fields
 from rmqkit.runs.options import broker_keys, declared_options, option_name
-from rmqkit.runs.trust import is_harmless_key
 from rmqkit.services.runner import TrialPlan
 from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.settings import Settings, parse_duration, variable_of
@@ -102,12 +102,9 @@ def _read_value(plan: type, name: str, value: object) -> Any:
 
 
 def _refuse_code(fields: Mapping[str, Any]) -> None:
-    versions = re.findall(r"version\s*=([^:,]*)", fields.get("faults", ""))
-    if "version" in fields:
-        versions.append(fields["version"])
-    for version in versions:
-        if release(version) is None:
-            raise UsageError(f"a file can name only a release, such as 4.9.8, not {version!r}", hint=_USE_OPTION)
+    version = fields.get("version")
+    if version is not None and release(version) is None:
+        raise UsageError(f"a file can name only a release, such as 4.9.8, not {version!r}", hint=_USE_OPTION)
     for key, value in broker_keys(fields.get("config")).items():
         if not is_harmless_key(key, value):
             raise UsageError(f"a file can set only known numbers and flags, not this value of {key}", hint=_USE_OPTION)

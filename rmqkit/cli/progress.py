@@ -25,33 +25,6 @@ def showing_details(name: str, *, enabled: bool = True) -> AbstractContextManage
 
 
 @contextmanager
-def showing_outline(name: str) -> Iterator[None]:
-    """For a command with many runs: print only the progress of the module ``name``, and each warning once.
-
-    A terminal also shows the current step, on a line that is overwritten.
-    """
-    from rich.console import Console  # noqa: PLC0415 - costs 80 ms
-    from rich.text import Text  # noqa: PLC0415
-
-    started = time.monotonic()
-    warnings: set[str] = set()
-    status = Console(stderr=True).status("")
-
-    def show(record: logging.LogRecord) -> None:
-        message = record.getMessage()
-        if record.name == name:
-            _print(record, started)
-        elif record.levelno < logging.WARNING:
-            status.update(Text(printable(message)))
-        elif message not in warnings:
-            warnings.add(message)
-            _print(record, started)
-
-    with status if sys.stderr.isatty() else nullcontext(), redirect_logs(show):
-        yield
-
-
-@contextmanager
 def showing_time_left() -> Iterator[None]:
     """Print each step and warning once. If a record has an estimate in ``left_s``, a terminal counts it down."""
     from rich.console import Console  # noqa: PLC0415 - costs 80 ms

@@ -14,7 +14,7 @@ from rmqkit.cli.output import show, show_json, show_unwrapped, table, terminal_w
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
 from rmqkit.report.assessment import render_markdown, terminal_lines
-from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons, rehearsal_lines
+from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.runs.options import command_line
 from rmqkit.services.assessment import Assessment
 
@@ -28,7 +28,6 @@ def result_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
     return [
         f"{verdict.status}: {first}",
         *(f"  {line}" for line in verdict.workload_lines),
-        *rehearsal_lines(verdict, timelines),
         *faults,
         *(line for timeline in timelines if timeline.moves for line in ("", *timeline.move_lines())),
         *([""] if others else []),

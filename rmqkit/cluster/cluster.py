@@ -98,7 +98,6 @@ class Cluster:
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._on_restart: Callable[[Peer], object] = lambda _peer: None
-        self._versions: dict[str, str] = {}
         self._recovering: set[str] = set()
         self._build_info: BuildInfo | None = None
         self._secrets = secret_keys(spec, pool.security)
@@ -324,17 +323,6 @@ class Cluster:
         """Start a peer or service that is down, with its store and addresses. Does not wait until it is ready."""
         self._expect(peer, down=False)
         self._backend_for(peer).start(self.process_id_of(peer))
-
-    def version_of(self, service: str) -> str:
-        """Return the version that a service runs; "" if rmqkit did not start the cluster."""
-        return self._versions.get(service, self.spec.version if self.spec else "")
-
-    def set_version(self, service: str, version: str) -> None:
-        """Make a broker or NameServer that is down run another version, which must be built, when it starts again."""
-        backend = self.require(features.UPGRADES, to=f"change the version of {service}")
-        with signals_deferred():
-            self._process_ids[service] = backend.set_version(self.process_id_of(service), version)
-            self._versions[service] = version
 
     def pause(self, peer: Peer | str) -> None:
         """Freeze a peer. Its sockets stay open, but it answers nothing."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, ClassVar, Final, Self
 
+from rmqkit.client.message import check_topic
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -358,6 +359,8 @@ class Damage(StoreFault):
 
     def __post_init__(self) -> None:
         StoreFault.__post_init__(self)
+        if self.topic:
+            check_topic(self.topic)
         if self.part not in PARTS:
             raise UsageError(f"part={self.part!r} of a store cannot be damaged", hint=f"use one of {', '.join(PARTS)}")
 

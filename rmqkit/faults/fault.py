@@ -80,8 +80,6 @@ class Fault(abc.ABC):
     kind: ClassVar[str]
     in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.CLUSTER,)
     """The tests in which ``all`` includes this fault."""
-    is_reverted: ClassVar[bool] = True
-    """Whether the cluster is as before when the fault has ended. If not, only a schedule can name it."""
     applies_quickly: ClassVar[bool] = True
     """Whether ``apply`` takes a few seconds at most. If so, signals wait until it returns. A fault that takes longer
     counts as injected from its start, and has to revert its changes itself if it fails."""
@@ -139,11 +137,6 @@ class Fault(abc.ABC):
     def target_text(self, cluster: Cluster, targets: Sequence[Peer]) -> str:
         """Return the targets as people see them in results."""
         return ",".join(cluster.peer_set.name_of(peer.group, peer.id) for peer in targets)
-
-    @property
-    def installed_version(self) -> str:
-        """The version of RocketMQ that the fault installs, if any."""
-        return ""
 
     @abc.abstractmethod
     def apply(self, cluster: Cluster, targets: Sequence[Peer]) -> Revert:

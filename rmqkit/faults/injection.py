@@ -271,7 +271,7 @@ class Injection:
         """
         if not brokers:
             brokers = tuple(self.peer_set.name_of(peer.group, peer.id) for peer in self.targets)
-            details |= {"target": self.target, "version": self.fault.installed_version}
+            details["target"] = self.target
         self.events.append(self.history.add_fault_event(self.fault.kind, step, *brokers, **details))
 
     def apply(

@@ -14,7 +14,7 @@ from typing import Any, Final, Self, TypeVar
 
 from rmqkit.checks import Traffic
 from rmqkit.errors import UsageError
-from rmqkit.faults import disk_clock, message, network, pods, process, upgrade
+from rmqkit.faults import disk_clock, message, network, pods, process
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
 from rmqkit.fields import changed_fields, model_of, read_fields
@@ -33,7 +33,7 @@ _EXAMPLE: Final = "for example busy:times=5:topic=orders"
 
 def _built_in_faults() -> dict[str, type[Fault]]:
     found = {}
-    for module in (message, process, network, disk_clock, pods, upgrade):
+    for module in (message, process, network, disk_clock, pods):
         for item in vars(module).values():
             if isinstance(item, type) and issubclass(item, Fault) and "kind" in vars(item):
                 found[item.kind] = item
@@ -73,7 +73,7 @@ def _register_installed_faults() -> None:
 def registered_faults(base: type = Fault) -> dict[str, type[Fault]]:
     """Return the subclasses of ``base`` that can be injected by name, by their kind."""
     _register_installed_faults()
-    return {kind: fault for kind, fault in _REGISTRY.items() if fault.is_reverted and issubclass(fault, base)}
+    return {kind: fault for kind, fault in _REGISTRY.items() if issubclass(fault, base)}
 
 
 def all_faults(under_test: UnderTest) -> dict[str, type[Fault]]:
@@ -81,13 +81,10 @@ def all_faults(under_test: UnderTest) -> dict[str, type[Fault]]:
     return {kind: fault for kind, fault in registered_faults().items() if under_test in fault.in_all}
 
 
-def parse_kind(name: str, *, in_schedule: bool = False) -> type[Fault]:
-    """Return the class of a fault. Only a schedule can name one that is never reverted.
-
-    Raises UsageError, which suggests the most similar name.
-    """
+def parse_kind(name: str) -> type[Fault]:
+    """Return the class of a fault. Raises UsageError, which suggests the most similar name."""
     names = sorted([*registered_faults(), *_ALIASES])
-    if name in names or (in_schedule and name in _REGISTRY):
+    if name in names:
         return _REGISTRY[_ALIASES.get(name, name)]
     matches = get_close_matches(name, names, n=1, cutoff=0.8)
     suggestion = f"did you mean {matches[0]}? " if matches else ""

@@ -14,10 +14,10 @@ from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.faults import disk_clock, message, upgrade
+from rmqkit.faults import disk_clock, message
 from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
-from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults, parse_kind
+from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults
 from rmqkit.fields import changed_fields, defaults_of, read_fields
 
 FORMAT: Final = 1
@@ -53,8 +53,6 @@ class Step:
 
     def __str__(self) -> str:
         before = f"after {self.gap_s:g} s: " if self.gap_s else ""
-        if isinstance(self.fault, upgrade.Upgrade):
-            return f"{before}{self.fault}"
         hold = f"for {self.hold_s:g} s"
         if self.failover:
             hold = f"and wait {self.hold_s:g} s after the election" if self.hold_s else "and wait for a new leader"
@@ -70,20 +68,6 @@ class Step:
         """Return this step for ``group``, unless it says what it hits."""
         is_placed = getattr(self.fault, "group", None) or getattr(self.fault, "target", "").startswith(HOST)
         return self if is_placed else replace(self, fault=_with_group(self.fault, group))
-
-    def narrower(self, groups: Sequence[str]) -> list[Step]:
-        """Return variants that hit fewer of a cluster's ``groups``, or the brokers of a host without its NameServer."""
-        fault = self.fault
-        if not isinstance(fault, PeerFault) or not (fault.group or fault.target.startswith(HOST)):
-            return []
-        hit = groups if fault.group is None or fault.group == ALL_GROUPS else fault.group.split(",")
-        fewer: list[str] = []
-        if len(hit) > 1:
-            fewer += hit
-            fewer += [",".join(name for name in hit if name != spared) for spared in hit]
-        if not fault.group:
-            fewer.append(ALL_GROUPS)
-        return [replace(self, fault=replace(fault, group=group)) for group in dict.fromkeys(fewer)]
 
     def unsupported_reason(self, cluster: Cluster) -> str:
         """Return why this step is not possible on the cluster in its present state; "" if it is.
@@ -339,7 +323,7 @@ def _parse_step(data: Any, where: str) -> Step:
     options = {name: data[name] for name in STEP_KEYS[1:] if name in data}
     values = {name: value for name, value in data.items() if name not in STEP_KEYS}
     try:
-        fault = create_fault(parse_kind(data["fault"], in_schedule=True), **values)
+        fault = create_fault(data["fault"], **values)
         return Step(fault, **read_fields(Step, options, owner="a step", exclude=("fault",)))
     except UsageError as error:
         raise UsageError(f"{where}: {error.what}", hint=error.hint, details=error.details) from error

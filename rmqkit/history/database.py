@@ -18,7 +18,6 @@ from rmqkit.history.table import (
     JOINED_ID,
     connect,
     duckdb_path,
-    escape_surrogates,
     execute,
     insert,
     query_memory,
@@ -80,7 +79,7 @@ CREATE TABLE ranges (
   reads_before BIGINT, seq BIGINT);
 CREATE TABLE fault_events (
   kind VARCHAR, step VARCHAR, target VARCHAR, at_ns BIGINT, within_ns BIGINT, took_ns BIGINT, brokers VARCHAR[],
-  version VARCHAR, broker_groups VARCHAR[]);
+  broker_groups VARCHAR[]);
 CREATE TABLE readers (replica names, reached_end BOOLEAN, reason VARCHAR, address VARCHAR, cause VARCHAR);
 CREATE TABLE consumer_ends (consumer_group names, drained BOOLEAN, topics names[], reason VARCHAR, at_ns BIGINT);
 CREATE TABLE brokers (address names, broker_group names);
@@ -236,21 +235,15 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    def run(db: DuckDBPyConnection) -> tuple[list[str], list[tuple[Any, ...]]]:
+    with open_database(history) as db:
         _publish(db)
         try:
-            text = escape_surrogates(sql)
-            if not db.extract_statements(text):
-                raise UsageError("the query is empty", hint='for example "select * from sends limit 5"')
-            rows = db.execute(text).fetchall()
+            rows = db.execute(sql).fetchall()
         except duckdb.OutOfMemoryException:
             raise
         except duckdb.Error as error:
             raise UsageError(str(error), hint="docs/verdict.md lists the tables and their columns") from error
         return [column[0] for column in db.description or ()], rows
-
-    with open_database(history) as db:
-        return run(db)
 
 
 def _publish(db: DuckDBPyConnection) -> None:

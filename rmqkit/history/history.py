@@ -324,15 +324,10 @@ def driver_of(sender: str) -> str:
     return sender.partition("/")[0]
 
 
-UPGRADE = "upgrade"
-"""The faults :data:`UPGRADE` and :data:`ROLLBACK` replace a process."""
-
 # The values of Event.step.
 INJECTED = "injected"
 EXITED = "exited"
 RESTARTED = "restarted"
-REPLACEMENT_FAILED = "replacement-failed"
-"""A process does not work with another version. The event's target says why."""
 LOG_CUT = "log-cut"
 """The oldest files of a replica's log are gone, although retention had no reason to delete them."""
 LEADER_LOST = "leader-lost"
@@ -364,7 +359,6 @@ MEANING = {
     FIRST_CONSUMED: "{who}: first delivery after the outage",
     NO_EFFECT: "{who}: no sign that the fault was noticed",
     EXITED: "{who} exited by itself",
-    REPLACEMENT_FAILED: "{who}",
     LOG_CUT: "{who} lacks the oldest files of its log",
     FAULT_UNDONE: "{who}: fault undone",
     RESTARTED: "{who} restarted, because it stayed outside the SyncStateSet",
@@ -393,8 +387,6 @@ class Event:
     took_ns: int = 0
     brokers: tuple[str, ...] = ()
     """The names of the brokers that the event is about, such as ``n0``; with several groups, ``RaftNode00/n0``."""
-    version: str = ""
-    """The version of RocketMQ that the fault installs."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "brokers", tuple(self.brokers))
@@ -589,7 +581,6 @@ class History:
         step: str,
         *brokers: str,
         target: str = "",
-        version: str = "",
         at_ns: int | None = None,
         within_s: float = 0.0,
         took_s: float = 0.0,
@@ -600,7 +591,7 @@ class History:
         """
         target = target or ",".join(brokers)
         at_ns = time.monotonic_ns() if at_ns is None else at_ns
-        event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9), brokers, version)
+        event = Event(kind, step, target, at_ns, round(within_s * 1e9), round(took_s * 1e9), brokers)
         with self.storage.lock:
             self.fault_events.append(event)
         if self.parent is not None:

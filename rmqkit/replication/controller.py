@@ -36,7 +36,6 @@ class Controller(Replication):
     title = "in Controller mode"
     failover = "a dead master is replaced at once, but sends wait until a slave finds the new one"
     has_controllers = True
-    lossy_transfer = True
     authority = "the controller"
     no_leader = "the controller names no master"
     extra_failover_s = 30.0

@@ -85,11 +85,6 @@ class Replication(abc.ABC):
     """How much longer than the usual time limit a failover may take."""
     visible_after_s: ClassVar[float] = 0.0
     """How long a peer that has the whole log may still hide the last messages from consumers."""
-    lossy_transfer: ClassVar[bool] = False
-    """Whether a transfer of leadership can lose messages that are being sent.
-
-    It does in Controller mode from 5.4.0 on (docs/known-bugs.md, test_unreported_lost_by_a_late_acknowledgement.py).
-    """
 
     @abc.abstractmethod
     def broker_config(self, own: Membership, *, host: str, controllers: Sequence[str]) -> dict[str, str]:

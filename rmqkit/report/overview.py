@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-from dataclasses import replace
-
-from rmqkit.checks import Timeline, Verdict, VerdictStatus
-from rmqkit.errors import plural
+from rmqkit.checks import Timeline, Verdict
 from rmqkit.history.history import (
     CAUGHT_UP,
     ELECTED,
     FAULT_UNDONE,
     FIRST_ACK,
     LAST_ACK,
-    REPLACEMENT_FAILED,
-    RESTARTED,
-    ROLLBACK,
     SLOWEST,
-    UPGRADE,
 )
 
 FAULT_COLUMNS = ("Fault", "Target", "Outage", "Election", "Recovery")
@@ -36,36 +27,6 @@ def reasons(verdict: Verdict) -> list[str]:
     first, *others = [finding.text for finding in verdict.violations or verdict.doubts] or [nothing_lost]
     untested = [note.text for note in verdict.notes if note.kind == "fault-without-effect"]
     return [f"{first}; {verdict.caveat}" if verdict.caveat else first, *others, *untested]
-
-
-def rehearsal_lines(verdict: Verdict, timelines: Sequence[Timeline]) -> list[str]:
-    """Say how the upgrade and the way back went, and what was lost if one of them failed. Empty for other runs."""
-    if not any(timeline.fault in (UPGRADE, ROLLBACK) for timeline in timelines):
-        return []
-    lines = []
-    if {finding.kind for finding in verdict.violations} == {REPLACEMENT_FAILED}:
-        lines.append(f"messages: {reasons(replace(verdict, violations=()))[0]}")
-    for kind, title in ((UPGRADE, "upgrade"), (ROLLBACK, "way back")):
-        steps = [timeline for timeline in timelines if timeline.fault == kind]
-        events = Counter(event.step for timeline in steps for event in timeline.events)
-        outages = [_step_outage(step) for step in steps if not is_without_outage(step)]
-        if events[CAUGHT_UP] < len(steps):
-            outcome = f"{'FAILED' if events[REPLACEMENT_FAILED] else 'stopped'} at {steps[-1].target}"
-        elif events[REPLACEMENT_FAILED]:
-            outcome = f"FAILED after {steps[-1].target}"
-        elif verdict.status is VerdictStatus.PASSED and not events[RESTARTED]:
-            outcome = f"works, {plural(len(steps), 'step')} done"
-        else:
-            outcome = f"{plural(len(steps), 'step')} done"
-        outcome += f", with {plural(events[RESTARTED], 'extra restart')}" if events[RESTARTED] else ""
-        lines.append(f"{title}: {outcome}; outages: {', '.join(outages) or 'none'}" if steps else f"{title}: not tried")
-    return lines
-
-
-def _step_outage(step: Timeline) -> str:
-    slowest_s = max((event.took_ns / 1e9 for event in step.events if event.step == SLOWEST), default=0)
-    slowest = f" (slowest client: {slowest_s:.1f} s)" if slowest_s else ""
-    return f"{fault_row(step)[2]}{slowest} for {step.target}"
 
 
 def is_without_outage(timeline: Timeline) -> bool:

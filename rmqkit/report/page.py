@@ -27,7 +27,7 @@ from rmqkit.report.figures import (
     outage_table,
     save_figure,
 )
-from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons, rehearsal_lines
+from rmqkit.report.overview import FAULT_COLUMNS, MIN_OUTAGE_S, fault_row, reasons
 from rmqkit.report.templating import COLOURS, escape_controls, sanitize_text, style, templates
 from rmqkit.system.platforms import join_command
 
@@ -122,7 +122,6 @@ def render_files(saved: SavedRun, verdict: Verdict | None, remark: str) -> dict[
         saved=saved,
         verdict=verdict,
         reason=reasons(verdict)[0] if verdict else "",
-        rehearsal=rehearsal_lines(verdict, run.timelines) if verdict else (),
         faults=TextTable(FAULT_COLUMNS, list(map(fault_row, run.timelines)), text_columns=2),
         moves=[line for timeline in run.timelines for line in timeline.move_lines()],
         min_outage_s=MIN_OUTAGE_S,

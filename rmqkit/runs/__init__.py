@@ -1,1 +1,1 @@
-"""Plan, start, record, replay, shrink and compare runs. Importing this package loads none of its modules."""
+"""Plan, start and record runs. Importing this package loads none of its modules."""

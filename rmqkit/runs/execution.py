@@ -43,12 +43,11 @@ from rmqkit.cluster.topics import (
     wait_leaders,
     wait_topic_everywhere,
 )
-from rmqkit.errors import NotReadyError, NotSupportedError, ReplacementError, RmqkitError, WaitTimeoutError, plural
+from rmqkit.errors import NotReadyError, NotSupportedError, RmqkitError, WaitTimeoutError, plural
 from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, inject, record_peers, recording_restarts
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
-from rmqkit.faults.upgrade import record_exit
 from rmqkit.history import Cause, History
-from rmqkit.history.history import EXITED, LOG_CUT, REPLACEMENT_FAILED
+from rmqkit.history.history import EXITED, LOG_CUT
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.load import read_back
 from rmqkit.load.official_clients import open_clients
@@ -168,7 +167,6 @@ def run_schedule(
     case. Too little traffic after the faults, or an unread replica, makes the verdict INCONCLUSIVE. If a replica
     never recovers from a fault, no further faults are injected, and only the other replicas are judged. A process that
     exits by itself is restarted once, and so is a replica that stays outside the SyncStateSet. The verdict notes both.
-    Once an upgrade has begun, such an exit fails the run, and the remaining steps are left out.
 
     ``on_recorded`` is called when the history is complete. ``on_verdict`` gets the result before the search for lost
     messages, and again before the clean-up, because both may fail or be interrupted. Signals are deferred from the
@@ -186,7 +184,6 @@ def run_schedule(
 
     def exited(service: str, text: str) -> None:
         history.add_fault_event("exit", EXITED, target=service)
-        record_exit(cluster, service, history)
         logger.info(text)
 
     with (
@@ -245,9 +242,6 @@ def _inject_all(
         logger.info("%s/%s %s", number, len(schedule.steps), step)
         traffic.run_for(step.gap_s)
         cluster.check_alive()
-        if any(event.step == REPLACEMENT_FAILED for event in history.fault_events):
-            logger.info("the remaining steps are left out")
-            break
         try:
             with inject(
                 cluster,
@@ -265,10 +259,6 @@ def _inject_all(
         except NotReadyError as error:
             logger.info("%s; no further faults are injected", error.what)
             return injections, error
-        except ReplacementError as error:
-            logger.info("%s; the remaining steps are left out", error.what)
-            history.add_fault_event(step.fault.kind, REPLACEMENT_FAILED, target=error.what)
-            break
         hits = "" if injection.hits is None else f"{plural(injection.hits, 'hit')}; "
         fault = f"{step.fault.kind} of {injection.target}"
         logger.info("  %s is over; %s%s sends acknowledged so far", fault, hits, traffic.acknowledged)

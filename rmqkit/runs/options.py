@@ -39,7 +39,6 @@ class Option:
 BACKEND: Final = Option("docker, process (plain Java), or auto (default): on Linux, Docker if it runs")
 CONFIG: Final = Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
 GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
-MAX_OUTAGE: Final = Option("fail if an outage lasts longer than this, such as 15s")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

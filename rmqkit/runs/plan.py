@@ -1,11 +1,11 @@
-"""The description of a run. Each field is an option of the commands, and is saved, replayed and repeated with it."""
+"""The description of a run. Each field is an option of the commands, and is saved and repeated with it."""
 
 from __future__ import annotations
 
 import logging
 import math
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import cycle
 from typing import Annotated, Any, Final, Self
@@ -28,7 +28,7 @@ from rmqkit.faults import (
 )
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.faults.schedule import random_schedule, split_supported
-from rmqkit.fields import changed_fields, read_fields
+from rmqkit.fields import changed_fields
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.replication import mode_of
@@ -36,7 +36,6 @@ from rmqkit.runs.options import (
     BACKEND,
     CONFIG,
     GROUP,
-    MAX_OUTAGE,
     Option,
     broker_keys,
     check_duration,
@@ -82,7 +81,7 @@ class RunPlan:
     threads: Annotated[int, Option("number of sending threads")] = 4
     acked: Annotated[int, Option("number of acknowledged messages to wait for, before and after the faults")] = 100
     consume: Annotated[bool, Option("check that a consumer receives every message")] = True
-    max_outage_s: Annotated[float | None, MAX_OUTAGE] = None
+    max_outage_s: Annotated[float | None, Option("fail if an outage lasts longer than this, such as 15s")] = None
     timeout_s: Annotated[float | None, Option(f"longest wait for each step (default {_DEFAULTS.timeout_s:g} s)")] = None
 
     def __post_init__(self) -> None:
@@ -108,18 +107,6 @@ class RunPlan:
         check_driver(self.driver)
         broker_keys(self.config)
         mode_of(Settings.read(environ={}, options=self._settings()).mode)
-
-    @classmethod
-    def parse(cls, saved: object) -> Self:
-        """Read the fields of a plan from JSON values. Raises UsageError for an unknown name or an invalid value.
-
-        A missing field gets its default, so that a new option leaves saved runs readable. The fields of
-        :class:`RandomFaults`, which a run saves with those of its plan, are ignored.
-        """
-        if not isinstance(saved, Mapping):
-            raise UsageError("the options are not a JSON object")
-        values = {name: value for name, value in saved.items() if name not in declared_options(RandomFaults)}
-        return cls(**read_fields(cls, values, owner="the plan"))
 
     def changed(self) -> dict[str, Any]:
         """Return the fields that differ from their defaults."""

@@ -52,16 +52,14 @@ class RunRecorder:
     history_folder: Path | None = None
     argv: Sequence[str] = ()
     watch: Watch | None = None
-    command: str = ""
 
     def __post_init__(self) -> None:
         if isinstance(self.faults, RandomFaults) and self.faults.seed is None:
             self.faults = replace(self.faults, seed=secrets.randbelow(2**31))
-        self.command = self.command or ("drill" if self.faults is None else "chaos")
+        self.command = "drill" if self.faults is None else "chaos"
         if self.folder is not None:
             self.folder = check_target(self.folder)
-        titles = {"drill": "Leader kill", "rehearse": "Rehearsal of an upgrade"}
-        self.title = titles.get(self.command, "Scheduled faults")
+        self.title = "Leader kill" if self.faults is None else "Scheduled faults"
         self.saved: RunFolder | None = None
         self._history = History()
         self._is_recorded = False
@@ -107,7 +105,7 @@ class RunRecorder:
             "peers": [f"{name} {peer.address}" for name, peer in peers.items()],
             "nameservers": list(cluster.nameservers),
         }
-        self._options = asdict(self.plan) | {  # a replay must not depend on the defaults of its own environment
+        self._options = asdict(self.plan) | {  # the values in effect, because defaults differ between machines
             "version": cluster.spec.version if cluster.spec else None,
             "backend": cluster.backend.name if cluster.backend and cluster.spec else None,
             "mode": cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
@@ -191,7 +189,7 @@ class RunRecorder:
         )
         if self.saved is not None and self.folder is None:
             kept = self.saved.directory
-            logger.warning("the run is kept in %s; for details: %s", kept, command_line("check", "-v", kept))
+            logger.warning("the run is kept in %s; for details: %s", kept, command_line("report", "-v", kept))
 
 
 def unfinished(command: str, error: BaseException) -> str:

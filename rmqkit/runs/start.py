@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any
 
 from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.cluster import Cluster
@@ -55,12 +54,9 @@ def run_plan(
     return recorder.run(cluster or new_cluster(plan, faults))
 
 
-def new_cluster(
-    plan: RunPlan, faults: Faults, *, timer_wheel: bool = False, **more: Any
-) -> AbstractContextManager[Cluster]:
+def new_cluster(plan: RunPlan, faults: Faults) -> AbstractContextManager[Cluster]:
     """Return a context manager that starts the cluster of a plan, with the disks and clocks that the faults need.
 
-    ``timer_wheel`` leaves it on even with fast timing. ``more`` are further arguments of ``ClusterSpec.local``.
     Raises UsageError for a drill in a mode without elections, and for a message fault that does not fit the traffic.
     """
     settings = plan.settings()
@@ -77,14 +73,13 @@ def new_cluster(
     if plan.group:  # an unknown one is refused before a build and a start
         from_spec(ClusterSpec.local(base_port=FIRST_PORT, groups=plan.groups)).of(plan.group)
     # The timer wheel takes a fifth of the CPU time of a 5.x broker.
-    defaults = {"timerWheelEnable": "false"} if settings.timing == FAST and not timer_wheel else {}
+    defaults = {"timerWheelEnable": "false"} if settings.timing == FAST else {}
     # Any other branch counts as the newest version, until its brokers report theirs.
     version = (4, 5, 1) if settings.version == DLEDGER_BRANCH else release(settings.version) or (99,)
     config = {"enableDLegerCommitLog": str(mode_of(settings.mode).has_raft).lower(), **broker_keys(plan.config)}
     workloads = supported_workloads(plan.workload, version, config, driver=plan.driver)
     check_client(plan.driver, lambda: connect_backend(settings, settings.version))
     if plan.driver == GRPC:  # the proxy receives with POP
-        more["proxy"] = True
         defaults |= Pop.config
     for workload in workloads:
         defaults |= {**workload.config, **(workload.fast_config if settings.timing == FAST else {})}
@@ -95,5 +90,5 @@ def new_cluster(
         timing=settings.timing or STOCK,
         groups=plan.groups,
         nameservers=plan.nameservers,
-        **more,
+        proxy=plan.driver == GRPC,
     )

@@ -34,10 +34,6 @@ NO_SOURCE_RELEASE: Final = frozenset(("4.9.7", "5.4.0", "5.5.0", "5.5.1"))
 NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}
 """Releases for which Maven Central has neither the sources nor all jars, each with the nearest available release."""
 
-BATCH_PUSH: Final = "enableBatchPush"
-TRANSFER_SINCE: Final = (4, 8, 0)
-"""The first release with leadership transfer: DLedgerServer.handleLeadershipTransfer was added in dledger 0.2."""
-
 
 def check_version(field: str, value: str) -> None:
     """Check the name of a RocketMQ version, which is also the tag of its image."""
@@ -85,12 +81,6 @@ def unavailable_reason(version: str) -> str:
         return ""
     before = max(candidate for candidate in last if candidate < number)
     return f"there is no RocketMQ {version}; the release before it is {'.'.join(map(str, before))}"
-
-
-def supports_transfer(version: str) -> bool | None:
-    """Return whether a version supports leadership transfer, or None if its name is not a release number."""
-    number = release(version)
-    return None if number is None else number >= TRANSFER_SINCE
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -59,7 +60,7 @@ def test_a_drill_prints_a_timeline_and_a_verdict_that_match_its_artifacts(
     assert verdict.counts["received"] >= verdict.counts["acknowledged"], "the consumer group got everything"
     assert "<html" in (artifacts / "index.html").read_text(encoding="utf-8")
     assert_has_all_artifacts(artifacts, healthy_cluster)
-    checked = json.loads(rmqkit("check", str(artifacts), "--json").stdout)
+    checked = json.loads(rmqkit("report", str(artifacts), "--json").stdout)
     assert (checked["verdict"], checked["recorded_verdict"]) == (output["verdict"], "PASSED")
     assert checked["timelines"] == recheck_run(artifacts).saved.summary["timelines"] == output["timelines"]
     assert (artifacts / "plots" / "phases-1.svg").stat().st_size > 0
@@ -116,7 +117,7 @@ SCHEDULE = '{"seed": 7, "steps": [{"fault": "kill", "target": "leader", "gap_s":
 @pytest.mark.scenario
 @pytest.mark.long
 @pytest.mark.parametrize("command", ["chaos", "drill"])
-def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
+def test_a_failed_run_is_repeated_on_a_new_cluster(
     rmq_version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     """No failover takes less than 0.1 s, so every run fails if it keeps that limit."""
@@ -126,19 +127,19 @@ def test_a_failed_run_is_replayed_and_shrunk_on_new_clusters(
         "drill": ("--version", rmq_version, "--history", "history"),
         "chaos": ("--version", rmq_version, "--schedule", "steps.json"),
     }
-    rmqkit(
+    failed = rmqkit(
         command, *own[command], "--timing", "fast", "--rate", "100", "--max-outage", "0.1", "--report", "run", code=1
     )
     first = next(Path("run").rglob("spec.json")).parent
-    assert f"to repeat this run: rmqkit replay {first}" in rmqkit("replay", str(first), code=1).stderr
+    again = shlex.split(failed.stderr.rpartition("to repeat this run: rmqkit ")[2].splitlines()[0])
+    assert again[:2] == ["chaos", "--schedule"]
+    rmqkit(*again, code=1)
     (second,) = Path("rmqkit-runs").iterdir()
     assert (first / "schedule.json").read_text() == (second / "schedule.json").read_text()
-    shrunk = json.loads(rmqkit("shrink", str(first), "--max-runs", "1", "--json").stdout)
-    assert (shrunk["finding"], shrunk["failures"]) == ("outage", 1)
-    saved = [recheck_run(folder).saved for folder in (first, second, Path(shrunk["folder"]))]
-    assert len({run.about_cluster("name") for run in saved}) == 3
+    saved = [recheck_run(folder).saved for folder in (first, second)]
+    assert len({run.about_cluster("name") for run in saved}) == 2
     assert {run.about_cluster("timing") for run in saved} == {"fast"}
-    assert [run.summary["options"]["rate"] for run in saved] == [100] * 3
+    assert [run.summary["options"]["rate"] for run in saved] == [100] * 2
 
 
 @pytest.mark.long
@@ -154,7 +155,7 @@ def test_an_interrupted_run_saves_its_history_and_marks_it_incomplete(healthy_cl
             assert running.returncode == 130
         finally:
             running.kill()
-    found = json.loads(rmqkit("check", str(tmp_path / "run"), "--json", code=3).stdout)["verdict"]
+    found = json.loads(rmqkit("report", str(tmp_path / "run"), "--json", code=3).stdout)["verdict"]
     assert found["counts"]["sent"] > 100
     assert found["doubts"][0]["text"] == "the history is incomplete: the chaos did not finish: interrupted"
     assert (tmp_path / "run" / "logs" / "n0" / "console.log").stat().st_size > 0

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
-from history_lines import export_jsonl
 from killed_peers import kill_peers
 
 from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.checks import lost_ids
-from rmqkit.cli import main
-from rmqkit.cli.output import EXIT_FAILED
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.sidecar import copy_store, run_beside
@@ -36,11 +32,7 @@ def sent(producer: RmqProducer, topic: str, history: History, count: int = 5) ->
 
 
 def test_a_message_on_every_replica_was_missed_only_by_the_consumer(
-    healthy_cluster: Cluster,
-    copied_topic: str,
-    rmq_producer: RmqProducer,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
+    healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer
 ) -> None:
     history = History()
     ids = sent(rmq_producer, copied_topic, history)
@@ -58,10 +50,6 @@ def test_a_message_on_every_replica_was_missed_only_by_the_consumer(
         (entry,) = view.log
         assert (entry.committed, entry.dispatched) == (True, True)
     assert len({view.log[0].position for view in places.places[0].views}) == 1, "replicas hold the identical bytes"
-    export_jsonl(history, tmp_path / "history.jsonl")
-    argv = ["locate", "--cluster", healthy_cluster.name, "--history", str(tmp_path / "history.jsonl"), "--json"]
-    assert main(argv) == EXIT_FAILED
-    assert json.loads(capsys.readouterr().out)["kinds"] == {"consumer missed it": 1}
 
 
 @pytest.mark.one_version

@@ -65,11 +65,10 @@ def test_every_path_in_a_message_becomes_that_of_an_installed_file(site: Path) -
         (["--help"], "README.md"),
         (["chaos", "--help"], "README.md"),
         (["load", "run", "--help"], "README.md"),
-        (["check", "-v", str(LOST)], "lost-messages.md"),
-        (["sql", str(LOST), "FROM nowhere"], "verdict.md"),
+        (["report", "-v", str(LOST)], "lost-messages.md"),
         (["render", "cluster.yaml", "-o", "deploy"], "production.md"),
     ],
-    ids=["help", "help of a command", "help of a subcommand", "verdict", "error", "invalid file"],
+    ids=["help", "help of a command", "help of a subcommand", "verdict", "invalid file"],
 )
 def test_a_command_names_the_installed_page(site: Path, arguments: list[str], page: str) -> None:
     (site.parent / "cluster.yaml").write_text("name: orders\nhosts: [10.0.0.1]\ncolour: red\n", encoding="utf-8")

@@ -109,11 +109,10 @@ def test_a_command_gives_the_result_that_its_page_describes(command: Command, cl
 def test_the_commands_for_a_saved_run_work(tmp_path: Path) -> None:
     run("rmqkit drill --version 4.9.8 --timing fast --report DIR", tmp_path)
     (tmp_path / "DIR/index.html").unlink()
-    assert re.search(PASSED, run(Command("lost-messages", "rmqkit check -v").script(), tmp_path), re.MULTILINE)
-    run(Command("lost-messages", "rmqkit report").script(), tmp_path)
+    assert re.search(PASSED, run(Command("lost-messages", "rmqkit report -v").script(), tmp_path), re.MULTILINE)
     assert (tmp_path / "DIR/index.html").exists()
-    assert re.search(PASSED, run(Command("lost-messages", "rmqkit replay").script(), tmp_path), re.MULTILINE)
-    assert run(Command("verdict", "rmqkit sql DIR", lines=2).script(), tmp_path).split() == ["message_id"]
+    repeat = Command("lost-messages", "rmqkit chaos --schedule").script()
+    assert re.search(PASSED, run(f"export RMQKIT_VERSION=4.9.8 RMQKIT_TIMING=fast\n{repeat}", tmp_path), re.MULTILINE)
 
 
 def test_the_commands_for_a_running_cluster_work(rmq_cluster: Cluster, tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from rmqkit.cli import main
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
+from rmqkit.history import load_history, query
 from rmqkit.resources import start_time
 from rmqkit.services.evidence.collector import Evidence, runner_environment
 from rmqkit.waiting import Pending, wait_until
@@ -42,7 +43,7 @@ def run(options: str, script: str, *, expect: int) -> str:
     return done.stdout
 
 
-def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_double_charge_is_found_and_saved_despite_resets() -> None:
     options = "--faults duplicate-send:times=2 --namesrv-env MQ_ADDRESS"
     out = run(f"{options} --report out --markdown summary.md", f": curl -u app:hunter2; {BILLING}", expect=1)
     assert out.startswith("FAILED: 1 finding; senders and handlers tested: 1 of 2\n")
@@ -55,22 +56,21 @@ def test_a_double_charge_is_found_and_saved_despite_resets(capsys: pytest.Captur
     assert all(text in page for text in ("sent by desk", "committed by billing", "&lt;script&gt;order-3"))
     assert all("master address: stable" in text for text in (out, page, Path("summary.md").read_text()))
 
-    assert main(["sql", "out/duplicate-send", "select count(*) n from client_events where kind = 'deliver'"]) == 0
-    assert capsys.readouterr().out.split() == ["n", "5"]
+    events = load_history(Path("out/duplicate-send/history")).client_events()
+    assert sum(event.kind == "deliver" for event in events) == 5
     Path("out/index.html").unlink()
     assert main(["report", "out"]) == 1
     assert Path("out/index.html").read_text() == page
 
 
-def test_a_correct_service_passes_a_kill_between_its_sends(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_correct_service_passes_a_kill_between_its_sends() -> None:
     Path("TEST-stale.xml").write_text('<testcase name="old"><failure/></testcase>')
     Path("rmqkit-accepted.txt").write_text("kill BillingTest.chargesOnce\n")
     result = json.loads(run("--faults kill --json --report out", f"{BILLING} --idempotent", expect=0))
     assert [trial["attempts"][0]["mode"] for trial in result["trials"]] == ["single", "dledger"]
     assert any(note.endswith("if it is fixed: kill BillingTest.chargesOnce") for note in result["notes"])
-    query = "select body from client_events c, fault_events f where c.kind = 'send' and code = 0 and step = 'injected'"
-    assert main(["sql", "out/kill", f"{query} and c.at_ns < f.at_ns"]) == 0
-    assert capsys.readouterr().out.split() == ["body", "order-1"]
+    sends = "select body from client_events c, fault_events f where c.kind = 'send' and code = 0 and step = 'injected'"
+    assert query(load_history(Path("out/kill/history")), f"{sends} and c.at_ns < f.at_ns")[1] == [("order-1",)]
 
 
 def test_a_failure_can_be_accepted() -> None:

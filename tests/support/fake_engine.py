@@ -24,7 +24,7 @@ class FakeEngine(Launcher, Containers, ComposeProjects):
 
     name = "fake"
     runs = "nowhere"
-    build = launch = find = set_version = remove_cluster = _not_faked
+    build = launch = find = remove_cluster = _not_faked
     project_containers = start_proxy = run_beside = _not_faked
 
     def __init__(self) -> None:

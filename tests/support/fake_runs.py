@@ -1,4 +1,4 @@
-"""Fake clusters and fake traffic for the tests of everything around a run: its options, folder, output and replay."""
+"""Fake clusters and fake traffic for the tests of everything around a run: its options, folder and output."""
 
 from __future__ import annotations
 
@@ -135,14 +135,11 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 
 class _Engine(FakeEngine):
-    built_from = BUILD
-
     def is_built(self, version: str) -> bool:
         return True
 
     def build_info(self, version: str, **_: object) -> BuildInfo:
-        info = self.built_from
-        return replace(info, version=version, rocketmq_version=version) if version[0].isdigit() else info
+        return replace(BUILD, version=version, rocketmq_version=version) if version[0].isdigit() else BUILD
 
     def log_files(self, container: str) -> Iterator[tuple[str, IO[bytes]]]:
         return iter(())

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from fake_engine import fake_cluster
+from rmqkit.cli.saved_runs import check
 
 from rmqkit.artifacts.circumstances import group_losses, read_circumstances
 from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState, ReplicaView
@@ -31,7 +32,6 @@ from rmqkit.checks import (
     workload_rules,
 )
 from rmqkit.checks.verdict import ADVICE
-from rmqkit.cli.saved_runs import check
 from rmqkit.cluster.peers import from_spec
 from rmqkit.faults import CutLink
 from rmqkit.faults.registry import UnderTest, all_faults
@@ -73,7 +73,7 @@ def match(
 ) -> BugMatches:
     release, mode, *faults = run.split()
     verdict = Verdict(VerdictStatus.FAILED, tuple(Finding(kind, 1, kind) for kind in findings.split()), (), (), {})
-    circumstances = Circumstances(releases=[release], mode=mode, config=OURS, losses=losses)
+    circumstances = Circumstances(release=release, mode=mode, config=OURS, losses=losses)
     history = history_of(faults, target)
     if elected:
         history.add_fault_event(faults[0], "elected", elected, at_ns=105 * SECOND)
@@ -253,7 +253,7 @@ def test_the_bugs_of_the_cpp_client_must_fit_the_lost_message(at_s: int, retries
     fail(history, "dead", "T", 99, retries=2)
     history.add_read(ReadRecord("n0", "dead", "%DLQ%g", 0, 0))
     verdict = Verdict(VerdictStatus.FAILED, (fail(history, "lost", "T", at_s, retries),), (), (), {})
-    found = match_bugs(verdict, history, Circumstances(releases=["5.5.1"], mode="dledger"))
+    found = match_bugs(verdict, history, Circumstances(release="5.5.1", mode="dledger"))
     assert [each.id for each in found.matches] == expected.split()
 
 
@@ -335,11 +335,7 @@ def test_signatures_name_only_things_that_exist() -> None:
         assert all(re.fullmatch(r"(\d+\.\d+\.\d+)?\.\.(\d+\.\d+\.\d+)?", text) for text in bug.releases), bug.id
         for each in bug.match:
             assert {*each.findings, *each.explains} <= set(ADVICE), bug.id
-            assert {*each.faults, *each.without_faults, *each.lost_during} <= {
-                *all_faults(UnderTest.CLUSTER),
-                "upgrade",
-                "rollback",
-            }, bug.id
+            assert {*each.faults, *each.without_faults, *each.lost_during} <= set(all_faults(UnderTest.CLUSTER)), bug.id
             assert set(each.lost) <= set(MessageState), bug.id
             assert not each.log or not re.search(each.log, ""), bug.id
             assert not each.sql or (each.shows and not query(History(), each.sql)[1]), bug.id
@@ -367,11 +363,11 @@ def test_the_saved_cause_of_an_unread_replica_names_its_bug(cause: Cause, expect
     history.add_read_end("n1", reached_end=False, reason="any words", cause=cause)
     save_history(history, tmp_path / "run")
     verdict = Verdict(VerdictStatus.INCONCLUSIVE, (Finding("reader-incomplete", 1, ""),), (), (), {})
-    found = match_bugs(verdict, load_history(tmp_path / "run"), Circumstances(releases=["4.9.8"], mode="dledger"))
+    found = match_bugs(verdict, load_history(tmp_path / "run"), Circumstances(release="4.9.8", mode="dledger"))
     assert [each.id for each in found.matches] == expected
 
 
-@pytest.mark.parametrize("data", [None, [], {"releases": 1}, asdict(Circumstances()) | {"logged": {"a": "b"}}])
+@pytest.mark.parametrize("data", [None, [], {"release": 1}, asdict(Circumstances()) | {"logged": {"a": "b"}}])
 def test_invalid_circumstances_are_unknown(data: object) -> None:
     assert Circumstances.parse(data) == Circumstances()
 
@@ -380,7 +376,7 @@ def test_a_saved_run_names_its_bug_everywhere(tmp_path: Path, capsys: pytest.Cap
     file = Path(__file__).parents[1] / "histories" / "failed-acknowledged-lost-on-the-old-leader.jsonl"
     assert "the release of RocketMQ is unknown" in recheck_run(file).known_bugs.lines()[0]
     config = {"recheckReputOffsetFromCq": "false"}
-    run = Circumstances(releases=["5.3.2"], mode="dledger", config=config, losses=[HIDDEN])
+    run = Circumstances(release="5.3.2", mode="dledger", config=config, losses=[HIDDEN])
     summary = {"format": 1, "command": "chaos", "circumstances": asdict(run)}
     history = load_history(file)
     history.add_fault_event("kill", "injected", "n0", at_ns=history.fault_events[-1].at_ns)

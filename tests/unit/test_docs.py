@@ -358,7 +358,7 @@ BAD: list[tuple[str, str]] = [
     ("```bash\nrmqkit up --version 4.9.8 && rmqkit explode\n```", "there is no command 'explode'"),
     ("```bash\nX=1 .venv/bin/rmqkit drill \\\n    --speed 3\n```", "there is no option --speed"),
     ("```bash\nsudo venv/bin/rmqkit explode\n```", "there is no command 'explode'"),
-    ("```bash\nrmqkit sql x 'FROM\n sends' --jsn\n```", "there is no option --jsn"),
+    ("```bash\nrmqkit report 'two\n lines' --jsn\n```", "there is no option --jsn"),
     ("```yaml\n- run: rmqkit run --speed 3\n```", "there is no option --speed"),
     ("```groovy\nsh 'rmqkit run --speed 3'\n```", "there is no option --speed"),
     ("```console\n$ rmqkit explode\n```", "there is no command 'explode'"),

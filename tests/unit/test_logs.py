@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from rmqkit.cli.progress import showing_outline, showing_progress
+from rmqkit.cli.progress import showing_progress
 from rmqkit.logs import collect_warnings
 
 logger = logging.getLogger("rmqkit.example")
@@ -24,16 +24,6 @@ def test_a_command_prints_each_line_once_on_standard_error(
     assert out == ""
     assert err.partition(" s] ")[2] == "step\nopen port\n"
     assert caplog.messages == ["later"]
-
-
-def test_many_runs_print_their_outcomes_and_each_warning_once(capsys: pytest.CaptureFixture[str]) -> None:
-    with showing_progress(), showing_outline("rmqkit.search"):
-        for _ in range(2):
-            logger.info("step")
-            logger.warning("open port")
-            logging.getLogger("rmqkit.search").info("lost again")
-    lines = [line.rpartition(" s] ")[2] for line in capsys.readouterr().err.splitlines()]
-    assert lines == ["open port", "lost again", "lost again"]
 
 
 @pytest.mark.parametrize("level", ["DEBUG", "ERROR"])

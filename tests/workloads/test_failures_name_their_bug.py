@@ -54,7 +54,7 @@ def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pyt
     assert "known bug" not in out
     summary = tmp_path / "run" / "summary.json"
     assert json.loads(summary.read_text())["options"]["mode"] == "single"
-    assert main(["check", str(summary.parent)]) == 1
+    assert main(["report", str(summary.parent)]) == 1
     assert "flushDiskType=ASYNC_FLUSH does not wait for the disk" in capsys.readouterr().out
 
 

@@ -1,4 +1,4 @@
-"""Real clusters with two broker groups: the verdict, moving clients, a failing host, replay and shrink."""
+"""Real clusters with two broker groups: the verdict, moving clients, and a failing host."""
 
 from __future__ import annotations
 
@@ -41,18 +41,15 @@ def test_chaos_on_two_groups_has_a_verdict_and_says_who_moved(tmp_path: Path) ->
     assert {finding["kind"] for finding in verdict["violations"]} <= {"delayed-lost", "transaction-unresolved"}
     moves = {move["name"]: move for move in result["timelines"][0]["moves"]}
     assert moves["delayed"]["moved"] + moves["transaction"]["moved"] > 0
-    assert rmqkit(tmp_path, "check run")["verdict"] == verdict
+    assert rmqkit(tmp_path, "report run")["verdict"] == verdict
     assert "moved to a healthy group" in next((tmp_path / "run").glob("*.html")).read_text()
 
 
 @pytest.mark.long
-def test_a_failure_on_two_groups_is_replayed_and_shrunk_to_one(tmp_path: Path) -> None:
-    for command in (f"{CHAOS} {QUICK} --scope groups --max-outage 0.3", "replay run"):
-        result = rmqkit(tmp_path, command)
-        assert "outage" in {finding["kind"] for finding in result["verdict"]["violations"]}
-        assert all(group in result["faults"][0]["target"] for group in GROUPS)
-    (step,) = rmqkit(tmp_path, "shrink run --repeat 1 --max-runs 2")["schedule"]["steps"]
-    assert step["group"] in GROUPS
+def test_a_failure_on_two_groups_names_both(tmp_path: Path) -> None:
+    result = rmqkit(tmp_path, f"{CHAOS} {QUICK} --scope groups --max-outage 0.3")
+    assert "outage" in {finding["kind"] for finding in result["verdict"]["violations"]}
+    assert all(group in result["faults"][0]["target"] for group in GROUPS)
 
 
 @pytest.mark.long

@@ -221,13 +221,6 @@ class Launcher(Builder):
         """Return the addresses, other than loopback, on which a cluster's ports are open."""
 
     @abc.abstractmethod
-    def set_version(self, process_id: str, version: str) -> str:
-        """Make a broker or NameServer that has exited run another version when it starts again. Returns its new id.
-
-        It keeps its store, addresses and configuration. The version must be built already.
-        """
-
-    @abc.abstractmethod
     def find(self, cluster_name: str) -> tuple[ClusterSpec, Mapping[str, str]]:
         """Return the specification of a running cluster of rmqkit, and the id of each service. Raises NotFoundError."""
 

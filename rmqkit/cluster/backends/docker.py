@@ -86,7 +86,6 @@ from rmqkit.spec.layout import (
     LABEL_SERVICE,
     LABEL_SPEC,
     LABEL_STARTED_FROM,
-    LABEL_VERSION,
     LOOPBACK,
     PROXY_UID,
     proxy_java_opts,
@@ -178,8 +177,6 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         self.client = client
         self.host = host
         """The name or address at which published ports are expected."""
-        self._earlier_logs: dict[str, list[str]] = {}
-        """For each container that replaced others, the lines that they printed."""
         self._cluster_builds: dict[str, BuildInfo] = {}
 
     @classmethod
@@ -261,26 +258,6 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         with engine_errors(f"start {process_id}"):
             self.client.api.start(process_id)
 
-    def set_version(self, process_id: str, version: str) -> str:
-        """Replace the container by one of the other image, with the same name, settings and volumes."""
-        api: Any = self.client.api
-        image = image_name(version)
-        self._require_image(image)
-        with signals_deferred(), engine_errors(f"replace {process_id[:12]} with a container of {image}"):
-            old = api.inspect_container(process_id)
-            lines = self.logs(process_id, tail=None)
-            of_image = api.inspect_image(old["Image"])["Config"]["Env"] or ()
-            labels = old["Config"]["Labels"] | {LABEL_VERSION: version}
-            config = {key: old["Config"].get(key) for key in ("Cmd", "User", "Healthcheck", "StopSignal")}
-            config |= {"Image": image, "Labels": labels, "HostConfig": old["HostConfig"]}
-            config["Env"] = [variable for variable in old["Config"]["Env"] if variable not in of_image]
-            api.remove_container(process_id)
-            container = str(api.create_container_from_config(config, old["Name"].lstrip("/"))["Id"])
-            self._earlier_logs[container] = lines
-            files = secret_files(ClusterSpec.from_json(labels[LABEL_SPEC]))
-            self._put_files(labels[LABEL_CLUSTER], [file for file in files if file.service == labels[LABEL_SERVICE]])
-        return container
-
     def pause(self, process_id: str) -> None:
         with engine_errors(f"pause {process_id}"):
             self.client.api.pause(process_id)
@@ -292,8 +269,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
     def logs(self, process_id: str, *, tail: int | None = 40) -> list[str]:
         with engine_errors(f"read the log of {process_id}"):
             raw = self.client.api.logs(process_id, tail="all" if tail is None else tail)
-        lines = bytes(raw).decode("utf-8", "replace").splitlines()
-        return lines if tail is not None else [*self._earlier_logs.get(process_id, ()), *lines]
+        return bytes(raw).decode("utf-8", "replace").splitlines()
 
     # ---- files and images -------------------------------------------------------------------------------
 

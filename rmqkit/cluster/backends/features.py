@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from rmqkit.cluster.backends.backend import Backend, Builder, Containers, Feature, Launcher, Pods, Sidecars
+from rmqkit.cluster.backends.backend import Backend, Builder, Containers, Feature, Pods, Sidecars
 
 _OWN_CLUSTER: Final = "a cluster that rmqkit started (rmqkit up, start_cluster)"
 _DOCKER: Final = "a cluster that rmqkit started in Docker (--backend docker, --rmq-backend docker)"
@@ -23,7 +23,6 @@ STORE_FILES: Final = Feature(Sidecars, "a cluster in Docker or of plain processe
 """The files of a broker's store can be copied."""
 BUILDS: Final = Feature(Builder, _OWN_CLUSTER, own_clusters_only=True)
 """rmqkit knows what the cluster was built from."""
-UPGRADES: Final = Feature(Launcher, _OWN_CLUSTER, own_clusters_only=True)
 SIDECARS: Final = Feature(Sidecars, _OWN_CLUSTER, own_clusters_only=True)
 PROXY: Final = Feature(Sidecars, _OWN_CLUSTER, own_clusters_only=True)
 """A proxy for gRPC clients can run in this machine's network."""

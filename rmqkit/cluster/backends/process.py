@@ -345,7 +345,7 @@ def plan_processes(
     NameServers come first, because brokers register with them when they start.
     """
     folders = service_folders(spec, public or folder)
-    locks = [_in_use_lock(distribution)]
+    locks = [{"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}]
     programs = _find_programs(spec, distribution, java, listen_on)
     if public is not None:
         programs = _share_programs(public, *programs)
@@ -402,10 +402,6 @@ def _user_of_process(uid: int, *, can_switch: bool) -> int | None:
     return 0 if is_root() else None
 
 
-def _in_use_lock(distribution: Distribution) -> dict[str, Any]:
-    return {"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}
-
-
 def _find_programs(spec: ClusterSpec, distribution: Distribution, java: Java, listen_on: Path) -> _Programs:
     return java, distribution.home, listen_on, None if spec.heartbeat_ms is None else distribution.launcher
 
@@ -415,7 +411,7 @@ def _conf_file(role: str, data: Path) -> Path:
 
 
 def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, locale: JvmLocale) -> dict[str, Any]:
-    """Return the part of a process's plan that depends on its version."""
+    """Return the command, the environment and the limits of a process."""
     java, home, listen_on, launcher = programs
     java_opts = proxy_java_opts(spec.java_opts) if role == "proxy" else spec.java_opts
     address = LOOPBACK if spec.advertise == LOOPBACK else ANY_ADDRESS
@@ -473,8 +469,7 @@ def _share_programs(
         path.mkdir(exist_ok=again)
         path.chmod(0o711)
     if launcher is not None:
-        if not (public / launcher.name).exists():  # a running JVM may have it open
-            shutil.copy(launcher, public)
+        shutil.copy(launcher, public)
         launcher = public / launcher.name
         launcher.chmod(0o644)
     return (
@@ -585,23 +580,6 @@ class ProcessBackend(Launcher, Sidecars):
 
     def start(self, process_id: str) -> None:
         self._request(process_id, "start")
-
-    def set_version(self, process_id: str, version: str) -> str:
-        folder, service = self._locate(process_id)
-        data = self.data_of(process_id)
-        record = find_cluster(self.cache, folder.name)
-        distribution = find_distribution(self.cache, version)
-        spec = ClusterSpec.from_json(record.spec_json)
-        java = self.java_for(distribution)
-        with disk_errors(folder):
-            programs = _find_programs(spec, distribution, java, compile_listen_on(self.cache, java))
-            if record.public:
-                programs = _share_programs(Path(record.public, distribution.folder.name), *programs, again=True)
-        java, home, listen_on, _ = programs
-        locale = JvmLocale.for_paths(java.home, home, listen_on, *record.services.values())
-        plan = _program(spec, "broker" if service in spec.brokers() else "namesrv", data, programs, locale)
-        request_supervisor(folder, "change", service=service, plan=plan, locks=[_in_use_lock(distribution)])
-        return process_id
 
     def pause(self, process_id: str) -> None:
         self.kill(process_id, signal="SIGSTOP")

@@ -522,9 +522,6 @@ class Supervisor:
             child.start()
         elif verb == "signal":
             child.apply(request["signal"])
-        elif verb == "change":  # takes effect at the next start
-            self.held += take_locks(request["locks"])
-            child.plan = {**child.plan, **request["plan"]}
         elif verb == "remove":
             self._kill_all([self.children.pop(request["service"])])
         return {**child.state(), "supervisor": os.getpid()}

@@ -272,4 +272,4 @@ def test_an_unknown_transaction_step_is_refused() -> None:
 
 def test_a_violation_comes_with_advice() -> None:
     text = str(judge(cut(plain_run(), 3, on=("n1",)).history(), ENOUGH))
-    assert "      → to find them, run `rmqkit locate --history FOLDER`" in text
+    assert "      → to see where they are, run `rmqkit report -v DIR`" in text

@@ -54,7 +54,6 @@ CASES = [
         ["b5"] * 3,
     ),
     Case("duplicated", VIOLATION, with_message(DOUBLING, "b6"), 3, ["b6"] * 3),
-    Case("replacement-failed", VIOLATION, RUN.plus(Event("upgrade", "replacement-failed", "n1 exits", 0)), text="n1"),
     Case("phantom", VIOLATION, with_message(RUN, "refused"), 1, ["refused"]),
     Case(
         "divergent",

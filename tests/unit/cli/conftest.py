@@ -24,9 +24,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPat
 def fake(monkeypatch: pytest.MonkeyPatch) -> FakeRuns:
     """Replace the cluster and the traffic of every run. Drawing is left out, too: it is slow, and has its own tests."""
     fake = FakeRuns()
-    for module in ("start", "replay"):
-        monkeypatch.setattr(f"rmqkit.runs.{module}.start_cluster", fake.start_cluster)
-    monkeypatch.setattr("rmqkit.runs.replay.connect_backend", fake.connect_backend)
+    monkeypatch.setattr("rmqkit.runs.start.start_cluster", fake.start_cluster)
     monkeypatch.setattr("rmqkit.runs.recorder.run_schedule", fake.run_schedule)
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     return fake

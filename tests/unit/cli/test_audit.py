@@ -58,8 +58,8 @@ def test_a_saved_result_is_shown_again(run_rmqkit) -> None:
     code, out, err = run_rmqkit(*AUDIT, "--report", "out", "--markdown", "result.md", "true")
     assert code == 1
     assert "real outside calls" in err.splitlines()[0]
-    assert run_rmqkit("check", "out")[:2] == (1, out)
-    assert json.loads(run_rmqkit("check", "out", "--json")[1]) == json.loads(Path("out/verdict.json").read_text())
+    assert run_rmqkit("report", "out")[:2] == (1, out)
+    assert json.loads(run_rmqkit("report", "out", "--json")[1]) == json.loads(Path("out/verdict.json").read_text())
     assert Path("result.md").read_text() == Path("out/verdict.md").read_text()
     Path("out/index.html").unlink()
     assert run_rmqkit("report", "out")[0] == 1
@@ -117,7 +117,7 @@ def test_an_interrupted_audit_cannot_pass(run_rmqkit, scripted, outcome, saved_c
     code, out, _ = run_rmqkit(*AUDIT, "--accept", "--report", "out", "true")
     assert code == 130
     assert "did not finish" in " ".join(out.split())
-    assert run_rmqkit("check", "out")[0] == saved_code
+    assert run_rmqkit("report", "out")[0] == saved_code
 
 
 @pytest.mark.parametrize("line", ['service = "x"', 'db = "redis://localhost"', "allow-writes = true", 'ready = "80"'])

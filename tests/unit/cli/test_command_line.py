@@ -90,7 +90,6 @@ def test_the_help_lists_every_command_and_option(run_rmqkit: Callable[..., Resul
         ("chaos", "--seed", "Options"),
         ("chaos", "--mode", "New cluster"),
         ("chaos", "--history", "Output"),
-        ("locate", "--history", "Options"),
         ("load run", "--namesrv", "Running cluster"),
     ],
 )
@@ -120,7 +119,6 @@ def test_the_help_lists_the_exit_codes(run_rmqkit: Callable[..., Result]) -> Non
     [
         ("load", "\n  Exit codes:\n    0    success\n"),
         ("status", "--engine HOST=ENGINE"),
-        ("locate", "--store n0=FOLDER"),
         ("up", "3 for dledger"),
     ],
 )
@@ -185,8 +183,7 @@ def test_every_command_that_connects_takes_a_client_configuration_and_none_takes
         ),
         (["chaos", "--schedule", "f.json", "--duration", "60s"], "cannot be used with --schedule"),
         (["chaos", "--schedule", __file__], "test_command_line.py is not JSON"),
-        (["report", __file__], "A history by itself can only be judged: rmqkit check FILE"),
-        (["report", str(Path(__file__).parent)], "report.json does not exist"),
+        (["report", str(Path(__file__).parent)], "it has no report.json"),
         (["status", "--namesrv", "nonsense"], "not an address: 'nonsense'"),
         (["status", "--namesrv", ""], "no NameServer was given"),
         (["build", "not a version"], "version 'not a version' is neither a release number nor a git ref"),
@@ -314,7 +311,7 @@ def test_ctrl_c_is_not_lost_in_an_import_that_ignores_it(monkeypatch: pytest.Mon
         return importlib.import_module(name)
 
     monkeypatch.setattr("rmqkit.cli.app.import_module", careless)
-    assert main(["check", "nothing"]) == EXIT_INTERRUPTED
+    assert main(["report", "nothing"]) == EXIT_INTERRUPTED
 
 
 @pytest.mark.parametrize("error", [PermissionError(1, "Operation not permitted"), ZeroDivisionError("a bug")], ids=str)
@@ -394,7 +391,6 @@ def test_no_lines_print_nothing(capsys: pytest.CaptureFixture[str]) -> None:
         ("drill --kube-context c", "--kube-context needs --namespace"),
         ("drill --namespace n --kube-context= --allow-faults", "cannot be empty"),
         ("status --namespace n --namesrv a:1", "name two clusters"),
-        ("shrink run --repeat 0", "--repeat and --max-runs must be positive"),
         ("build 4.4.0", "RocketMQ 4.4.0 has no DLedger mode"),
         ("build 4.9.8 --source svn", "source 'svn' is unknown"),
         ("build 4.9.8 --source path", "source path needs a checkout"),

@@ -68,7 +68,7 @@ def test_a_failed_drill_keeps_its_artifacts(fake: FakeRuns, run_drill: Callable[
     assert code == EXIT_FAILED
     assert f"is kept in {kept}" in err
     assert json.loads((kept / "verdict.json").read_text())["status"] == FAILED
-    assert "to repeat this run: rmqkit drill\n" in err
+    assert "to repeat this run: rmqkit chaos --schedule " in err
 
 
 @pytest.mark.parametrize("somewhere", ["runs", "temporary", "nowhere"])
@@ -104,14 +104,13 @@ def test_results_that_cannot_be_written_are_kept_elsewhere(
     assert load_history(Path(page, "history")).send_count == load_history(Path(history)).send_count == 1
 
 
-def test_the_history_is_a_folder_that_check_and_sql_read(
+def test_the_history_is_a_folder_that_report_reads(
     fake: FakeRuns, run_rmqkit: Callable[..., Result], tmp_path: Path
 ) -> None:
     fake.full_history = True
     assert run_rmqkit("drill", "--history", tmp_path / "history")[0] == EXIT_OK
     assert list((tmp_path / "history").glob("*.parquet"))
-    assert run_rmqkit("check", tmp_path / "history")[0] == EXIT_OK
-    assert run_rmqkit("sql", tmp_path / "history", "SELECT count(*) AS sent FROM sends")[1].split() == ["sent", "500"]
+    assert run_rmqkit("report", tmp_path / "history")[0] == EXIT_OK
 
 
 def sample_in(name: str) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -37,26 +36,8 @@ def test_errors_set_the_exit_code_of_the_process() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("memory", "code", "text"),
-    [
-        ("40MB", EXIT_MACHINE, "What to do: allow more memory, for example with RMQKIT_QUERY_MEMORY=4GB"),
-        ("4GB", EXIT_OK, "10000000"),
-        ("plenty", EXIT_USAGE, "RMQKIT_QUERY_MEMORY=plenty is not a valid size"),
-    ],
-    ids=["little", "more", "invalid"],
-)
-def test_the_memory_for_queries_can_be_raised(
-    run_rmqkit: Callable[..., tuple[int, str, str]], monkeypatch: pytest.MonkeyPatch, memory: str, code: int, text: str
-) -> None:
-    monkeypatch.setenv("RMQKIT_QUERY_MEMORY", memory)
-    ended, out, err = run_rmqkit("sql", LOST, "SELECT len(list(range)) FROM range(10000000)")
-    assert ended == code, err
-    assert text in out + err
-
-
 def test_a_verdict_is_printed_whatever_the_terminal_can_encode() -> None:
-    command = [sys.executable, "-m", "rmqkit", "check", "-v", str(LOST)]
+    command = [sys.executable, "-m", "rmqkit", "report", "-v", str(LOST)]
     environment = os.environ | {"PYTHONIOENCODING": "ascii"}
     done = subprocess.run(command, capture_output=True, env=environment, timeout=60, check=False)
     assert done.returncode == EXIT_FAILED
@@ -64,13 +45,8 @@ def test_a_verdict_is_printed_whatever_the_terminal_can_encode() -> None:
     assert violation.startswith("  x ")
 
 
-@pytest.mark.parametrize(
-    "argv", [["check", "-v"], ["sql", "select message_id, 'a\x9bb' from sends"]], ids=lambda w: w[0]
-)
-def test_control_characters_of_a_message_do_not_reach_the_terminal(
-    argv: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    main([argv[0], str(ESCAPES), *argv[1:]])
+def test_control_characters_of_a_message_do_not_reach_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    main(["report", "-v", str(ESCAPES)])
     out, err = capsys.readouterr()
     assert r"run-\u001b[2J\u001b]0;pwned\u0007" in out
     assert (out + err).replace("\n", "").isprintable()
@@ -78,14 +54,14 @@ def test_control_characters_of_a_message_do_not_reach_the_terminal(
 
 def test_a_failed_write_to_stdout_has_its_own_exit_code() -> None:
     with Path("/dev/full").open("w") as full:
-        command = [sys.executable, "-m", "rmqkit", "check", str(LOST)]
+        command = [sys.executable, "-m", "rmqkit", "report", str(LOST)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
     assert done.returncode == EXIT_MACHINE
     assert "rmqkit: the result cannot be written to standard output: No space left on device\n" in done.stderr
 
 
 @pytest.mark.parametrize("redirection", [">&-", "2>&-"])
-@pytest.mark.parametrize(("argv", "code"), [(["--help"], 0), ([], EXIT_USAGE), (["check", str(LOST)], EXIT_FAILED)])
+@pytest.mark.parametrize(("argv", "code"), [(["--help"], 0), ([], EXIT_USAGE), (["report", str(LOST)], EXIT_FAILED)])
 def test_a_closed_stream_does_not_change_the_exit_code(redirection: str, argv: list[str], code: int) -> None:
     command = ["sh", "-c", f'"$@" {redirection}', "sh", sys.executable, "-m", "rmqkit", *argv]
     assert subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == code
@@ -94,9 +70,9 @@ def test_a_closed_stream_does_not_change_the_exit_code(redirection: str, argv: l
 @pytest.mark.parametrize(
     ("argv", "code"),
     [
-        (["check", str(TOO_SHORT)], EXIT_INCONCLUSIVE),
-        (["check", "nothing"], EXIT_USAGE),
-        (["check", "--no"], EXIT_USAGE),
+        (["report", str(TOO_SHORT)], EXIT_INCONCLUSIVE),
+        (["report", "nothing"], EXIT_USAGE),
+        (["report", "--no"], EXIT_USAGE),
     ],
 )
 def test_a_full_standard_error_does_not_change_the_exit_code(argv: list[str], code: int) -> None:
@@ -104,7 +80,7 @@ def test_a_full_standard_error_does_not_change_the_exit_code(argv: list[str], co
     assert subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == code
 
 
-@pytest.mark.parametrize("argv", [["--help"], ["check", "--help"]])
+@pytest.mark.parametrize("argv", [["--help"], ["report", "--help"]])
 def test_a_closed_pipe_is_not_an_error(argv: list[str]) -> None:
     """As in ``rmqkit status | head -1``."""
     read, write = os.pipe()

@@ -99,7 +99,6 @@ def test_the_command_to_repeat_has_what_differs_from_the_file(options: str, faul
         ("accept = true", "a file cannot set"),
         ("accepted = '../.bashrc'", "a file cannot set"),
         ("version = 'image:evil'", "only a release"),
-        ("faults = 'upgrade:version=evil'", "only a release"),
         ("config = ['messageStorePlugIn=Evil']", "messageStorePlugIn"),
     ],
 )

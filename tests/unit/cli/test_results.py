@@ -37,16 +37,16 @@ def test_the_exit_code_is_that_of_the_verdict(
     fake.verdict_of, fake.full_history = lambda _run: status, True
     check("drill", "--report", folder)
     fake.full_history = False
-    for argv in (["drill", "--json"], ["chaos"], ["replay", folder], ["check", folder], ["report", folder, "--json"]):
+    for argv in (["drill", "--json"], ["chaos"], ["report", folder], ["report", folder, "--json"]):
         check(*argv)
 
 
 def test_the_page_of_a_run_without_a_verdict_is_drawn(fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path) -> None:
     write_artifacts(tmp_path, history=History(), summary=SUMMARY)
     page = tmp_path / "index.html"
-    assert run_rmqkit("report", tmp_path)[:2] == (EXIT_OK, f"measured, without a verdict\nreport: {page}\n")
+    assert run_rmqkit("report", tmp_path) == (EXIT_OK, "measured, without a verdict\n", f"report: {page}\n")
     assert page.exists()
-    assert json.loads(run_rmqkit("report", tmp_path, "--json")[1])["page"] == str(page)
+    assert json.loads(run_rmqkit("report", tmp_path, "--json")[1])["verdict"] is None
 
 
 def test_a_drill_that_cannot_be_reported_does_not_begin(

@@ -32,17 +32,15 @@ def saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     save_results(results, assess(results), Path("attempts"), preferred=Path("out"), argv=["rmqkit"])
 
 
-@pytest.mark.parametrize("command", ["check", "report"])
-def test_the_verdict_is_read_back(run_rmqkit: RunRmqkit, command: str) -> None:
-    code, out, _ = run_rmqkit(command, "out")
+def test_the_verdict_is_read_back(run_rmqkit: RunRmqkit) -> None:
+    code, out, _ = run_rmqkit("report", "out")
     assert (code, out.splitlines()[0]) == (1, "FAILED: 1 finding")
     assert "\nPASSED" not in out
 
 
-def test_check_gives_the_saved_json_and_markdown(run_rmqkit: RunRmqkit) -> None:
-    out = run_rmqkit("check", "out", "--json", "--markdown", "again.md")[1]
+def test_report_gives_the_saved_json(run_rmqkit: RunRmqkit) -> None:
+    out = run_rmqkit("report", "out", "--json")[1]
     assert json.loads(out) == json.loads(Path("out/verdict.json").read_text())
-    assert Path("again.md").read_text() == Path("out/verdict.md").read_text()
 
 
 def test_report_draws_the_page_without_matplotlib(run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,14 +55,12 @@ def test_report_draws_the_page_without_matplotlib(run_rmqkit: RunRmqkit, monkeyp
 def test_a_changed_result_is_refused(run_rmqkit: RunRmqkit) -> None:
     summary = Path("out/summary.json")
     summary.write_text(summary.read_text().replace("busy", "kill"))
-    code, _, err = run_rmqkit("check", "out")
+    code, _, err = run_rmqkit("report", "out")
     assert (code, "SHA256SUMS" in err) == (2, True)
 
 
-@pytest.mark.parametrize(
-    "command", ["check out/none/history", "report out/none", "replay out", "shrink out", "sql out x"]
-)
-def test_other_commands_say_what_to_do_instead(run_rmqkit: RunRmqkit, command: str) -> None:
+@pytest.mark.parametrize("command", ["report out/none/history", "report out/none"])
+def test_an_attempt_is_referred_to_the_whole_result(run_rmqkit: RunRmqkit, command: str) -> None:
     code, _, err = run_rmqkit(*command.split())
     assert code == 2
     assert "is a result of `rmqkit run`" in " ".join(err.split())

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from fake_runs import FAILED, FakeRuns
 
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.runs.start import run_plan
+from rmqkit.settings import Settings
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 SECRET = "made-up-secret"
@@ -41,11 +42,7 @@ def test_only_the_brokers_get_the_secrets_of_config(fake: FakeRuns, run_rmqkit: 
     assert log.endswith("brokerId=1\njava -Djavax.net.ssl.keyStorePassword=*** -Xmx1g\n"), "the rest is kept"
 
 
-def test_a_password_in_jvm_options_is_not_saved_and_a_replay_says_so(run_rmqkit: RunRmqkit, tmp_path: Path) -> None:
-    run_rmqkit("drill", "--report", tmp_path / "first")
-    (tmp_path / "first/spec.json").write_text(ClusterSpec.local(base_port=20000, java_opts=JVM).to_json())
-    assert (
-        "in place of a secret" not in run_rmqkit("replay", tmp_path / "first", "--trust", "--report", tmp_path / "b")[2]
-    )
-    assert files_with_secret(tmp_path / "b") == []
-    assert "has *** in place of a secret" in run_rmqkit("replay", tmp_path / "b")[2]
+def test_a_password_in_jvm_options_is_not_saved(fake: FakeRuns, tmp_path: Path) -> None:
+    run_plan(cluster=fake.start_cluster(settings=Settings(), java_opts=JVM), folder=tmp_path)
+    assert "***" in (tmp_path / "spec.json").read_text()
+    assert files_with_secret(tmp_path) == []

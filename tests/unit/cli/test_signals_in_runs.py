@@ -47,7 +47,7 @@ def only_run(folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("phase", PHASES)
-@pytest.mark.parametrize("command", ["drill", "chaos", "replay"])
+@pytest.mark.parametrize("command", ["drill", "chaos"])
 def test_a_signal_keeps_the_run(
     fake: FakeRuns,
     run_rmqkit: RunRmqkit,
@@ -57,10 +57,7 @@ def test_a_signal_keeps_the_run(
     command: str,
     phase: str,
 ) -> None:
-    argv: tuple[str | Path, ...] = (command, "--history", tmp_path / "history")
-    if command == "replay":
-        run_rmqkit("drill", "--report", tmp_path / "first")
-        argv += (tmp_path / "first", "--report", runs)
+    argv = (command, "--history", tmp_path / "history")
     interrupt_before(monkeypatch, PHASES[phase])
     assert (run_rmqkit(*argv)[0], fake.running) == (EXIT_INTERRUPTED, 0)
     saved, is_complete = load(only_run(runs)), phase != "traffic"
@@ -90,15 +87,12 @@ def test_a_run_under_nohup_survives_its_terminal(run_rmqkit: RunRmqkit, monkeypa
 # ---- settings and output
 
 
-@pytest.mark.parametrize("command", ["drill", "chaos", "replay"])
+@pytest.mark.parametrize("command", ["drill", "chaos"])
 def test_an_invalid_query_memory_is_refused_before_a_cluster_starts(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
-    run_rmqkit("drill", "--report", tmp_path / "first")
-    fake.started.clear()
     monkeypatch.setenv("RMQKIT_QUERY_MEMORY", "4")
-    more: dict[str, Any] = {"replay": [tmp_path / "first"]}
-    code, _, err = run_rmqkit(command, *more.get(command, ()), "--report", tmp_path / "new")
+    code, _, err = run_rmqkit(command, "--report", tmp_path / "new")
     assert (code, fake.started) == (EXIT_USAGE, [])
     assert "RMQKIT_QUERY_MEMORY=4 is not a valid size" in err
 

@@ -15,7 +15,6 @@ RunRmqkit = Callable[..., tuple[int, str, str]]
 
 HISTORIES = Path(__file__).parents[2] / "histories"
 DRILL = HISTORIES / "passed-drill-4.5.1-leader-killed.jsonl"
-SENDS = "select * from sends order by start_ns, message_id limit 3"
 WIDTH = 40
 
 
@@ -29,22 +28,11 @@ def widest(text: str) -> int:
     return max(map(len, text.splitlines()))
 
 
-def test_a_wide_query_is_complete_in_a_pipe_and_in_a_terminal(
-    run_rmqkit: RunRmqkit, request: pytest.FixtureRequest
-) -> None:
-    piped = run_rmqkit("sql", DRILL, SENDS)[1]
-    assert len(piped.splitlines()) == 4
-    assert widest(piped) > WIDTH
-    request.getfixturevalue("terminal")
-    shown = run_rmqkit("sql", DRILL, SENDS)[1]
-    assert widest(shown) <= WIDTH
-    assert shown.count("message_id") == 3
-    assert all(word in "".join(shown.split()) for word in piped.split())
-
-
 @pytest.mark.usefixtures("terminal")
 def test_json_is_never_wrapped(run_rmqkit: RunRmqkit) -> None:
-    assert json.loads(run_rmqkit("sql", DRILL, "select repeat('a ', 99) as a", "--json")[1]) == [{"a": "a " * 99}]
+    out = run_rmqkit("report", DRILL, "--json")[1]
+    assert widest(out) > WIDTH
+    assert json.loads(out)["verdict"]
 
 
 def test_cells_are_aligned_by_display_width_and_are_never_markup() -> None:

@@ -36,7 +36,6 @@ def test_a_list_names_faults_and_their_fields(text: str, expected: list[Fault], 
     ("text", "expected"),
     [
         ("bussy", "did you mean busy"),
-        ("upgrade", "there is no fault 'upgrade'"),
         ("rmqkit.faults.Busy", "there is no fault"),
         (" , ", "no fault is named"),
         ("busy:5", "is not a fault with fields"),
@@ -53,7 +52,7 @@ def test_a_mistake_in_a_list_is_explained(text: str, expected: str) -> None:
 
 
 def test_all_depends_on_what_is_tested() -> None:
-    some = {"busy", "kill", "isolate", "drain", "upgrade"}
+    some = {"busy", "kill", "isolate", "drain"}
     assert {choice.name for choice in parse_faults("all", UnderTest.SERVICE)} & some == {"busy"}
     assert {choice.name for choice in parse_faults("all", UnderTest.CLUSTER)} & some == {"kill", "isolate"}
 

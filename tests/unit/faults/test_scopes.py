@@ -16,7 +16,6 @@ from rmqkit.faults import Fault, Isolate, Kill, Pause, Ring, Schedule, Step
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.schedule import random_schedule
 from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.shrink import Shrinker
 from rmqkit.runs.start import run_plan
 from rmqkit.spec.spec import ClusterSpec
 
@@ -96,16 +95,6 @@ def test_a_random_schedule_has_every_group_and_scope(cluster: Any) -> None:
     places = {step.get("group") or step["target"] for step in schedule.as_dict()["steps"]}
     assert places == {A, B, "all", "host:0", "host:1", "host:2"}
     assert Schedule.parse(schedule.to_json()) == schedule
-
-
-@pytest.mark.parametrize("needed", [B, f"{A},{C}", "all", None])
-def test_shrink_narrows_a_host_to_what_the_failure_needs(needed: str | None) -> None:
-    def fails(steps: Any) -> bool:
-        return steps[0].fault.group in (None, needed)
-
-    shrinker = Shrinker((Step(Kill("host:1")),), fails, repeat=1, groups=GROUPS)
-    shrinker.shrink()
-    assert shrinker.smallest[0].fault == Kill("host:1", group=needed)
 
 
 def test_a_scope_never_reaches_beyond_the_chosen_group(cluster: Any) -> None:

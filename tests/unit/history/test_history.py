@@ -188,7 +188,7 @@ with record_history(folder) as history:
     history.add_read_end("n0", reached_end=True)
 assert judge(history).status == "PASSED", judge(history)
 assert len(timelines(history)) == 1 and longest_gap_s(history) == 1e-9
-sys.exit(cli.main(["check", str(folder), "-v"]))
+sys.exit(cli.main(["report", str(folder), "-v"]))
 """
     subprocess.run([sys.executable, "-c", code, str(tmp_path / "h")], check=True)
 

@@ -79,8 +79,7 @@ def test_a_history_without_a_report_is_judged_by_the_defaults(tmp_path: Path) ->
     checked = recheck_run(path)
     assert checked.verdict == judge(load_history(path), LENIENT_THRESHOLDS)
     (remark,) = checked.remarks
-    assert remark.endswith("with the defaults, which allow any outage; to limit it, add --max-outage")
-    assert recheck_run(path, max_outage_s=2.0).remarks[0].endswith("with the defaults, and outages of at most 2 s")
+    assert remark.endswith("with the defaults, which allow any outage")
     save_history(load_history(path), tmp_path / "history")
     assert recheck_run(tmp_path / "history").verdict.status == checked.verdict.status
 
@@ -95,14 +94,6 @@ def test_notes_of_a_drill_do_not_fail_its_history(tmp_path: Path) -> None:
     checked = recheck_run(tmp_path / "run.jsonl")
     assert checked.verdict.violations == ()
     assert "offset-moved-back" in {note.kind for note in checked.verdict.notes}
-
-
-def test_the_outage_limit_can_be_changed(folder: Path) -> None:
-    assert recheck_run(folder, max_outage_s=30.0).verdict.exit_code == 0
-    checked = recheck_run(folder, max_outage_s=2.0)
-    assert checked.verdict.exit_code == 1
-    assert {finding.kind for finding in checked.verdict.violations} == {"outage"}
-    assert checked.remarks == ["the recorded verdict was PASSED; it is FAILED now"]
 
 
 def test_a_measured_run_is_judged_by_the_defaults(tmp_path: Path) -> None:

@@ -28,7 +28,6 @@ from rmqkit.load.workloads import QUEUES
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import StoredMessage
-from rmqkit.report.overview import rehearsal_lines
 from rmqkit.runs.execution import (
     RunResult,
     _retention_is_possible,
@@ -349,17 +348,3 @@ def test_an_outage_limit_can_fail_a_drill(bound_s: float | None, status: str) ->
     verdict = judge(load_history(recorded), plan.thresholds(3))
     assert str(verdict.status) == status, str(verdict)
     assert {violation.kind for violation in verdict.violations} == (set() if status == "PASSED" else {"outage"})
-
-
-@pytest.mark.parametrize("steps_left", [0, 1])
-def test_an_exit_after_the_step_of_an_upgrade_fails_it(brokers: Brokers, steps_left: int) -> None:
-    upgraded = History()
-    for step in ("injected", "caught-up"):
-        upgraded.add_fault_event("upgrade", step, "n2")
-    brokers.cluster.backend.down.add("n2")
-    result = run_schedule(
-        brokers.cluster, Schedule(KILLS.steps[:steps_left], quiet_s=0.01), plan=PLAN, history=upgraded
-    )
-    assert [finding.kind for finding in result.verdict.violations] == ["replacement-failed"]
-    assert rehearsal_lines(result.verdict, result.timelines)[1].startswith("upgrade: FAILED after n2")
-    assert brokers.cluster.backend.calls == ["start n2"]

@@ -4,14 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.spec.versions import supports_transfer, vulnerabilities
-
-
-@pytest.mark.parametrize(
-    ("version", "expected"), [("4.5.1", False), ("4.7.1", False), ("4.8.0", True), ("5.3.2", True), ("main", None)]
-)
-def test_leadership_transfer_is_supported_since_4_8_0(version: str, expected: bool | None) -> None:
-    assert supports_transfer(version) is expected
+from rmqkit.spec.versions import vulnerabilities
 
 
 @pytest.mark.parametrize(

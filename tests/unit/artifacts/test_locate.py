@@ -10,9 +10,9 @@ import pytest
 from store_builder import StoreBuilder
 
 from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
-from rmqkit.artifacts.store import copy_store
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
+from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.replication import CONTROLLER, DLEDGER, Replication

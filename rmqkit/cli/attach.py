@@ -1,24 +1,21 @@
-"""Choose one of the running clusters for a command, and attach to it."""
+"""Choose one of the running clusters for a command."""
 
 from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import typer
 
 from rmqkit.cli.options import ClusterOptions, read_settings
-from rmqkit.client.access import access_of
 from rmqkit.cluster.ownership import started_from
 from rmqkit.errors import NotFoundError, StoppedError
 from rmqkit.settings import Settings
 
 if TYPE_CHECKING:
     from rmqkit.cluster.backends.backend import RunningCluster
-    from rmqkit.cluster.cluster import Cluster
 
 logger = logging.getLogger(__name__)
 
@@ -89,31 +86,8 @@ def confirm(question: str, *, default: bool = True) -> None:
         raise StoppedError("nothing was done")
 
 
-@contextmanager
-def attach_own_cluster(
-    cluster_name: str | None, settings: Settings, *, question: str = "", revert_faults: bool = True
-) -> Iterator[Cluster]:
-    """Attach to the cluster of :func:`choose_cluster`, with permission to break it.
-
-    ``revert_faults`` first reverts faults that a killed run left, because they would distort the result.
-    """
-    from rmqkit.cluster.sidecar import revert_orphaned  # noqa: PLC0415 - `rmqkit status` needs neither
-    from rmqkit.cluster.start import attach_cluster  # noqa: PLC0415
-
-    running = choose_cluster(cluster_name, settings, question=question)
-    with attach_cluster(running.name, settings=settings) as cluster:
-        if revert_faults:
-            for fault in revert_orphaned(cluster):
-                logger.warning("reverted a fault that a killed run had left: %s", fault)
-        yield cluster
-
-
-def connect(options: ClusterOptions, settings: Settings, *, default_name: str = "") -> AbstractContextManager[Cluster]:
-    """Attach to a namespace, to the NameServers in the settings, or else to a cluster of rmqkit, without faults."""
-    from rmqkit.cluster.cluster import Cluster  # noqa: PLC0415 - `rmqkit status` does not need it
-
-    if options.namespace:
-        return options.attach(settings=settings)
-    if settings.namesrv is None:
-        return attach_own_cluster(options.cluster_name or default_name or None, settings, revert_faults=False)
-    return Cluster.attach(settings.namesrv, timeout_s=settings.timeout_s, security=access_of(settings))
+def chosen_name(options: ClusterOptions, settings: Settings, *, question: str = "") -> str | None:
+    """Return the name of the cluster of :func:`choose_cluster`, or None if a namespace or NameServers are given."""
+    if options.namespace or settings.namesrv is not None:
+        return None
+    return choose_cluster(options.cluster_name, settings, question=question).name

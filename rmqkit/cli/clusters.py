@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -13,7 +12,7 @@ from typing import Annotated
 import typer
 
 from rmqkit.checks import timelines
-from rmqkit.cli.attach import announce, attach_own_cluster, choose_cluster, confirm, connect, started_here
+from rmqkit.cli.attach import announce, choose_cluster, chosen_name, confirm, started_here
 from rmqkit.cli.options import (
     AsJson,
     BackendName,
@@ -28,23 +27,20 @@ from rmqkit.cli.options import (
 )
 from rmqkit.cli.output import EXIT_OK, show, show_json, show_unwrapped
 from rmqkit.cli.progress import showing_details
-from rmqkit.client.access import access_of
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.choice import (
     connect_backend,
-    docker_backend,
     open_backends,
 )
 from rmqkit.cluster.build import BuildRequest
-from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.consumer_groups import MESSAGE_TYPE, Inspector
 from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
-from rmqkit.ops.attach import attach_deployment
+from rmqkit.ops.attach import attach
 from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
@@ -207,7 +203,8 @@ def create_topic(
 ) -> int:
     """Creates the topic in every broker group, and waits until every NameServer and follower knows it."""
     name, _ = topics.parse_topic(topic)
-    with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
+    settings = cluster.settings(timeout_s=timeout)
+    with attach(settings, cluster, name=chosen_name(cluster, settings)) as target:
         topics.create_topic(target, topic, queues=queues, force=force)
         shapes: dict[str, list[str]] = {}
         for group in target.peer_set.groups:
@@ -233,7 +230,8 @@ def create_consumer_group(
     """Brokers with autoCreateSubscriptionGroup=false serve only groups that were created. Creates the group in every
     broker group, and waits until the followers have copied it. An existing group keeps its settings.
     """
-    with connect(cluster, cluster.settings(timeout_s=timeout)) as target:
+    settings = cluster.settings(timeout_s=timeout)
+    with attach(settings, cluster, name=chosen_name(cluster, settings)) as target:
         state = "created" if topics.create_consumer_group(target, name) else "already exists"
         logger.warning("consumer group %s: %s in %s", name, state, " and ".join(target.peer_set.groups))
     return EXIT_OK
@@ -267,26 +265,16 @@ def kill_leader(
     if project is not None and settings.namesrv is None:
         raise UsageError("--project needs --namesrv", hint="give the NameServers of that project, too")
     NamespaceFaultOptions(namespace=cluster.namespace, allow_faults=allow_faults).require_consent()
-    with sigterm_as_exception(), ExitStack() as stack:
-        if cluster.namespace:
-            context = cluster.attach(allow_faults=allow_faults, settings=settings)
-        elif spec is not None:
-            plan = read_deployment(spec)
-            engines = parse_engines(engine)
-            context = attach_deployment(
-                plan, engines=engines, timeout_s=settings.timeout_s, security=access_of(settings)
-            )
-        elif settings.namesrv is not None:
-            context = Cluster.attach(
-                settings.namesrv,
-                backend=stack.enter_context(docker_backend()) if project is not None else None,
-                project=project or "",
-                timeout_s=settings.timeout_s,
-                security=access_of(settings),
-            )
-        else:
-            context = attach_own_cluster(cluster.cluster_name, settings, question="" if yes else "Kill its leader?")
-        target = stack.enter_context(context)
+    attaching = attach(
+        settings,
+        cluster,
+        deployment=read_deployment(spec) if spec else None,
+        engines=parse_engines(engine),
+        name=None if spec else chosen_name(cluster, settings, question="" if yes else "Kill its leader?"),
+        project=project,
+        allow_faults=True,
+    )
+    with sigterm_as_exception(), attaching as target:
         history = History()
         with kill_leader_of(target, group=group, history=history) as failover:
             logger.info("%s is dead, %s leads; starting %s again", failover.victim, failover.successor, failover.victim)
@@ -321,11 +309,8 @@ def logs(
     if tail < 0:
         raise UsageError(f"--tail {tail} is negative", hint="for example --tail 50")
     settings = ClusterOptions(cluster_name=cluster_name, namespace=kubernetes.namespace).settings()
-    with (
-        kubernetes.attach(for_logs=True, settings=settings)
-        if kubernetes.namespace
-        else attach_own_cluster(cluster_name, settings, revert_faults=False)
-    ) as cluster:
+    chosen = None if kubernetes.namespace else choose_cluster(cluster_name, settings).name
+    with attach(settings, kubernetes, name=chosen, for_logs=True) as cluster:
         services = cluster.services
         peers = [peer.service for peer in cluster.peers if target in (peer.id, f"{peer.group}/{peer.id}")]
         selected = peers or [name for name in services if name == target or (target is None and name != NET_SERVICE)]

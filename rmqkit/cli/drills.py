@@ -14,7 +14,6 @@ import typer
 
 from rmqkit.artifacts.collect import SCHEDULE
 from rmqkit.checks import VerdictStatus
-from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.cli.options import OutputOptions, Verbose
 from rmqkit.cli.output import show, show_json
 from rmqkit.cli.progress import showing_details
@@ -22,6 +21,7 @@ from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
+from rmqkit.ops.attach import attach
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
@@ -38,13 +38,14 @@ class RunningCluster(NamespaceFaultOptions):
     cluster: Annotated[str | None, Option("use this running rmqkit cluster instead of a new one")] = None
 
     def open(self, plan: RunPlan) -> AbstractContextManager[Cluster] | None:
-        if self.namespace is None:
-            return None if self.cluster is None else attach_own_cluster(self.cluster, plan.settings())
-        if self.cluster is not None:
+        if self.namespace is None and self.cluster is None:
+            return None
+        if self.namespace is not None and self.cluster is not None:
             raise UsageError("--cluster and --namespace name two clusters", hint="give one of them")
-        reject_cluster_options(RunPlan, plan.changed(), "--namespace names a running cluster")
+        option = "--namespace" if self.namespace else "--cluster"
+        reject_cluster_options(RunPlan, plan.changed(), f"{option} names a running cluster")
         self.require_consent()
-        return self.attach(allow_faults=self.allow_faults, settings=plan.settings())
+        return attach(plan.settings(), self, name=self.cluster, allow_faults=self.allow_faults)
 
 
 def drill(*, plan: RunPlan, running: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:

@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.cli.attach import attach_own_cluster, connect
+from rmqkit.cli.attach import chosen_name
 from rmqkit.cli.options import (
     AsJson,
     ClusterOptions,
@@ -155,11 +155,10 @@ def _open_target(options: ClusterOptions) -> Iterator[Target]:
     settings = options.settings()
     if settings.namesrv is not None:  # like any client, a load needs only the NameServers and the masters
         yield Target(nameservers=settings.namesrv, security=access_of(settings))
-    elif options.namespace:
-        with connect(options, settings) as cluster:
-            yield Target.of(cluster)
     else:
-        with attach_own_cluster(options.cluster_name, settings) as cluster:
+        from rmqkit.ops.attach import attach  # noqa: PLC0415 - not needed with --namesrv
+
+        with attach(settings, options, name=chosen_name(options, settings)) as cluster:
             yield Target.of(cluster)
 
 

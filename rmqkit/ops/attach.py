@@ -1,15 +1,20 @@
-"""Attach to a deployment, and control the containers of a staging one through the Docker engines of its hosts."""
+"""Attach to any running cluster. The containers of a deployment are controlled through the engines of its hosts."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import ClassVar
 
+from rmqkit.client.access import access_of
 from rmqkit.cluster.backends.backend import ComposeProjects, ProcessState, ProjectContainer
+from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.sidecar import revert_orphaned
+from rmqkit.cluster.start import attach_cluster
 from rmqkit.errors import EngineError
 from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
 from rmqkit.ops.engine import (
@@ -18,7 +23,60 @@ from rmqkit.ops.engine import (
     engines_of,
     fetch_hosts,
 )
+from rmqkit.runs.options import NamespaceOptions
+from rmqkit.settings import Settings
 from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
+
+logger = logging.getLogger(__name__)
+
+
+@contextmanager
+def attach(
+    settings: Settings,
+    kubernetes: NamespaceOptions,
+    *,
+    deployment: DeploymentPlan | None = None,
+    engines: Mapping[str, str] | None = None,
+    name: str | None = None,
+    project: str | None = None,
+    allow_faults: bool = False,
+    read_only_reason: str = "",
+    for_logs: bool = False,
+) -> Iterator[Cluster]:
+    """Attach to a namespace, a deployment, the rmqkit cluster ``name``, or else to the NameServers of the settings.
+
+    A cluster that rmqkit started always accepts faults. Those that a killed run left in it are reverted first, unless
+    it is attached ``for_logs``. Other clusters need ``allow_faults``, and NameServers also need their Compose
+    ``project``. ``read_only_reason`` tells the user which of these is missing.
+    """
+    with ExitStack() as stack:
+        if kubernetes.namespace:
+            context = kubernetes.attach(allow_faults=allow_faults, for_logs=for_logs, settings=settings)
+        elif deployment is not None:
+            context = attach_deployment(
+                deployment,
+                engines=engines,
+                read_only_reason="" if allow_faults else read_only_reason or "faults are not allowed",
+                timeout_s=settings.timeout_s,
+                security=access_of(settings),
+            )
+        elif name is not None:
+            context = attach_cluster(name, settings=settings)
+        else:
+            project = project if allow_faults else None
+            context = Cluster.attach(
+                settings.namesrv or "",
+                backend=stack.enter_context(docker_backend()) if project else None,
+                project=project or "",
+                read_only_reason="" if project else read_only_reason,
+                timeout_s=settings.timeout_s,
+                security=access_of(settings),
+            )
+        cluster = stack.enter_context(context)
+        if cluster.spec is not None and not for_logs:
+            for fault in revert_orphaned(cluster):
+                logger.warning("reverted a fault that a killed run had left: %s", fault)
+        yield cluster
 
 
 class RemoteBackend(ComposeProjects):

@@ -17,7 +17,6 @@ from contextlib import suppress
 import pytest
 from audits import assert_nothing_lost, shortest_outage_s
 
-from rmqkit.cli.attach import attach_own_cluster
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
@@ -45,7 +44,9 @@ from rmqkit.faults.network import CHAIN_PREFIX
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
+from rmqkit.ops.attach import attach
 from rmqkit.replication import DLEDGER
+from rmqkit.runs.options import NamespaceOptions
 from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.waiting import Pending, wait_until
@@ -201,10 +202,9 @@ def test_unrelated_firewall_rules_are_left_alone(healthy_cluster: Cluster) -> No
 
 KILLED = """
 import os, signal, sys
-from rmqkit.cli.attach import attach_own_cluster
+from rmqkit import attach_cluster
 from rmqkit.faults import CutNameServer
-from rmqkit.settings import Settings
-with attach_own_cluster(sys.argv[1], Settings(timeout_s=60)) as cluster:
+with attach_cluster(sys.argv[1], timeout_s=60) as cluster:
     fault = CutNameServer(target="n0", auto_revert_s=float(sys.argv[2]))
     fault.apply(cluster, fault.targets(cluster))
     os.kill(os.getpid(), signal.SIGKILL)
@@ -233,7 +233,7 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
     command = [sys.executable, "-c", KILLED, healthy_cluster.name, "300"]
     subprocess.run(command, check=False, capture_output=True, timeout=120)
     assert rules_of(healthy_cluster)
-    with attach_own_cluster(healthy_cluster.name, Settings(timeout_s=60)):
+    with attach(Settings(timeout_s=60), NamespaceOptions(), name=healthy_cluster.name):
         assert rules_of(healthy_cluster) == []
     assert "reverted a fault that a killed run had left: cut off n0 " in caplog.text
     assert guards_of(healthy_cluster) <= before, "its sidecar is gone"

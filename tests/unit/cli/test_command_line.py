@@ -242,13 +242,13 @@ def test_kill_leader_uses_the_given_credentials(
 ) -> None:
     asked: list[tuple[object, ...]] = []
 
-    def attach(namesrv: str, *, backend: object, project: str, timeout_s: float, security: object) -> Any:
+    def attach(namesrv: str, *, backend: object, project: str, timeout_s: float, security: object, **_: str) -> Any:
         assert security == NO_SECURITY
         asked.append((namesrv, backend, project, timeout_s))
         raise NotFoundError("nobody")
 
     monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend.connect", lambda: nullcontext("the engine"))
-    monkeypatch.setattr("rmqkit.cli.clusters.Cluster.attach", attach)
+    monkeypatch.setattr("rmqkit.ops.attach.Cluster.attach", attach)
     assert run_rmqkit("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
     assert asked == [("h:1", *security, 7.0)]
 

@@ -145,10 +145,10 @@ def test_a_run_on_a_running_cluster_is_repeated_there(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     @contextmanager
-    def attach(_name: str, _settings: Settings) -> Iterator[Cluster]:
+    def attach(*_arguments: object, **_options: object) -> Iterator[Cluster]:
         with fake.start_cluster(settings=Settings(version="4.9.7"), peers=5) as cluster:
             yield cluster
 
-    monkeypatch.setattr("rmqkit.cli.drills.attach_own_cluster", attach)
+    monkeypatch.setattr("rmqkit.cli.drills.attach", attach)
     err = run_rmqkit("chaos", "--cluster", "mine", "--report", tmp_path)[2]
     assert repeat_command(err)[-2:] == ["--cluster", "mine"]

@@ -125,7 +125,7 @@ ODD_COLUMNS = {
 
 
 @pytest.mark.parametrize("kind", SQL)
-def test_rows_are_put_back_exactly(kind, db, tmp_path):
+def test_rows_are_restored_exactly(kind, db, tmp_path):
     odd = ODD_COLUMNS[kind]
     columns = ", ".join(f"c{index} {column}" for index, column in enumerate(odd))
     names = ", ".join(f"c{index}" for index in range(len(odd)))
@@ -181,14 +181,14 @@ def test_rows_are_put_back_exactly(kind, db, tmp_path):
 
 
 @pytest.mark.parametrize(("kind", "column"), [("postgresql", "NUMERIC"), ("sqlite", "")])
-def test_an_equal_number_of_another_form_is_put_back(kind, column, db, tmp_path):
+def test_an_equal_number_of_another_form_is_restored(kind, column, db, tmp_path):
     db.run(f"CREATE TABLE price (id INT PRIMARY KEY, amount {column})", "INSERT INTO price VALUES (1, 1)")
     with recorded(db, tmp_path, insert(kind, "own")):
         db.run("UPDATE price SET amount = 1.0")
     assert db.run("SELECT CAST(amount AS TEXT) FROM price") == [("1",)]
 
 
-def test_rowids_are_put_back_unless_a_row_that_stays_has_taken_them(sqlite, tmp_path):
+def test_rowids_are_restored_unless_a_row_that_stays_has_taken_them(sqlite, tmp_path):
     sqlite.run("CREATE TABLE tag (name TEXT PRIMARY KEY)", "CREATE TABLE bare (name TEXT PRIMARY KEY) WITHOUT ROWID")
     sqlite.run("INSERT INTO tag VALUES ('a'), ('b')")
     with recorded(sqlite, tmp_path, "INSERT INTO tag VALUES ('own')") as (databases, before):
@@ -200,7 +200,7 @@ def test_rowids_are_put_back_unless_a_row_that_stays_has_taken_them(sqlite, tmp_
     assert "tag[own]" in databases.notes[0]
 
 
-def test_types_and_the_ids_and_groups_of_streams_are_put_back(redis_db, tmp_path):
+def test_types_and_the_ids_and_groups_of_streams_are_restored(redis_db, tmp_path):
     with recorded(redis_db, tmp_path, "HSET h a 1", "XADD x 1-1 a 1", "XADD y 1-1 a 1", "XGROUP CREATE y g 0"):
         redis_db.run("DEL h", "ZADD h 1 a", "XADD x MAXLEN 1 * a 1", "XGROUP DESTROY y g")
     with redis.from_url(redis_db.url) as client:
@@ -209,7 +209,7 @@ def test_types_and_the_ids_and_groups_of_streams_are_put_back(redis_db, tmp_path
         assert client.xinfo_groups("y")
 
 
-def test_timestamps_in_the_hour_that_occurs_twice_are_put_back(tmp_path, monkeypatch):
+def test_timestamps_in_the_hour_that_occurs_twice_are_restored(tmp_path, monkeypatch):
     monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
     with database_servers.start_mysql() as admin:
         admin.run("CREATE DATABASE shop")
@@ -285,7 +285,7 @@ def test_nothing_cascades_from_a_table_that_was_created_anew(postgresql, tmp_pat
 
 
 @pytest.mark.parametrize("kind", ["postgresql"])
-def test_rows_are_put_back_although_ctrl_c_skipped_the_end_of_a_block(kind, db, tmp_path):
+def test_rows_are_restored_although_ctrl_c_skipped_the_end_of_a_block(kind, db, tmp_path):
     with recorded(db, tmp_path, insert(kind, "own")) as (databases, before):
         databases.restore(before)
         block = databases.block("ledger")
@@ -300,7 +300,7 @@ def test_redis_keys_that_cannot_be_told_apart_are_refused(redis_db, tmp_path):
         Databases([redis_db.url], allow_writes=True, folder=tmp_path)
 
 
-def test_redis_keys_are_put_back_with_the_lifetime_that_they_had_left(redis_db, tmp_path):
+def test_redis_keys_are_restored_with_the_lifetime_that_they_had_left(redis_db, tmp_path):
     redis_db.run("SET s 1 EX 100", "HSET h a 1", "SADD e a", "RPUSH l a", "ZADD z 1 a", "XADD x * a 1", "PFADD p a")
     redis_db.run("SET untouched 1 EX 100")
     step = ["INCR s", "HSET h a 2", "SADD e b", "RPUSH l a", "ZADD z 2 a", "XADD x * a 1", "PFADD p b", "SET new 1"]
@@ -605,7 +605,7 @@ def test_a_new_table_is_left_alone(kind, db, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["sqlite"])
-def test_rows_that_a_restart_replaces_are_put_back(kind, db, tmp_path):
+def test_rows_that_a_restart_replaces_are_restored(kind, db, tmp_path):
     db.run(insert(kind, "seed"))
     pids = [1]
     with recorded(db, tmp_path, insert(kind, "own"), pids=lambda: pids) as (databases, before):

@@ -52,7 +52,7 @@ def test_only_the_client_of_a_container_is_asked_to_stop(command, is_container, 
     assert Path("asked").exists() == is_container
 
 
-def test_no_rows_are_put_back_while_a_traffic_function_runs() -> None:
+def test_no_rows_are_restored_while_a_traffic_function_runs() -> None:
     may_return = threading.Event()
     traffic = Traffic(argv=[], function=lambda: may_return.wait(60), env={}, log=MagicMock())
     plan = AuditPlan(time_limit_s=0.1)

@@ -111,6 +111,11 @@ class Incident:
     body: str = ""
 
     @property
+    def is_failed_send(self) -> bool:
+        """Whether the sender gave up without SEND_OK."""
+        return self.effect in (Effect.NEVER_STORED, Effect.UNCONFIRMED)
+
+    @property
     def label(self) -> str:
         """The name of the message for people; empty if no client sent it."""
         own_keys = [key for key in self.keys.split() if key != self.message_id]
@@ -123,10 +128,6 @@ class Activity:
 
     messages: tuple[tuple[Party, int], ...] = ()
     incidents: tuple[Incident, ...] = ()
-
-    @property
-    def senders(self) -> set[Party]:
-        return {party for party, _ in self.messages if party.role is Role.SENDER}
 
     @property
     def hit_parties(self) -> set[Party]:

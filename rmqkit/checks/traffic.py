@@ -12,7 +12,7 @@ from typing import Any
 from rmqkit.errors import printable
 from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, TransactionEnd
 from rmqkit.history.table import escape_surrogates
-from rmqkit.protocol.codes import ResponseCode, response_name
+from rmqkit.protocol.codes import response_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,14 +116,6 @@ def _describe_answer(code: int) -> str:
     if code == NO_ANSWER:
         return "no answer"
     return f"answer {response_name(code)}" if code else ""
-
-
-def without_traced_answers(text: str) -> str:
-    """Remove the brokers' answers from the traces in a text. A test may add a trace to any failure."""
-    for code in ResponseCode:
-        if code:
-            text = text.replace(f", {_describe_answer(code)}", "")
-    return text
 
 
 def _describe_storage(send: ClientEvent) -> str:

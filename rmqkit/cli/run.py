@@ -34,7 +34,7 @@ def run(
     report: ReportFolder = None,
     markdown: MarkdownFile = None,
     as_json: AsJson = False,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="with --faults: show the command's output")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="show the command's output and all notes")] = False,
 ) -> int:
     """Starts a cluster, and passes its address in NAMESRV_ADDR and ROCKETMQ_NAME_SERVER. See docs/run.md.
     Reads options from rmqkit.toml. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
@@ -69,7 +69,14 @@ def run(
             with signals_deferred():
                 assessment = assess(results)
                 if results.build:  # a cluster has started
-                    show_results(results, assessment, as_json=as_json, markdown=markdown, tails=not shows_output)
+                    show_results(
+                        results,
+                        assessment,
+                        as_json=as_json,
+                        markdown=markdown,
+                        tails=not shows_output,
+                        all_notes=verbose,
+                    )
                     if report is not None or assessment.status is not PASSED:
                         argv = without_passwords(context.obj)
                         draw_page(save_results(results, assessment, files.folder, preferred=report, argv=argv))

@@ -13,7 +13,7 @@ from rmqkit.checks import Outage, Timeline, Verdict
 from rmqkit.cli.output import show, show_json, show_unwrapped, table, terminal_width
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
-from rmqkit.report.assessment import render_markdown, terminal_lines
+from rmqkit.report.assessment import abridged, render_markdown, terminal_lines
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
 from rmqkit.runs.options import command_line
 from rmqkit.services.assessment import Assessment
@@ -83,6 +83,7 @@ def show_results(
     as_json: bool,
     markdown: Path | None,
     tails: bool = True,
+    all_notes: bool = True,
     is_saved: bool = False,
 ) -> None:
     """Print the result of ``run`` or ``audit``. ``tails`` adds the end of the output to unexplained failures."""
@@ -91,7 +92,7 @@ def show_results(
     if as_json:
         show_json(trials.result_json(results, assessment))
         return
-    lines = terminal_lines(assessment, width=terminal_width(), tails=tails)
+    lines = terminal_lines(assessment if all_notes else abridged(assessment), width=terminal_width(), tails=tails)
     if is_saved:  # a command of several lines can be copied as it is, but a saved one could fake a line of the result
         lines = [marked_breaks(line) for line in lines]
     show_unwrapped(lines)

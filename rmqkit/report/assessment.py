@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from rmqkit.artifacts.run_folder import escape_markdown
@@ -68,6 +69,14 @@ def _trace_lines(finding: ServiceFinding) -> list[str]:
 
 
 # ---- terminal --------------------------------------------------------------------------------------------------------
+
+
+def abridged(assessment: Assessment) -> Assessment:
+    """Keep only the first note, and say how to see the others."""
+    if len(assessment.notes) <= 2:
+        return assessment
+    first, *others = assessment.notes
+    return replace(assessment, notes=[first, f"-v shows {len(others)} more notes"])
 
 
 def terminal_lines(assessment: Assessment, *, width: int | None, tails: bool = True) -> list[str]:

@@ -15,12 +15,11 @@ class Outcome(StrEnum):
 
     FAILED = "FAILED"
     LOST = "LOST"
-    SUSPECT = "suspect"
     REVIEW = "review"
     FLAKY = "FLAKY"
     INCONCLUSIVE = "INCONCLUSIVE"
-    REPORTED = "reported"
     ACCEPTED = "accepted"
+    REACHED = "reached"
     SURVIVED = "survived"
     NOT_TESTED = "not tested"
 
@@ -52,12 +51,12 @@ class Row:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceFinding:
-    """One mistake, or one reason why the run cannot pass."""
+    """One reason why the run cannot pass."""
 
     outcome: Outcome
     title: str
     parties: Sequence[Party] = ()
-    """The sender or handler that the evidence points to. If there are several, it is unknown which is to blame."""
+    """The senders and handlers that the evidence points to, if any."""
     faults: Sequence[str] = ()
     failures: Sequence[str] = ()
     """The names under which it can be accepted, such as those of tests."""

@@ -23,7 +23,7 @@ from rmqkit.services.results import (
     TriedFault,
     explain,
 )
-from rmqkit.services.symptoms import SEND_ERROR, Clue, Examination, Symptom, examine, symptoms_of
+from rmqkit.services.symptoms import Examination, Symptom, examine, symptoms_of
 
 _HINTS: Final = {
     "aborted": "let it run all tests",
@@ -41,7 +41,7 @@ _REMARKS: Final = {
     Effect.DEAD_LETTER: "left a dead letter",
 }
 _UNREACHED: Final = {
-    Category.DUPLICATE: "no copy reached it",
+    Category.DUPLICATE: "no duplicate delivery reached it",
     Category.OUTAGE: "none of its messages was affected by the outage",
     **dict.fromkeys((Category.REFUSAL, Category.TIMEOUT, Category.DELAY), "none of its sends was hit"),
 }
@@ -51,7 +51,7 @@ _UNCLEAR_EXIT: Final = ServiceFinding(
     title="the script failed, and accepted tests may not be the only reason",
     advice="let it ignore the exit code of its test runner, as in `pytest || true`; rmqkit still sees failed tests",
 )
-_WILDCARDS: Final = {SEND_ERROR, f"({Effect.NEVER_STORED})", f"({Effect.DEAD_LETTER})"}
+_WILDCARDS: Final = {f"({Effect.NEVER_STORED})", f"({Effect.DEAD_LETTER})"}
 
 
 def assess(results: TrialResults) -> Assessment:
@@ -80,9 +80,7 @@ def assess(results: TrialResults) -> Assessment:
     own_rows = [row for row in rows if not _belongs_to_tests(results, row.party)]
     if tested:
         reason += f"; senders and handlers tested: {sum(row.was_tested for row in own_rows)} of {len(own_rows)}"
-        if results.guessed_groups:
-            reason += f" (guessed to be test clients: {listed(sorted(results.guessed_groups))})"
-    notes = [*_traffic_notes(runs, symptoms), *_failure_notes(results, symptoms), *_run_notes(results, untested)]
+    notes = [*_failure_notes(results, symptoms), *_traffic_notes(runs, symptoms), *_run_notes(results, untested)]
     return Assessment(status=status, reason=reason, findings=findings, rows=rows, notes=notes)
 
 
@@ -109,10 +107,6 @@ def _tried_faults(results: TrialResults) -> list[TriedFault]:
 
 def _belongs_to_tests(results: TrialResults, party: Party) -> bool:
     return party.group in results.test_groups
-
-
-def _group_option(results: TrialResults) -> str:
-    return "--test-group" if results.command else "--rmq-test-group"
 
 
 def _doubts(results: TrialResults) -> Iterator[ServiceFinding]:
@@ -148,18 +142,27 @@ def _advice_on(doubt: Finding, trial: Trial, command: str) -> str:
 # ---- the table -------------------------------------------------------------------------------------------------------
 
 
-def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> list[Row]:
+def _cells(
+    results: TrialResults, runs: Sequence[Examination], symptoms: Sequence[Symptom]
+) -> dict[tuple[Party, Category], list[Cell]]:
+    """Return all results of each party in each category."""
     cells: dict[tuple[Party, Category], list[Cell]] = defaultdict(list)
     for symptom in symptoms:
-        cell = _cell_of(symptom)
-        for party, category in {_place_of(clue) for clue in symptom.clues if symptom.faults}:
-            cells[party, category].append(cell)
+        if symptom.party:
+            for fault in symptom.faults:
+                cells[symptom.party, fault.category].append(_cell_of(symptom))
+    for run in runs:
+        for fault in run.faults:
+            for party, cell in _cells_under(fault, run, results, symptoms):
+                cells[party, fault.category].append(cell)
+    return cells
+
+
+def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> list[Row]:
+    cells = _cells(results, runs, symptoms)
     messages: Counter[Party] = Counter()
     for run in runs:
         messages.update(dict(run.attempt.activity.messages))
-        for fault in run.faults:
-            for party, cell in _cells_under(fault, run, results):
-                cells[party, fault.category].append(cell)
 
     faults = _tried_faults(results)
     parties = sorted({*messages, *(party for party, _ in cells)})
@@ -180,33 +183,38 @@ def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence
     return rows
 
 
-def _place_of(clue: Clue) -> tuple[Party, Category]:
-    party = clue.incident.party
-    return (party, clue.category) if clue.category.tests(party.role) else clue.cause
-
-
 def _cell_of(symptom: Symptom) -> Cell:
     if symptom.outcome is Outcome.INCONCLUSIVE:
         return _INCOMPLETE
-    if symptom.outcome in (Outcome.FAILED, Outcome.FLAKY) and len(symptom.parties) > 1:
-        return Cell(Outcome.SUSPECT)
+    if symptom.outcome is Outcome.FAILED and symptom.has_failed_send:
+        return Cell(Outcome.REVIEW)
     return Cell(symptom.outcome)
 
 
-def _cells_under(fault: TriedFault, run: Examination, results: TrialResults) -> Iterator[tuple[Party, Cell]]:
+def _cells_under(
+    fault: TriedFault, run: Examination, results: TrialResults, symptoms: Sequence[Symptom]
+) -> Iterator[tuple[Party, Cell]]:
     """Yield a cell for each party that a fault reached. It has survived unless a failed test could hide its mistake."""
     is_incomplete = bool(results.doubts_of(run.trial)) or run.attempt.timed_out
     skipping = {incident.party for incident in run.attempt.activity.having(Effect.SKIPPED)}
-    usual_failures = results.baseline_of(run.trial).failures.keys()
-    hidden = _reached_only_during(run.attempt.failed_tests.keys() & usual_failures, fault, run)
-    for name in run.attempt.failures.keys() - usual_failures:
-        incidents = [clue.incident for clue in run.clues(name, [fault])]
-        hidden.update(incident.party for incident in run.attempt.during(name, incidents))
-    for party in {incident.party for incident in run.reached_by(fault)}:
+    baseline_failures = results.baseline_of(run.trial).failures.keys()
+    hidden = _reached_only_during(run.attempt.failed_tests.keys() & baseline_failures, fault, run)
+    unclear: set[Party] = set()
+    hits = run.reached_by(fault)
+    own_failures = {symptom.name for symptom in symptoms if fault in symptom.faults}
+    for name in run.attempt.failures.keys() - baseline_failures:
+        meanwhile = run.attempt.during(name, hits)
+        if name in own_failures:
+            unclear.update(hit.party for hit in meanwhile or hits)
+        else:
+            hidden.update(hit.party for hit in meanwhile)
+    for party in {hit.party for hit in hits}:
         if is_incomplete:
             yield party, _INCOMPLETE
         elif party in hidden:
             yield party, Cell(Outcome.NOT_TESTED, "a test failed at about the same time, which could hide a mistake")
+        elif party in unclear:
+            yield party, Cell(Outcome.REACHED)
         elif party in skipping and fault.category is Category.BACKLOG:
             yield party, Cell(Outcome.NOT_TESTED, "it skipped its backlog, which no test checks")
         else:
@@ -225,11 +233,6 @@ def _reached_only_during(tests: set[str], fault: TriedFault, run: Examination) -
 
 
 def _why_untested(results: TrialResults, party: Party, category: Category | None, *, has_messages: bool) -> str:
-    if party.group in results.guessed_groups:
-        option = _group_option(results)
-        return (
-            f"its name suggests a test client; if it is not, list the tests' groups with {option}, or use {option} none"
-        )
     if _belongs_to_tests(results, party):
         return "this group belongs to the tests"
     if party.role is Role.HANDLER and not has_messages:
@@ -246,7 +249,7 @@ def _why_untested(results: TrialResults, party: Party, category: Category | None
 
 def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> Iterator[str]:
     """Yield each note once, with its faults if the baseline lacks it."""
-    in_findings = {(clue.incident.party, clue.incident.effect) for symptom in symptoms for clue in symptom.clues}
+    in_findings = {(each.party, each.effect) for symptom in symptoms for each in symptom.incidents}
     notes: dict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for run in runs:
         for note in run.attempt.clients.notes:
@@ -267,15 +270,16 @@ def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> 
 
 
 def _failure_notes(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
-    blamed = [symptom for symptom in symptoms if symptom.faults and symptom.outcome is not Outcome.ACCEPTED]
-    senders = {party.group for symptom in blamed for party in symptom.parties if party.role is Role.SENDER}
-    if senders and not results.test_groups:
-        yield f"if a sender belongs to your tests and not to your service, name its group with {_group_option(results)}"
+    has_failed_send = any(symptom.has_failed_send for symptom in symptoms if symptom.outcome is not Outcome.ACCEPTED)
+    if has_failed_send and not results.test_groups:
+        option = "--test-group" if results.command else "--rmq-test-group"
+        yield f"if a sender belongs to your tests and not to your service, name its group with {option}"
     for line in _stale_lines(results, symptoms):
         yield f"accepted, but did not fail; remove the line if it is fixed: {line}"
 
 
 def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterator[str]:
+    yield from _outage_note(_tried_faults(results))
     hits: dict[str, dict[str, int]] = defaultdict(dict)
     for trial in results.trials:
         for attempt in trial.attempts:
@@ -292,7 +296,6 @@ def _run_notes(results: TrialResults, untested: Sequence[TriedFault]) -> Iterato
         left_out[reason].append(name)
     if left_out:
         yield "left out: " + "; ".join(f"{', '.join(names)} ({reason})" for reason, names in left_out.items())
-    yield from _outage_note(_tried_faults(results))
     if results.build:
         yield f"build: {results.build}"
         yield f"master address: {results.addressing}"

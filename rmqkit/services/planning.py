@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
@@ -18,8 +17,6 @@ HOLD_S: Final = 10.0
 """How long a cluster fault lasts by default. This is enough for an election with stock timing."""
 _OWN_PRODUCER: Final = "rmqkit_producer"
 """The group in which rmqkit sends messages for a test."""
-_WORD: Final = re.compile(r"(?i:e2e)|[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
-_TEST_WORD: Final = re.compile(r"(?i)i?test(s|er|ing)?|it|e2e|feeder|probe|fixture|harness|stub|mock|fake|spy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +58,7 @@ class PlannedFault:
 class Clients:
     """The clients of a run without a fault. Some belong to the tests, and need not survive any fault.
 
-    The groups of the tests match one of ``patterns``. Without patterns, their names have a word such as "test".
+    The groups of the tests match one of ``patterns``.
     """
 
     def __init__(self, attempt: Attempt, patterns: Sequence[str]) -> None:
@@ -69,9 +66,7 @@ class Clients:
         self._patterns = patterns
         parties = {party for party, _ in attempt.activity.messages}
         groups = {party.group for party in parties}
-        self._usual_test_words = min(map(_count_test_words, groups), default=0)  # tests may give all groups a prefix
-        self.test_groups = set(filter(self._has_name_of_tests, groups))
-        self.guessed_groups = set() if patterns else set(self.test_groups)
+        self.test_groups = set(filter(self._is_test_group, groups))
         if attempt.test_sends and _OWN_PRODUCER not in groups:
             self.test_groups.add(_OWN_PRODUCER)
         service = {party for party in parties if party.group not in self.test_groups}
@@ -95,11 +90,9 @@ class Clients:
             spares=lambda group, topic: self._spares(fault, group, topic, spared),
         )
 
-    def _has_name_of_tests(self, group: str) -> bool:
+    def _is_test_group(self, group: str) -> bool:
         name = stable_name(group)
-        if self._patterns:
-            return any(fnmatchcase(name, _stable_pattern(pattern)) for pattern in self._patterns)
-        return _count_test_words(name) > self._usual_test_words
+        return any(fnmatchcase(name, _stable_pattern(pattern)) for pattern in self._patterns)
 
     def _traffic_for(self, kind: type[Fault]) -> Traffic:
         traffic = self._attempt.traffic
@@ -116,18 +109,12 @@ class Clients:
             return False
         if isinstance(fault, DuplicateSend):
             return stable_name(topic) in self._read_only_by_tests
-        return group in self.test_groups or self._has_name_of_tests(group)
+        return group in self.test_groups or self._is_test_group(group)
 
 
 def _stable_pattern(pattern: str) -> str:
     """The star that replaces a random part must not become a wildcard."""
     return "*".join(stable_name(part).replace("*", "[*]") for part in pattern.split("*"))
-
-
-def _count_test_words(name: str) -> int:
-    """The first word counts twice: "test-producer" is more likely a test's than "billing-test"."""
-    words = _WORD.findall(name)
-    return sum(1 for word in [*words[:1], *words] if _TEST_WORD.fullmatch(word))
 
 
 def _read_topics(parties: Iterable[Party]) -> set[str]:

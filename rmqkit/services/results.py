@@ -22,12 +22,10 @@ from rmqkit.checks import (
     Traffic,
     Verdict,
     VerdictStatus,
-    stable_name,
 )
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import UsageError, installed_paths, plural
 from rmqkit.faults.registry import FaultChoice
-from rmqkit.services.send_errors import is_send_error, last_message
 
 T = TypeVar("T")
 
@@ -38,9 +36,6 @@ NO_FAULT: Final = "none"
 # The names of failures that belong to no test.
 EXIT_CODE: Final = "(exit-code)"
 TIME_LIMIT: Final = "(time-limit)"
-_WORD: Final = re.compile(r"[\w%-]+")
-_IDENTIFIER: Final = re.compile(r"(?<![\w-])(?=[\w-]*\d)(?!\d{1,5}(?![\w-]))[\w-]{3,}")
-"""A word that may identify a message. A small number is more likely an amount."""
 
 
 def violation_name(kind: str) -> str:
@@ -134,44 +129,24 @@ class Attempt:
         """Whether the exit code of a script can be due to its failed tests, but also to another step."""
         return self.is_script and bool(self.exit_code) and bool(self.failed_tests)
 
-    def missing_tests(self, usual: Attempt) -> list[str]:
-        """Return the tests that passed in the ``usual`` attempt, and neither passed nor failed in this one."""
+    def missing_tests(self, baseline: Attempt) -> list[str]:
+        """Return the tests that passed in the ``baseline`` attempt, and neither passed nor failed in this one."""
         seen = {*self.passed_tests, *self.failed_tests}
-        missing = [name for name in usual.passed_tests if name not in seen]
-        renamed = seen - {*usual.passed_tests, *usual.failed_tests, *usual.skipped_tests}  # by a random parameter
+        missing = [name for name in baseline.passed_tests if name not in seen]
+        renamed = seen - {
+            *baseline.passed_tests,
+            *baseline.failed_tests,
+            *baseline.skipped_tests,
+        }  # by a random parameter
         vanished = Counter(map(_without_parameters, missing)) - Counter(map(_without_parameters, renamed))
         return [name for name in missing if name in self.skipped_tests or _without_parameters(name) in vanished]
 
     @property
-    def send_errors(self) -> dict[str, list[Incident]]:
-        """The failures that are only the injected error of a send, each with the sends that it can be."""
-        if not any(self.hits.values()):
-            return {}
-        failed_sends = self.activity.having(Effect.NEVER_STORED, Effect.UNCONFIRMED)
-        failed_sends += [hit for hit in self.activity.having(Effect.HIT) if not hit.party.group]  # without a route
-        failed_sends = [send for send in failed_sends if send.fault]
-        messages = dict(self.failed_tests)
-        if EXIT_CODE in self.failures and not messages:
-            messages[EXIT_CODE] = last_message(self.tail)
-        found = {}
-        for name, message in messages.items():
-            if failed_sends and is_send_error(message):
-                sends = self.during(name, failed_sends) or failed_sends
-                words = set(map(stable_name, _WORD.findall(message)))
-                to_named_topic = [send for send in sends if send.party.topic in words]
-                found[name] = self.named_by(name, to_named_topic or sends)
-        return found
-
-    @property
-    def reporters(self) -> set[Party]:
-        """The senders whose tests may have ended with the injected error."""
-        return {send.party for sends in self.send_errors.values() for send in sends}
-
-    @property
-    def wrong_results(self) -> list[str]:
-        """The names of the other failures."""
-        send_errors = self.send_errors
-        return [name for name in self.failures if name not in send_errors]
+    def failed_senders(self) -> set[Party]:
+        """The senders that gave up on a message during a failed test."""
+        sends = [incident for incident in self.activity.incidents if incident.is_failed_send and incident.fault]
+        sends += [hit for hit in self.activity.having(Effect.HIT) if not hit.party.group]  # without a route
+        return {send.party for name in self.failures for send in self.during(name, sends)}
 
     def during(self, failure: str, incidents: Sequence[Incident]) -> list[Incident]:
         """Return the incidents that happened while a test ran; all, if its times are unknown."""
@@ -179,14 +154,6 @@ class Attempt:
             return list(incidents)
         start_ns, end_ns = self.test_times[failure]
         return [incident for incident in incidents if start_ns <= incident.at_ns <= end_ns]
-
-    def named_by(self, failure: str, incidents: Sequence[Incident]) -> list[Incident]:
-        """Return the incidents whose messages a failure names; all, if it names none."""
-        words = set(_IDENTIFIER.findall(self.failures[failure]))
-        if not words:
-            return list(incidents)
-        named = [each for each in incidents if words.intersection(_IDENTIFIER.findall(f"{each.keys} {each.body}"))]
-        return named or list(incidents)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +182,7 @@ class Trial:
     attempts: list[Attempt] = field(default_factory=list)
     accepted: set[str] = field(default_factory=set)
     spared: tuple[Party, ...] = ()
-    """The senders that were not hit, because they had reported the error in an earlier trial."""
+    """The senders that were not hit, because they had given up in an earlier trial."""
     scope: str = ""
     """The test that pytest repeated; empty for a command. Each scope has its own baseline."""
     repeat: str = ""
@@ -240,9 +207,8 @@ class Trial:
 
     @property
     def new_failures(self) -> list[str]:
-        """The wrong results that are not accepted."""
-        names = dict.fromkeys(name for attempt in self.attempts for name in attempt.wrong_results)
-        return [name for name in names if name not in self.accepted]
+        """The failures that are not accepted."""
+        return [name for name in self.failures if name not in self.accepted]
 
     @property
     def has_violation(self) -> bool:
@@ -262,12 +228,12 @@ class Trial:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the clients broke a rule, or each attempt had a wrong result that is new."""
+        """Whether the clients broke a rule, or each attempt had a failure that is new."""
         if self.has_violation:
             return True
         if self.has_other_cause or not self.attempts:
             return False
-        return all(set(attempt.wrong_results) - self.accepted for attempt in self.attempts)
+        return all(set(attempt.failures) - self.accepted for attempt in self.attempts)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -280,8 +246,6 @@ class TrialResults:
     accepted: dict[str, set[str]] = field(default_factory=dict)
     test_groups: set[str] = field(default_factory=set)
     """The stable names of the producer and consumer groups that belong to the tests."""
-    guessed_groups: set[str] = field(default_factory=set)
-    """The test groups that were chosen only for a word in their names."""
     control_failures: set[str] = field(default_factory=set)
     """The failures of several rounds that came again in a last run without a fault."""
     build: str = ""
@@ -308,14 +272,14 @@ class TrialResults:
         if not trial.faults:
             is_empty = attempt.tests_run == 0 and not (attempt.problems or attempt.timed_out)
             return [Finding("no-tests", 1, "no test is known to have run")] if is_empty else []
-        baseline = self.baseline_of(trial).attempts
-        if trial.new_failures or not baseline:  # such a failure often ends the command, and is the finding
+        attempts = self.baseline_of(trial).attempts
+        if trial.new_failures or not attempts:  # such a failure often ends the command, and is the finding
             return []
-        usual = baseline[-1]
-        names = attempt.missing_tests(usual)
+        baseline = attempts[-1]
+        names = attempt.missing_tests(baseline)
         count = len(names)
-        if not usual.passed_tests:
-            count = (usual.tests_run or 0) - (attempt.tests_run or 0)
+        if not baseline.passed_tests:
+            count = (baseline.tests_run or 0) - (attempt.tests_run or 0)
         if count <= 0:
             return []
         text = f"{plural(count, 'test')} passed without a fault, but did not run to the end under one"
@@ -356,7 +320,6 @@ def combine(results: Iterable[TrialResults]) -> TrialResults:
         suite.trials += [trial for trial in result.trials if trial not in suite.trials]
         suite.left_out.update(result.left_out)
         suite.test_groups.update(result.test_groups)
-        suite.guessed_groups.update(result.guessed_groups)
     # A test that passed without messages casts no doubt on what the others have shown.
     suite.trials = [trial for trial in suite.trials if not _is_idle(trial)] or suite.trials
     for trial in suite.trials:

@@ -25,7 +25,7 @@ from rmqkit.errors import UsageError
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.fields import changed_fields
-from rmqkit.history import EventKind, save_history
+from rmqkit.history import save_history
 from rmqkit.runs.options import Option, check_duration, check_namesrv_env, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
@@ -54,10 +54,7 @@ class TrialPlan:
     ] = None
     test_group: Annotated[
         tuple[str, ...],
-        Option(
-            "faults spare this group of the tests; repeatable (default: guessed from words such as test, it, mock)",
-            metavar="GLOB",
-        ),
+        Option("faults spare this producer or consumer group of the tests; repeatable", metavar="GLOB"),
     ] = ()
     namesrv_env: Annotated[
         tuple[str, ...], Option("also set this variable to the NameServer's address; repeatable", metavar="NAME")
@@ -223,8 +220,7 @@ class CommandRunner:
         with self.serve(sandbox) as api, under_faults(sandbox, faults) as observation:
             env = {**self._environment, **addresses, **api}
             command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s())
-        sends_s = [event.at_ns / 1e9 for event in observation.history.client_events() if event.kind == EventKind.SEND]
-        attempt = evidence.add_to(observation.attempt(), command, sends_s)
+        attempt = evidence.add_to(observation.attempt(), command)
         return replace(attempt, folder=folder.name, traces=traces(observation.history, limit=MAX_TRACES))
 
     def _limit_s(self) -> float:

@@ -1,70 +1,43 @@
-"""What went wrong in each attempt, whether it came again, and which faults, senders and handlers it points to."""
+"""What went wrong in each attempt, whether it came again, and which messages the faults had hit."""
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
-from typing import Final
 
-from rmqkit.checks import Activity, Category, Effect, Incident, Party, Role
+from rmqkit.checks import Activity, Effect, Incident, Party, Role, stable_name
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults, TriedFault
-from rmqkit.services.send_errors import last_message
-
-SEND_ERROR: Final = "(send-error)"
-_SIGNS: Final = {
-    Category.REFUSAL: (Effect.NEVER_STORED, Effect.UNCONFIRMED),
-    Category.TIMEOUT: (Effect.NEVER_STORED, Effect.UNCONFIRMED, Effect.REBUILT, Effect.COPY),
-    Category.OUTAGE: (Effect.NEVER_STORED, Effect.UNCONFIRMED, Effect.REBUILT, Effect.COPY),
-    Category.BACKLOG: (Effect.SKIPPED,),
-}
-"""The effects that explain a failure better than a mere hit."""
-_WEAKNESSES: Final = {
-    Effect.COPY: Category.DUPLICATE,
-    Effect.NEVER_STORED: Category.REFUSAL,
-    Effect.UNCONFIRMED: Category.REFUSAL,
-}
-
-
-@dataclass(frozen=True, slots=True)
-class Clue:
-    """An incident that may explain a symptom, and the category of the fault under which it happened."""
-
-    incident: Incident
-    category: Category
-
-    @property
-    def cause(self) -> tuple[Party, Category]:
-        """Who cannot cope with what. To a handler, a copy is the same whichever fault made it."""
-        return self.incident.party, _WEAKNESSES.get(self.incident.effect, self.category)
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class Symptom:
-    """A failure, a reported error or a party's losses in one attempt. It can be accepted by its ``name``."""
+    """A failure or a party's losses in one attempt. It can be accepted by its ``name``."""
 
     name: str
-    text: str = ""
     outcome: Outcome
     trial: Trial
     attempt: Attempt
     faults: Sequence[TriedFault]
-    clues: Sequence[Clue]
+    incidents: Sequence[Incident]
+    """The lost messages, or what the faults did while the test ran."""
     failed_in_control: bool = False
 
     @property
     def fault_names(self) -> list[str]:
         return [fault.name for fault in self.faults] or [NO_FAULT]
 
-    @cached_property
-    def causes(self) -> set[tuple[Party, Category]]:
-        return {clue.cause for clue in self.clues}
+    @property
+    def party(self) -> Party | None:
+        """The sender or handler of the incidents, if all have the same one."""
+        parties = {incident.party for incident in self.incidents}
+        return parties.pop() if len(parties) == 1 else None
 
-    @cached_property
-    def parties(self) -> set[Party]:
-        return {clue.incident.party for clue in self.clues}
+    @property
+    def has_failed_send(self) -> bool:
+        """Whether a sender gave up. The traffic does not show whether it told its caller, which would be correct."""
+        return any(incident.is_failed_send for incident in self.incidents)
 
 
 class Examination:
@@ -76,7 +49,7 @@ class Examination:
         self.faults = [fault for fault in trial.faults if attempt.hits.get(fault.name)]
         """The faults that hit."""
         baseline = results.baseline_of(trial).attempts
-        self._usual = baseline[-1].activity if baseline and trial.faults else Activity()
+        self._baseline = baseline[-1].activity if baseline and trial.faults else Activity()
         self.missing_tests = attempt.missing_tests(baseline[-1]) if baseline else []
         self.incidents = list(self._compare(attempt.activity))
 
@@ -88,69 +61,52 @@ class Examination:
         roles = [role for role in Role if fault.category.tests(role)]
         return [incident for incident in own if incident.party.role in roles]
 
-    def clues(self, failure: str, faults: Sequence[TriedFault]) -> list[Clue]:
-        """Return the best evidence of where these faults caused a failure."""
-        clues = []
-        for fault in faults:
-            effects = _SIGNS.get(fault.category, ())
-            signs = [each for each in self.incidents if each.effect in effects and each.fault in (fault.kind, "")]
-            hits = self.reached_by(fault)
-            timely = self.attempt.during(failure, signs) or self.attempt.during(failure, hits)
-            incidents = self.attempt.named_by(failure, timely or signs or hits)
-            clues += [Clue(incident, fault.category) for incident in incidents]
-        return clues
+    def caused_by(self, faults: Sequence[TriedFault]) -> list[Incident]:
+        """Return the hits of these faults, and their consequences."""
+        hits = [hit for fault in faults for hit in self.reached_by(fault)]
+        kinds = {fault.kind for fault in faults}
+        consequences = [each for each in self.incidents if each.fault in kinds and each.effect is not Effect.HIT]
+        return list(dict.fromkeys([*consequences, *hits]))
 
-    def symptom(self, name: str, outcome: Outcome, incidents: Sequence[Incident], text: str = "") -> Symptom:
-        """Return a symptom that consists of these incidents."""
-        incidents = [each for incident in incidents for each in self._with_sender(incident)]
-        parties = {incident.party for incident in incidents}
-        causing = [fault for fault in self.faults if any(each.fault == fault.kind for each in incidents)]
-        reaching = [fault for fault in self.faults if any(each.party in parties for each in self.reached_by(fault))]
-        faults = causing or reaching or self.faults or self.trial.faults
-        categories = {fault.kind: fault.category for fault in faults}
-        likeliest = faults[0].category if faults else Category.OTHER
-        clues = [Clue(incident, categories.get(incident.fault, likeliest)) for incident in incidents]
-        return Symptom(
-            name=name, text=text, outcome=outcome, trial=self.trial, attempt=self.attempt, faults=faults, clues=clues
-        )
-
-    def losses(self) -> Iterator[list[Incident]]:
-        """Yield the lost messages of each party, except those that the tests cause themselves."""
+    def losses(self) -> list[Incident]:
+        """Return the lost messages, except those that the baseline loses too, or a test's own fault."""
         kinds = {"", *(fault.kind for fault in self.faults)}
-        by_party = defaultdict(list)
+        expected = Counter(map(_identity, self._baseline.incidents))
+        lost = []
         for incident in self.incidents:
-            if incident.effect in (Effect.NEVER_STORED, Effect.DEAD_LETTER) and incident.fault in kinds:
-                by_party[incident.party].append(incident)
-        for party, lost in by_party.items():
-            usual = [each for each in self._usual.having(lost[0].effect) if each.party == party and each.fault in kinds]
-            if len(lost) > len(usual):
-                labels = {incident.label for incident in usual}
-                yield [incident for incident in lost if incident.label not in labels] or lost
+            if incident.effect not in (Effect.NEVER_STORED, Effect.DEAD_LETTER) or incident.fault not in kinds:
+                continue
+            if expected[_identity(incident)]:
+                expected[_identity(incident)] -= 1
+            else:
+                lost.append(incident)
+        return lost
 
     def _compare(self, activity: Activity) -> Iterator[Incident]:
         without_route = {}
         for incident in activity.incidents:
-            party = incident.party
-            # If as many messages were stored as without a fault, the sender has built a new one for its retry.
-            if incident.effect is Effect.NEVER_STORED and 0 < self._usual.count(party) <= activity.count(party):
-                continue
             for each in self._with_sender(incident):
-                if not party.group:
+                if not incident.party.group:
                     without_route[each.party] = each
                 yield each
         # Without a route, a client sends nothing, so only the numbers show a loss.
         for party, hit in without_route.items():
             seen = sum(incident.party == party for incident in activity.having(Effect.NEVER_STORED))
-            missing = self._usual.count(party) - activity.count(party) - seen
+            missing = self._baseline.count(party) - activity.count(party) - seen
             yield from [replace(hit, effect=Effect.NEVER_STORED)] * missing
 
     def _with_sender(self, incident: Incident) -> list[Incident]:
         """A request for a route names no group, so it counts for each sender of its topic."""
         if incident.party.group:
             return [incident]
-        parties = [party for party, _ in self._usual.messages if party.topic == incident.party.topic]
+        parties = [party for party, _ in self._baseline.messages if party.topic == incident.party.topic]
         senders = [party for party in parties if party.role is Role.SENDER]
         return [replace(incident, party=sender) for sender in senders] or [incident]
+
+
+def _identity(incident: Incident) -> tuple[Party, Effect, str]:
+    """Return what an incident has in common with the same one in another attempt."""
+    return incident.party, incident.effect, stable_name(incident.label)
 
 
 def examine(results: TrialResults) -> list[Examination]:
@@ -161,30 +117,46 @@ def symptoms_of(results: TrialResults) -> list[Symptom]:
     """Return the symptoms of all attempts. A failure counts only for the fewest faults under which it happened."""
     runs = examine(results)
     symptoms = []
-    of_tests = {}
     for run in runs:
         others = [other for other in runs if other is not run and other.trial.scope == run.trial.scope]
-        failures = [_failure(results, name, run, others) for name in run.attempt.wrong_results]
-        failures = [_with_own_losses(failure, failures) for failure in failures]
+        failures = [_failure(results, name, run, others) for name in run.attempt.failures]
         symptoms += [failure for failure in failures if not _was_narrowed(failure, run, others)]
+        symptoms += [_loss(results, lost, run) for lost in _other_losses(run, failures)]
+    return symptoms
 
-        errors = []
-        for name, sends in run.attempt.send_errors.items():
-            text = run.attempt.failed_tests.get(name) or last_message(run.attempt.tail)
-            errors.append(run.symptom(f"{name} {SEND_ERROR}", Outcome.REPORTED, sends, text))
-        symptoms += [_unless_accepted(results, error, wildcard=SEND_ERROR) for error in errors]
-        of_tests[run] = [*failures, *errors]
 
-    losses = []
-    for run in runs:
-        noticed = _with_common_causes(of_tests[run], symptoms)
-        for lost in run.losses():
-            party = lost[0].party
-            if not _was_noticed(party, noticed):
-                loss = run.symptom(f"({lost[0].effect} {party.group} {party.topic})", Outcome.LOST, lost)
-                losses.append(_unless_accepted(results, loss, wildcard=f"({lost[0].effect})"))
-    symptoms += losses
-    return _with_common_causes(symptoms, symptoms)
+def _other_losses(run: Examination, failures: Sequence[Symptom]) -> list[list[Incident]]:
+    """Return the losses of each party that no failure covers. One test does not cover those of two parties."""
+    losses = run.losses()
+    covered: set[Incident] = set()
+    for failure in failures:
+        lost = set(losses).intersection(failure.incidents)
+        if len({incident.party for incident in lost}) == 1:
+            covered |= lost
+    by_party = defaultdict(list)
+    for incident in losses:
+        if incident not in covered:
+            by_party[incident.party].append(incident)
+    return list(by_party.values())
+
+
+def _loss(results: TrialResults, lost: Sequence[Incident], run: Examination) -> Symptom:
+    party = lost[0].party
+    effect = lost[0].effect
+    causing = [fault for fault in run.faults if any(each.fault == fault.kind for each in lost)]
+    reaching = [fault for fault in run.faults if any(each.party == party for each in run.reached_by(fault))]
+    loss = Symptom(
+        name=f"({effect} {party.group} {party.topic})",
+        outcome=Outcome.LOST,
+        trial=run.trial,
+        attempt=run.attempt,
+        faults=causing or reaching or run.faults or run.trial.faults,
+        incidents=lost,
+    )
+    is_listed = any(loss.name in results.accepted.get(fault, ()) for fault in loss.fault_names)
+    if is_listed or f"({effect})" in run.trial.accepted:
+        return replace(loss, outcome=Outcome.ACCEPTED)
+    return loss
 
 
 def _failure(results: TrialResults, name: str, run: Examination, others: Sequence[Examination]) -> Symptom:
@@ -193,7 +165,7 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
     uncleared = [fault for fault in run.faults if not any(fault in other.faults for other in passes)]
     is_refuted = not uncleared if trial.faults else any(other.trial is trial for other in passes)
     categories = {fault.category for fault in run.faults}
-    repetitions = [other for other in others if name in other.attempt.wrong_results]
+    repetitions = [other for other in others if name in other.attempt.failures]
     came_again = any(fault.category in categories for other in repetitions for fault in other.faults)
     needs_no_fault = bool(trial.faults) and name in results.baseline_of(trial).failures
     faults = uncleared or run.faults or trial.faults
@@ -209,21 +181,11 @@ def _failure(results: TrialResults, name: str, run: Examination, others: Sequenc
             outcome = Outcome.INCONCLUSIVE
         elif needs_no_fault or (is_refuted and not came_again):
             outcome = Outcome.FLAKY
-    text = run.attempt.failures[name]
-    clues = run.clues(name, faults)
-    found = Symptom(name=name, text=text, outcome=outcome, trial=trial, attempt=run.attempt, faults=faults, clues=clues)
+    incidents = run.attempt.during(name, run.caused_by(faults))
+    found = Symptom(name=name, outcome=outcome, trial=trial, attempt=run.attempt, faults=faults, incidents=incidents)
     if name in results.control_failures and outcome is not Outcome.ACCEPTED:
         return replace(found, outcome=Outcome.INCONCLUSIVE, failed_in_control=True)
     return found
-
-
-def _with_own_losses(failure: Symptom, failures: Sequence[Symptom]) -> Symptom:
-    """If several senders lost messages during a test, prefer those that are not the only suspect of another test."""
-    explained = {party for other in failures if len(other.parties) == 1 for party in other.parties}
-    clues = [clue for clue in failure.clues if clue.incident.party not in explained]
-    if clues and all(clue.incident.effect is Effect.NEVER_STORED for clue in failure.clues):
-        return replace(failure, clues=clues)
-    return failure
 
 
 def _refutes(other: Examination, name: str, run: Examination) -> bool:
@@ -233,40 +195,12 @@ def _refutes(other: Examination, name: str, run: Examination) -> bool:
     if name in other.missing_tests:
         return False
     # A fault that hits only once may fail another test each time.
-    wrong = set(other.attempt.wrong_results) - other.trial.accepted
-    has_moved = other.trial is run.trial and bool(wrong) and wrong.isdisjoint(run.attempt.wrong_results)
+    wrong = set(other.attempt.failures) - other.trial.accepted
+    has_moved = other.trial is run.trial and bool(wrong) and wrong.isdisjoint(run.attempt.failures)
     return not has_moved
 
 
 def _was_narrowed(failure: Symptom, run: Examination, others: Sequence[Examination]) -> bool:
     """Return whether the failure also happened under a part of these faults."""
     parts = [other for other in others if other.faults and set(other.trial.faults) < set(run.trial.faults)]
-    return any(failure.name in part.attempt.wrong_results and not part.trial.has_other_cause for part in parts)
-
-
-def _was_noticed(party: Party, symptoms: Sequence[Symptom]) -> bool:
-    """One failed test does not account for the losses of two parties."""
-    pointing = [symptom for symptom in symptoms if party in symptom.parties]
-    return any(len(symptom.parties) <= len(pointing) for symptom in pointing)
-
-
-def _unless_accepted(results: TrialResults, symptom: Symptom, *, wildcard: str) -> Symptom:
-    is_listed = any(symptom.name in results.accepted.get(fault, ()) for fault in symptom.fault_names)
-    if is_listed or wildcard in symptom.trial.accepted:
-        return replace(symptom, outcome=Outcome.ACCEPTED)
-    return symptom
-
-
-def _with_common_causes(symptoms: Sequence[Symptom], others: Sequence[Symptom]) -> list[Symptom]:
-    """If a test failed several times, keep the causes that explain more than one of its failures."""
-    narrowed = []
-    for symptom in symptoms:
-        causes = symptom.causes
-        for other in others:
-            if other.name == symptom.name and other.trial.scope == symptom.trial.scope and causes & other.causes:
-                causes = causes & other.causes
-        if causes == symptom.causes:
-            narrowed.append(symptom)
-        else:
-            narrowed.append(replace(symptom, clues=[clue for clue in symptom.clues if clue.cause in causes]))
-    return narrowed
+    return any(failure.name in part.attempt.failures and not part.trial.has_other_cause for part in parts)

@@ -1,8 +1,8 @@
 """The trial engine: which runs of the user's tests are made, and how faults are applied during one of them.
 
 The tests run once without a fault, and once for each round of faults. After a failure, the faults that hit run alone
-until the failure has come again; if it does not, the round runs again. If send errors ended tests before other senders
-were hit, one more run spares the senders that reported them.
+until the failure has come again; if it does not, the round runs again. If a sender gave up and a test failed before
+other senders were hit, one more run spares that sender.
 
 ``rmqkit run`` and the pytest plugin only supply the function that executes the user's tests.
 """
@@ -74,7 +74,6 @@ class Engine:
         tried = [choice for choice in choices if choice.name not in left_out]
         if tried:
             self.results.test_groups |= self._clients.test_groups
-            self.results.guessed_groups |= self._clients.guessed_groups
             first = len(self.results.trials)
             try:
                 trial = self._try(tried)
@@ -89,8 +88,8 @@ class Engine:
 
     def try_control(self) -> None:
         """Run without a fault again if a test failed throughout two rounds, as one does that leaves data behind."""
-        suspects = {name for name, rounds in self._failed_rounds.items() if rounds >= 2}
-        if not suspects:
+        constant = {name for name, rounds in self._failed_rounds.items() if rounds >= 2}
+        if not constant:
             return
         control = Trial()
         try:
@@ -98,7 +97,7 @@ class Engine:
         except RmqkitError as error:
             logger.warning("the control run without a fault did not finish: %s", error)
             return
-        self.results.control_failures = suspects & control.failures.keys()
+        self.results.control_failures = constant & control.failures.keys()
 
     @property
     def _baseline(self) -> Trial:
@@ -135,13 +134,13 @@ class Engine:
 
     def _follow_up(self, trial: Trial, choices: Sequence[FaultChoice]) -> None:
         """A test that ends with a send error never reaches the code behind that sender."""
-        if trial.error or not trial.attempts[0].reporters:
+        if trial.error or not trial.attempts[0].failed_senders:
             return
         attempt = trial.attempts[0]
         unhit_senders = self._clients.senders - attempt.activity.hit_parties
         is_aimed = any(choice.values or not issubclass(choice.kind, MessageFault) for choice in choices)
         if not is_aimed and (unhit_senders or 0 in attempt.hits.values()):
-            self._try(choices, tuple(sorted(attempt.reporters)))
+            self._try(choices, tuple(sorted(attempt.failed_senders)))
 
     def _add_attempt(self, trial: Trial, choices: Sequence[FaultChoice]) -> None:
         plans = [self._clients.plan(choice, trial.spared) for choice in choices]

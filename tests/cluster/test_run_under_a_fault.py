@@ -44,7 +44,7 @@ def test_a_service_that_loses_an_order_fails(
     code = main(["run", *options, "--", sys.executable, "-c", ORDER_DESK])
 
     result = json.loads(capsys.readouterr().out)
-    assert (code, result["reason"]) == (1, "1 finding; senders and handlers tested: 1 of 1")
+    assert (code, result["reason"]) == (1, "2 findings; senders and handlers tested: 1 of 1")
     baseline, busy = result["trials"]
     assert not baseline["failures"]
     assert busy["new_failures"] == ["Desk.keepsOrders", "(exit-code)"]

@@ -439,5 +439,5 @@ def test_rmqkit_run_finds_a_send_that_is_not_repeated(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "rmqkit", "run", *options, "--", "sh", "-c", test]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert result.returncode == 1, result.stdout + result.stderr
-    assert "orders → orders fails if a send is not confirmed" in result.stdout
+    assert "your tests fail under busy" in result.stdout
     assert "never stored (busy): order" in result.stdout

@@ -22,7 +22,6 @@ from rmqkit.faults import Injection, MessageFault, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.services.sandbox import Sandbox
-from rmqkit.services.send_errors import is_send_error
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -30,12 +29,6 @@ pytestmark = pytest.mark.cluster
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
 PROMPT_S = 5.0
 """The limit for a wait of one second on a busy machine. Without the interceptor, it would be at least 10 s."""
-
-
-def assert_send_error(result: str) -> None:
-    """Check that a send failed, with a message that the result of a run recognizes."""
-    assert result.startswith("error")
-    assert is_send_error(result)
 
 
 class Service(ExitStack):
@@ -448,11 +441,11 @@ def test_a_message_is_handled_before_its_slow_acknowledgement(service: Service) 
 def test_a_busy_broker_fails_the_send(service: Service) -> None:
     service.consume()
     with service.fault("busy", times=3) as fault:
-        assert_send_error(service.client.produce("refused"))
+        assert service.client.produce("refused").startswith("error")
     assert fault.hits == {JAVA: 3 if service.is_version_5 else 1, GO: 1, CPP: 3}[service.language]
     if service.language != CPP:
         with service.fault("busy") as fault:
-            assert_send_error(service.client.produce("refused", mode="async"))
+            assert service.client.produce("refused", mode="async").startswith("error")
         assert fault.hits == 1
     service.send("later")
     service.assert_handled("later")
@@ -489,7 +482,7 @@ def test_a_lost_commit_is_checked_back_after_a_second(service: Service) -> None:
 @with_clients()
 def test_no_route_fails_only_a_producer_that_has_none_yet(service: Service) -> None:
     with service.fault("no-route") as fault:
-        assert_send_error(service.client.produce("refused"))
+        assert service.client.produce("refused").startswith("error")
         service.client.produce_until_acknowledged("first", timeout_s=PROMPT_S)
     assert fault.hits == 5
     with service.fault("no-route"):

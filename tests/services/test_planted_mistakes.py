@@ -36,18 +36,18 @@ def test_a_lost_retry_in_go_is_found(tmp_path: Path) -> None:
 
 
 MISTAKES = {
-    "not-idempotent": ("FAILED", "redeliver", "BillingTest.chargesEachOrderOnce"),
-    "no-retry": ("reported", "busy", "OrderDeskTest.keepsEveryOrder"),
-    "ignore-status": ("FAILED", "replica-timeout", "OrderDeskTest.keepsEveryOrder"),
-    "wrong-check-back": ("FAILED", "lost-commit", "CancellationsTest.refundsACancelledOrder"),
-    "shared-group": ("FAILED", "none", "(different-subscriptions)"),
-    "trust-send-back": ("FAILED", "refuse-send-back", "(lost-after-send-back)"),
-    "skip-backlog": ("FAILED", "no-offset", "TestShipsTheBacklog"),
-    "send-before-commit": ("FAILED", "slow-ack", "TestShipsANewOrder"),
-    "retry-poison": ("FAILED", "none", "TestRejectsAMalformedMessage"),
-    "same-client-id": ("FAILED", "none", "(duplicate-client-id)"),
+    "not-idempotent": ("redeliver", "BillingTest.chargesEachOrderOnce"),
+    "no-retry": ("busy", "OrderDeskTest.keepsEveryOrder"),
+    "ignore-status": ("replica-timeout", "OrderDeskTest.keepsEveryOrder"),
+    "wrong-check-back": ("lost-commit", "CancellationsTest.refundsACancelledOrder"),
+    "shared-group": ("none", "(different-subscriptions)"),
+    "trust-send-back": ("refuse-send-back", "(lost-after-send-back)"),
+    "skip-backlog": ("no-offset", "TestShipsTheBacklog"),
+    "send-before-commit": ("slow-ack", "TestShipsANewOrder"),
+    "retry-poison": ("none", "TestRejectsAMalformedMessage"),
+    "same-client-id": ("none", "(duplicate-client-id)"),
 }
-"""The outcome of the finding of each mistake, a fault that shows it, and a failure under that fault."""
+"""For each mistake, a fault that shows it, and a failure under that fault."""
 
 
 @pytest.mark.long
@@ -63,15 +63,12 @@ MISTAKES = {
 )
 def test_all_finds_each_mistake(tmp_path: Path, example: str, planted: str) -> None:
     project = copy_project(EXAMPLES / example, tmp_path)
-    trials = run_trials(project, COMMANDS[example], faults="all", exit_code=1, version=SERVICE_VERSION, MISTAKE=planted)
+    run_trials(project, COMMANDS[example], faults="all", exit_code=1, version=SERVICE_VERSION, MISTAKE=planted)
     findings = json.loads((project / "report" / "verdict.json").read_text())["findings"]
-    found = {(finding["outcome"], fault) for finding in findings for fault in finding["faults"] or ["none"]}
+    failed = [finding for finding in findings if finding["outcome"] == "FAILED"]
     for mistake in planted.split(","):
-        outcome, fault, failure = MISTAKES[mistake]
-        assert (outcome, fault) in found
-        assert failure in trials[fault]["failures"]
-    if not trials["none"]["failures"]:
-        assert len(findings) == len(planted.split(","))
+        fault, failure = MISTAKES[mistake]
+        assert any(failure in finding["failures"] and fault in (finding["faults"] or ["none"]) for finding in failed)
 
 
 @pytest.mark.long

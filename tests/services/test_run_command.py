@@ -48,13 +48,13 @@ def test_a_double_charge_is_found_and_saved_despite_resets() -> None:
     out = run(f"{options} --report out --markdown summary.md", f": curl -u app:hunter2; {BILLING}", expect=1)
     assert out.startswith("FAILED: 1 finding; senders and handlers tested: 1 of 2\n")
     assert not [path for path in Path("out").rglob("*") if path.is_file() and b"hunter2" in path.read_bytes()]
-    assert "billing ← orders fails if a message comes twice\n   BillingTest.chargesOnce: " in out
-    assert "hits: duplicate-send:times=2 2\n" in out
+    assert "BillingTest.chargesOnce fails under duplicate-send:times=2\n" in out
+    assert len(out.rpartition("\n\n")[2].splitlines()) == 2  # the path of the report is the third line
     assert f" {options} -- sh -c " in out
     assert Path("out/duplicate-send-2/output.log").read_text() == "5 charges via MQ_ADDRESS\n"
     page = Path("out/index.html").read_text()
     assert all(text in page for text in ("sent by desk", "committed by billing", "&lt;script&gt;order-3"))
-    assert all("master address: stable" in text for text in (out, page, Path("summary.md").read_text()))
+    assert all("master address: stable" in text for text in (page, Path("summary.md").read_text()))
 
     events = load_history(Path("out/duplicate-send/history")).client_events()
     assert sum(event.kind == "deliver" for event in events) == 5
@@ -81,7 +81,7 @@ def test_a_failure_can_be_accepted() -> None:
 
 
 def test_without_a_client_no_fault_is_tried() -> None:
-    out = run("--faults all", "true", expect=3)
+    out = run("--faults all -v", "true", expect=3)
     assert out.startswith("INCONCLUSIVE: no client used a topic")
     assert "left out: slow-ack, redeliver, " in out
 
@@ -94,7 +94,7 @@ def test_a_failure_without_a_client_is_not_accepted() -> None:
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")
-    assert all(text in out for text in ("(time-limit): ", "  | waiting\n", "left out: slow-ack, "))
+    assert all(text in out for text in ("(time-limit): ", "  | waiting\n"))
 
 
 @pytest.mark.parametrize(("number", "seen"), [(signal.SIGINT, "INT"), (signal.SIGKILL, "TERM")])
@@ -163,11 +163,11 @@ with ChannelPool() as pool:
 
 
 @pytest.mark.long
-def test_a_sender_is_reached_behind_the_producer_of_the_tests_and_one_that_reports() -> None:
+def test_a_sender_is_reached_behind_the_producer_of_the_tests_and_one_that_gives_up() -> None:
     script = shlex.join([sys.executable, "-c", SENDERS, "test-feed", "desk", "careless"])
-    result = json.loads(run("--faults busy --json", script, expect=3))
+    result = json.loads(run("--faults busy --test-group test-feed --json", script, expect=1))
     outcomes = {row["party"]["group"]: row["cells"]["refusal"]["outcome"] for row in result["table"]}
-    assert outcomes == {"test-feed": "not tested", "desk": "reported", "careless": "LOST"}
+    assert outcomes == {"test-feed": "not tested", "desk": "review", "careless": "LOST"}
 
 
 @pytest.mark.long

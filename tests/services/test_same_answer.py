@@ -48,12 +48,12 @@ def answer_of(*arguments: str) -> list[str]:
 
 
 def answer_of_run(service: list[str], faults: str) -> list[str]:
-    return answer_of("rmqkit", "run", "--faults", faults, "--", *service)
+    return answer_of("rmqkit", "run", "-v", "--faults", faults, "--", *service)
 
 
 def answer_of_pytest(service: list[str], faults: str, cluster_option: str) -> list[str]:
     Path("test_billing.py").write_text(SUITE.format(service=service))
-    return answer_of("pytest", f"--rmq-faults={faults}", "--rmq-artifacts=off", cluster_option)
+    return answer_of("pytest", "-v", f"--rmq-faults={faults}", "--rmq-artifacts=off", cluster_option)
 
 
 def row_of_api(service: list[str], fault: str, sandbox: Sandbox) -> str:

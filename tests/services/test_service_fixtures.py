@@ -216,7 +216,8 @@ def test_without_a_service(rmq_producer): ...
 def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> None:
     output = run(EXISTING, "--rmq-faults=busy:times=3,lost-commit", "-n2", code=1)
     assert "1 failed, 4 passed, 2 skipped" in output
-    assert re.search(r"passed the injected error on to its test\n test_careless", output)
+    assert re.search(r"test_careless\S* fails under busy", output)
+    assert "may be correct" in output
     assert "lost-commit tested nothing" in output
     assert "busy (1 hit): An overloaded broker" in output
     assert "never got SEND_OK" in output
@@ -224,7 +225,7 @@ def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> Non
 
 
 IGNORES_THE_OUTCOME = f"""{EXISTING}
-pytestmark = pytest.mark.rmq_accept("send-error")
+test_careless = pytest.mark.xfail(test_careless)
 
 def test_silent(desk, rmq_topic):
     desk.send(rmq_topic, b"coffee")
@@ -233,7 +234,7 @@ def test_silent(desk, rmq_topic):
 
 def test_a_silent_loss_does_not_pass_but_an_accepted_error_does(run: Run) -> None:
     output = run(IGNORES_THE_OUTCOME, "-k", "careless or silent", "--rmq-faults=busy", code=1)
-    assert "3 passed" in output
+    assert "2 passed" in output
     assert "1 xfailed" in output
     assert "INCONCLUSIVE: 1 finding;" in output
     assert "gave up on 1 message, and no test noticed\n never stored (busy): coffee" in output
@@ -287,7 +288,7 @@ def test_a_deselected_baseline_still_has_to_pass(run: Run) -> None:
 
 
 def test_the_faults_fit_the_traffic_and_the_topic_of_a_test(run: Run) -> None:
-    output = run(ATTEMPTS, "-k", "anything and (route or duplicates)", code=0)
+    output = run(ATTEMPTS, "-k", "anything and (route or duplicates)", "-v", code=0)
     assert re.search(r"\nhits: slow-ack 1, no-route [1-9]\ntested nothing: duplicate-send-new-id\n", output)
     assert "left out: redeliver, deliver-concurrently (it needs a delivery)" in output
 
@@ -332,7 +333,7 @@ def test_a_violation_fails_a_test_unless_it_is_accepted(run: Run) -> None:
 
 @pytest.mark.long
 def test_a_kill_lands_inside_a_short_test(run: Run, rmq_version: str) -> None:
-    options = ("-k", "careless or charged_once", "--rmq-faults=kill", f"--rmq-version={rmq_version}")
+    options = ("-v", "-k", "careless or charged_once", "--rmq-faults=kill", f"--rmq-version={rmq_version}")
     output = run(EXISTING, str(BILLING), *options, code=1, attach=False)
     assert "\nhits: kill 2\n" in output
     assert "1 failed, 3 passed" in output

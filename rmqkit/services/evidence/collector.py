@@ -21,7 +21,7 @@ from typing import Final
 from rmqkit.cluster.locks import try_file_lock
 from rmqkit.errors import UsageError, plural
 from rmqkit.services.command import Command, is_shell_script
-from rmqkit.services.evidence.cases import MARGIN_S, Case, Result, by_name, locate
+from rmqkit.services.evidence.cases import MARGIN_S, Case, Result, by_name
 from rmqkit.services.evidence.go_output import GoOutput
 from rmqkit.services.evidence.junit import READ_ERRORS, find_reports, read_report
 from rmqkit.services.evidence.summaries import Summaries
@@ -105,8 +105,8 @@ class Evidence:
         self._keep_pytest_report()
         return command
 
-    def add_to(self, attempt: Attempt, command: Command, sends_s: Sequence[float] = ()) -> Attempt:
-        """Return the attempt with the outcome of the command and of its tests. ``sends_s`` has the sends' times."""
+    def add_to(self, attempt: Attempt, command: Command) -> Attempt:
+        """Return the attempt with the outcome of the command and of its tests."""
         reported, unread = self._read_reports()
         printed, unnamed = self._printed_cases(reported)
         cases = by_name(reported + printed)
@@ -122,7 +122,7 @@ class Evidence:
             passed_tests=[name for name, case in cases.items() if case.result is Result.PASSED],
             skipped_tests=[name for name, case in cases.items() if case.result is Result.SKIPPED],
             tests_run=self._count(list(cases.values())),
-            test_times=dict(self._times_ns(cases, sends_s)),
+            test_times=dict(self._times_ns(failed)),
             problems=list(dict.fromkeys(problems)),
             unread_reports=unread,
             was_aborted=self._go.was_aborted or self._summaries.was_aborted or "-failfast" in self._argv,
@@ -184,13 +184,13 @@ class Evidence:
         is_known = self._summaries.python_tests or self._summaries.java_failures or self._go.cases()
         return exit_code <= 2 if is_known else exit_code < _SHELL_CODES
 
-    def _times_ns(self, cases: Mapping[str, Case], sends_s: Sequence[float]) -> Iterator[tuple[str, tuple[int, int]]]:
+    def _times_ns(self, cases: Mapping[str, Case]) -> Iterator[tuple[str, tuple[int, int]]]:
         for name, case in cases.items():
-            if case.result is not Result.FAILED:
+            if case.between_s is None:
                 continue
-            period_s = locate(case, list(cases.values()), sends_s)
-            if period_s is not None and period_s[1] - MARGIN_S > self._started_s:
-                yield name, (int(period_s[0] * 1e9), int(period_s[1] * 1e9))
+            start_s, end_s = case.between_s
+            if end_s > self._started_s:
+                yield name, (int((start_s - MARGIN_S) * 1e9), int((end_s + MARGIN_S) * 1e9))
 
 
 def _program_name(argv: Sequence[str]) -> str:

@@ -8,7 +8,7 @@ import os
 import re
 import time
 import xml.etree.ElementTree as ET
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -50,7 +50,24 @@ def read_report(path: Path) -> list[Case]:
         period = _period(suite, written_s=path.stat().st_mtime, is_whole_file=suite is root)
         if period is not None:
             estimate_times([cases[element] for element in suite.findall("testcase")], *period)
+    if root.get("name") == "pytest tests" or root.find("testsuite[@name='pytest']") is not None:
+        return _join_reruns(cases.values())
     return list(cases.values())
+
+
+def _join_reruns(cases: Iterable[Case]) -> list[Case]:
+    """With ``--reruns``, pytest lists a test once for each try, and leaves out the failures of all but the last."""
+    tests: dict[tuple[str, str], Case] = {}
+    for case in cases:
+        first = tests.setdefault((case.package, case.name), case)
+        if first is not case:
+            first.result = Result.FAILED
+            first.text = first.text or case.text
+            first.between_s = None
+    for case in tests.values():
+        if case.result is Result.FAILED and not case.text:
+            case.text = "it failed, and passed when pytest ran it again"
+    return list(tests.values())
 
 
 def _case(element: ET.Element) -> Case:

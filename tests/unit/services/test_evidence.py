@@ -11,13 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from trial_records import USUAL, attempt, deliver, history_of, refuse, send, trial
+from trial_records import USUAL, attempt, deliver, send, trial
 
-from rmqkit.checks import traces
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import accept_findings
 from rmqkit.services.assessment import Assessment
-from rmqkit.services.evidence.cases import Case, Result, locate
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
 from rmqkit.services.evidence.go_output import GoOutput
 from rmqkit.services.evidence.junit import read_report
@@ -149,10 +147,10 @@ def test_a_plain_script_is_judged_by_its_exit_code() -> None:
     assert judge(run("exit 1"), usual=usual).status == "FAILED"
 
 
-def test_a_trace_in_an_assertion_is_no_error_of_a_send() -> None:
-    (trace,) = traces(history_of(refuse()))
-    text = " ".join(["order-1 was not shipped", *trace.lines()])
-    assert attempt(refuse(), failed={"T.a": text}).wrong_results == ["T.a"]
+def test_a_rerun_by_pytest_hides_no_failure() -> None:
+    made = run("cp recorded/pytest-reruns.xml TEST-a.xml")
+    assert (list(made.failed_tests), made.passed_tests) == (["test_x.test_a", "test_x.test_b"], ["test_x.test_c"])
+    assert made.failed_tests["test_x.test_b"] == "assert 0"
 
 
 def test_a_random_name_is_no_missing_test() -> None:
@@ -292,28 +290,3 @@ def test_output_that_go_has_held_back_tells_when_a_test_ran() -> None:
     times = {case.name: case.between_s for case in output.cases()}
     assert times["TestEventually"] == pytest.approx((101, 103), abs=0.1)
     assert times["TestOther"] is None  # its package has waited for the first one
-
-
-GAVE_UP = "org.awaitility.core.ConditionTimeoutException: expected: <1> but was: <2>"
-
-
-@pytest.mark.parametrize(
-    ("text", "other_test_s", "sends_s", "expected"),
-    [
-        pytest.param(GAVE_UP, 0.4, [7, 7.6, 8, 16.4, 17], [8], id="between fast tests"),
-        pytest.param(GAVE_UP, 0.4, [7.6, 8, 8.6, 16.4, 17], [8, 8.6], id="two steps before the wait"),
-        pytest.param("1 != 2", 0.4, [7.6, 8, 16.3, 17], [8, 16.3], id="it may have slept, and then sent"),
-        pytest.param(GAVE_UP, 0.4, [4, 8, 14, 17], [8, 14], id="it may have waited after the pause"),
-        pytest.param(GAVE_UP, 8.4, [7, 8, 16.4, 17], [7, 8, 16.4, 17], id="another test may have paused"),
-        pytest.param(GAVE_UP, 0.4, [0, 8.4, 16.8], [0, 8.4, 16.8], id="two pauses"),
-        pytest.param(GAVE_UP, 0.4, [1, 2, 16, 17], [1, 2, 16, 17], id="a pause longer than the test"),
-    ],
-)
-def test_a_pause_in_the_traffic_locates_a_test(
-    text: str, other_test_s: float, sends_s: list[float], expected: list[float]
-) -> None:
-    failed = Case("", "a", Result.FAILED, text, duration_s=8.4, between_s=(0, 18))
-    other = Case("", "b", Result.PASSED, duration_s=other_test_s, between_s=(0, 18))
-    period_s = locate(failed, [other, failed], sends_s)
-    assert period_s is not None
-    assert [at_s for at_s in sends_s if period_s[0] <= at_s <= period_s[1]] == expected

@@ -33,7 +33,6 @@ from rmqkit.services.results import Attempt, Trial, TrialResults, combine
 
 COPIED = send() + deliver(fault="redeliver")
 TWICE = {"T.a": "expected: <1> but was: <2>"}
-BUSY = "org.apache.rocketmq.client.exception.MQBrokerException: CODE: 2  DESC: [TIMEOUT_CLEAN_QUEUE]broker busy"
 GOOD = attempt(COPIED)
 BAD = attempt(COPIED, failed=TWICE)
 MISSED = attempt(USUAL)
@@ -147,7 +146,7 @@ def test_a_loss_that_no_test_noticed_is_named_and_can_be_accepted(tmp_path: Path
     [
         (REFUSED + send(message_id="new"), []),
         (refuse("desk", "orders", "at 1700000001", keys="k") + send(body="at 1700000002", keys="k"), []),
-        (REFUSED + send(body="built again") + send(body="order-2"), []),
+        (REFUSED + send(body="order-2") + send(body="order-3"), ["LOST"]),  # as many as in the baseline
         (REFUSED + send(body="order-2"), ["LOST"]),
         (refuse(keys="a") + send(keys="b"), ["LOST"]),
         (refuse("desk", "orders", "created", keys="k") + send(body="paid", keys="k"), ["LOST"]),
@@ -162,7 +161,7 @@ def test_a_retry_is_told_from_the_next_message(events: Events, expected: list[st
 
 def test_a_lost_message_is_named_by_its_business_key() -> None:
     lost = refuse(message_id="7F01", keys="7F01 payment-3")
-    assert "never stored (busy): payment-3\n" in text_of(results_of(trial("busy", attempt(lost))))
+    assert "never stored (busy): payment-3 (desk → orders)\n" in text_of(results_of(trial("busy", attempt(lost))))
 
 
 def test_messages_that_got_no_route_are_lost_and_no_problem_of_the_setup() -> None:
@@ -189,16 +188,16 @@ def test_a_dead_letter_counts_unless_it_is_read_or_accepted() -> None:
     assert outcomes(results_of(dead, accepted=accepted)) == ["LOST"]
 
 
-def test_what_goes_wrong_without_a_fault_is_one_finding() -> None:
-    failed = attempt([*USUAL, event(EventKind.DEAD_LETTER, "billing")], failed=TWICE, clients=VIOLATION.clients)
-    (finding,) = assess(TrialResults(trials=[Trial((), [failed])])).findings
-    assert finding.failures == ["(duplicate-client-id)", "T.a", "(dead-letter billing orders)"]
+def test_a_loss_in_the_baseline_excuses_no_other_message() -> None:
+    baseline = [*USUAL, event(EventKind.DEAD_LETTER, "billing", body="poison")]
+    dead = trial("redeliver", attempt([*COPIED, event(EventKind.DEAD_LETTER, "billing")]))
+    assert outcomes(results_of(dead, usual=baseline, accepted={"none": {"(dead-letter billing orders)"}})) == ["LOST"]
 
 
 def test_an_accepted_test_does_not_hide_the_loss_of_another_sender() -> None:
     lost = attempt(REFUSED + refuse("mailer", "mails", "mail-1"), failed={"T.a": "order-1 is missing"})
     results = results_of(trial("busy", lost), accepted={"busy": {"T.a"}})
-    assert column(results, "refusal") == {"desk": "accepted", "mailer": "LOST"}
+    assert column(results, "refusal") == {"desk": "LOST", "mailer": "LOST"}
 
 
 # ---- what was not tested
@@ -246,104 +245,45 @@ def test_a_service_that_does_not_start_gets_its_cause_and_no_advice_for_other_to
     assert "fix the failure first" in text_of(results)
 
 
-# ---- injected errors
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        BUSY,
-        "shop.OrderException: no Caused by: org.apache.rocketmq.remoting.exception.RemotingTimeoutException: 3000",
-        "org.springframework.messaging.MessagingException: sendDefaultImpl call timeout",
-        "expected: <SEND_OK> but was: <FLUSH_SLAVE_TIMEOUT>",
-        "Received unexpected error: place order: request timeout",
-        "rocketmq.exceptions.ProducerSendSyncFailed: msg: No route info of this topic",
-        "org.apache.rocketmq.client.java.exception.TooManyRequestsException: [response-code=42900]",
-        "Received unexpected error: send order-1: status 2",
-        "shop.BusinessException: 系统繁忙",
-        "status = 2, want SendOK",
-        "assert 2 == <SendStatus.OK: 0>",
-        "Status expected:<200> but was:<500>",
-        "Expected status code <201> but was <503>.",
-        "shop_test.go:9: status = 503, want 200",
-        "AssertionError: 503 != 200",
-        "requests.exceptions.HTTPError: 503 Server Error: Service Unavailable for url",
-        "urllib.error.HTTPError: HTTP Error 500: Internal Server Error",
-    ],
-)
-def test_the_injected_error_is_neither_a_failure_nor_a_pass(message: str) -> None:
-    results = results_of(trial("busy", attempt(REFUSED, failed={"T.a": message})))
-    assert (assess(results).status, outcomes(results)) == ("INCONCLUSIVE", ["reported"])
-    assert column(results, "refusal") == {"desk": "reported"}
-
-
-@pytest.mark.parametrize(
-    ("events", "message"),
-    [
-        (REFUSED, "expected: <500> but was: <0>"),
-        (REFUSED, "java.util.concurrent.TimeoutException"),
-        (REFUSED, "ConditionTimeoutException: expected: <paid> but was: <send failed>"),
-        (REFUSED, "no order may exist if the send failed ==> expected: <0> but was: <1>"),
-        (REFUSED, "orders with SEND_OK ==> expected: <5> but was: <4>"),
-        (REFUSED, "charged twice: SendResult [sendStatus=SEND_OK, msgId=7F01]"),
-        (REFUSED, f"no charge: {traces(history_of(REFUSED))[0].lines()}"),
-        (REFUSED + USUAL, BUSY),
-    ],
-)
-def test_a_wrong_result_is_not_excused(events: Events, message: str) -> None:
-    assert outcomes(results_of(trial("busy", attempt(events, failed={"T.a": message})))) == ["FAILED"]
-
-
-@pytest.mark.parametrize(("last", "outcome"), [("\tat Main.main(Main.java:3)", "reported"), ("5 of 6", "FAILED")])
-def test_a_script_reports_the_error_only_if_it_ends_with_it(last: str, outcome: str) -> None:
-    assert outcomes(results_of(trial("busy", attempt(REFUSED, exit_code=1, tail=[BUSY, last])))) == [outcome]
-
-
-def test_an_error_for_a_stored_message_is_told_from_a_refusal() -> None:
-    stored = trial("lost-ack", attempt(send(fault="lost-ack", code=-1), failed={"T.a": "request timeout"}))
-    assert "although the caller got an error" in text_of(results_of(stored))
-    assert "although" not in text_of(results_of(trial("busy", attempt(REFUSED, failed={"T.a": BUSY}))))
-
-
-def test_an_accepted_error_does_not_hide_a_wrong_result(tmp_path: Path) -> None:
-    results = results_of(trial("busy", attempt(REFUSED, failed={"T.a": BUSY})))
-    accept_findings(results, tmp_path / "accepted")
-    assert assess(results).status == "PASSED"
-    assert outcomes(results_of(trial("busy", attempt(REFUSED, failed=TWICE)), accepted=results.accepted)) == ["FAILED"]
-
-
 # ---- findings
 
 
-def test_each_mistake_is_one_finding() -> None:
+@pytest.mark.parametrize(("events", "cell"), [(REFUSED, "review"), (REFUSED + USUAL, "FAILED")])
+def test_a_failure_may_be_correct_only_if_a_sender_gave_up(events: Events, cell: str) -> None:
+    results = results_of(trial("busy", attempt(events, failed=TWICE)))
+    assert (outcomes(results), column(results, "refusal")) == (["FAILED"], {"desk": cell})
+    assert ("may be correct" in text_of(results)) is (cell == "review")
+
+
+def test_a_finding_is_a_test_with_its_faults_and_messages() -> None:
     results = results_of(
-        trial("flush-timeout", attempt(send(fault="flush-timeout", code=10) + deliver() + USUAL, failed=TWICE)),
         trial("redeliver", attempt(COPIED, failed=TWICE | {"T.b": "twice"}, traces=traces(history_of(COPIED)))),
         trial("duplicate-send", attempt(send(fault="duplicate-send") + deliver() * 2, failed=TWICE)),
-        trial("busy", attempt(REFUSED, failed={"T.a": "missing"})),
-        trial("replica-timeout", attempt(refuse(fault="replica-timeout"))),
     )
-    handler, sender = json.loads(json.dumps(result_json(results, assess(results))))["findings"]
-    assert handler["title"] == "billing ← orders fails if a message comes twice"
-    assert handler["faults"] == ["redeliver", "duplicate-send", "flush-timeout"]
-    assert handler["trace"]["body"] == "order-1"
-    assert sender["faults"] == ["busy", "replica-timeout"]
+    first, second = json.loads(json.dumps(result_json(results, assess(results))))["findings"]
+    assert (first["failures"], first["faults"]) == (["T.a"], ["redeliver", "duplicate-send"])
+    assert (second["failures"], second["faults"]) == (["T.b"], ["redeliver"])
+    assert "messages hit (redeliver): order-1 (billing ← orders)" in first["evidence"]
+    assert first["trace"]["body"] == "order-1"
     for text in (text_of(results), render_markdown(assess(results))):
         assert (text.count("idempotent"), text.count("rmqkit run --faults")) == (1, 2)
 
 
 @pytest.mark.parametrize(
-    ("message", "times", "expected"),
+    ("times", "cells", "named"),
     [
-        ("expected 1", {}, {"billing": "suspect", "mailer": "suspect"}),
-        ("mail-7 was sent twice", {}, {"billing": "survived", "mailer": "FAILED"}),
-        ("expected 1", {"T.a": (0, 3)}, {"billing": "FAILED", "mailer": "survived"}),
+        ({}, {"billing": "reached", "mailer": "reached"}, []),
+        ({"T.a": (90, 99)}, {"billing": "reached", "mailer": "reached"}, []),
+        ({"T.a": (0, 3)}, {"billing": "FAILED", "mailer": "survived"}, ["billing"]),
     ],
 )
-def test_blame_follows_the_evidence(message: str, times: dict[str, Any], expected: dict[str, str]) -> None:
+def test_a_handler_is_named_only_if_no_other_was_hit(
+    times: dict[str, Any], cells: dict[str, str], named: list[str]
+) -> None:
     events = COPIED + deliver("mailer", "mails", "mail-7", fault="redeliver")
-    results = results_of(trial("redeliver", attempt(events, failed={"T.a": message}, test_times=times)))
-    assert column(results, "duplicate") == expected
+    results = results_of(trial("redeliver", attempt(events, failed={"T.a": "mail-7"}, test_times=times)))
+    (finding,) = assess(results).findings
+    assert (column(results, "duplicate"), [party.group for party in finding.parties]) == (cells, named)
 
 
 @pytest.mark.parametrize(
@@ -366,18 +306,12 @@ def test_flaky_tests_and_leftover_data_are_not_accepted(tmp_path: Path) -> None:
         assert not results.accepted
 
 
-def test_a_stored_message_and_a_refused_one_have_different_titles() -> None:
-    stored = trial("error-after-store", attempt(send(fault="error-after-store", code=2), failed=TWICE))
-    assert "fails if a message is stored although its send failed" in text_of(results_of(stored))
-    assert "fails if a send is not confirmed" in text_of(results_of(trial("busy", attempt(REFUSED, failed=TWICE))))
-
-
 def test_faults_that_tested_nothing_share_a_note_and_are_explained_in_the_table() -> None:
     idle = trial(
         "lost-commit,lost-rollback", replace(MISSED, hits={"lost-commit": 5, "lost-rollback": 0}), is_optional=True
     )
     text = text_of(results_of(RETRIED, idle, left_out={"a": "x", "b": "y", "c": "x"}))
-    assert "hits: busy 1\ntested nothing: lost-commit, lost-rollback\nleft out: a, c (x); b (y)\n" in text
+    assert "hits: busy 1\ntested nothing: lost-commit, lost-rollback\nleft out: a, c (x); b (y)" in text
     assert "; lost-rollback needs " in text
 
 
@@ -401,27 +335,3 @@ def test_a_large_table_fits_80_columns() -> None:
     heading = next(line for line in lines if line.startswith("Handler"))
     assert max(map(len, lines)) <= 80
     assert [line.index("survived") for line in lines if "survived" in line] == [heading.index("duplicate")] * 25
-
-
-def test_two_losses_and_two_failed_tests_are_two_findings() -> None:
-    events = refuse("desk", "tolls") + refuse("desk", "fares")
-    failed = {"T.toll": "expected 350", "T.fare": "expected 1800"}
-    times = {"T.toll": (0, 3), "T.fare": (2, 3)}
-    findings = assess(results_of(trial("busy", attempt(events, failed=failed, test_times=times)))).findings
-    assert [(finding.parties[0].topic, finding.failures) for finding in findings] == [
-        ("tolls", ["T.toll"]),
-        ("fares", ["T.fare"]),
-    ]
-
-
-def test_the_mistake_of_one_suspect_does_not_clear_the_other() -> None:
-    events = COPIED + deliver("mailer", "mails", "mail-7", fault="redeliver")
-    both = attempt(events, failed={"T.bill": "", "T.mail": ""}, test_times={"T.bill": (0, 3), "T.mail": (0, 6)})
-    findings = assess(results_of(trial("redeliver", both))).findings
-    assert [(finding.failures, len(finding.parties)) for finding in findings] == [(["T.bill"], 1), (["T.mail"], 2)]
-
-
-def test_a_loss_was_noticed_if_another_attempt_ties_the_failed_test_to_it() -> None:
-    unclear = attempt(REFUSED + refuse("mailer", "mails"), failed=TWICE)
-    results = results_of(trial("busy", unclear, attempt(REFUSED, failed=TWICE)))
-    assert [finding.failures for finding in assess(results).findings] == [["T.a"], ["(never-stored mailer mails)"]]

@@ -39,7 +39,7 @@ def run(faults: str, *attempts: Attempt | Exception) -> TrialResults:
     def make_attempt(trial: Trial, _faults: Sequence[PlannedFault]) -> None:
         trial.attempts.append(execute())
 
-    engine = Engine(TrialResults(), make_attempt)
+    engine = Engine(TrialResults(), make_attempt, ["test-*"])
     engine.try_without_fault()
     for each in rounds_of(parse_faults(faults, UnderTest.SERVICE)):
         engine.try_round(each.choices)
@@ -76,14 +76,6 @@ def test_a_control_run_tells_leftover_data_from_a_mistake(control: Attempt | Exc
     assessment = assess(run("busy,redeliver", BASELINE, *[BAD] * 4, control))
     assert assessment.status == status
     assert ("leave data behind" in assessment.findings[0].advice) is (control is BAD)
-
-
-def test_the_result_names_the_groups_that_were_guessed() -> None:
-    baseline = attempt(USUAL + send("it-helpdesk"))
-    assessment = assess(run("busy", baseline, GOOD))
-    assert "guessed to be test clients: it-helpdesk" in assessment.reason
-    assert any("test-group none" in cell.reason for row in assessment.rows for cell in row.cells.values())
-    assert not Clients(baseline, ["it-*"]).guessed_groups
 
 
 def test_a_rule_that_is_broken_without_a_fault_hides_no_other_mistake() -> None:
@@ -133,12 +125,12 @@ def test_faults_run_alone_until_a_failure_comes_again(attempts: list[Attempt], a
     assert assess(results).status == status
 
 
-def test_one_more_run_reaches_the_senders_behind_one_that_reports_the_error() -> None:
-    reported = attempt(refuse(), failed={"T.a": "MQBrokerException: CODE: 2 DESC: [TIMEOUT_CLEAN_QUEUE]broker busy"})
-    run("busy", BASELINE, reported)
+def test_one_more_run_reaches_the_senders_behind_one_that_gives_up() -> None:
+    failed = attempt(refuse(), failed={"T.a": "no order"})
+    run("busy", BASELINE, failed, failed)
 
     chain = attempt(USUAL + send("billing", "invoices"))
-    follow_up = run("busy", chain, reported, GOOD).trials[-1]
+    follow_up = run("busy", chain, failed, failed, GOOD).trials[-1]
     planned = Clients(chain, ()).plan(FaultChoice.parse("busy"), follow_up.spared)
     assert planned.spares("desk", "orders")
     assert not planned.spares("billing", "invoices")
@@ -147,17 +139,12 @@ def test_one_more_run_reaches_the_senders_behind_one_that_reports_the_error() ->
 @pytest.mark.parametrize(
     ("groups", "patterns", "of_tests"),
     [
-        ("desk test-producer ORDER_TEST billingTest e2e-feed", (), "test-producer ORDER_TEST billingTest e2e-feed"),
-        ("desk latest contest credit", (), ""),
-        ("test-desk test-billing", (), ""),
-        ("it-desk it-test-producer", (), "it-test-producer"),
-        ("billing-test test-producer", (), "test-producer"),
+        ("desk test-producer price-feeder", (), ""),
         ("test-desk upstream-1 feed-3fa9c1d2", ("upstream-?", "feed-*"), "upstream-1 feed-*"),
-        ("desk test-desk", ("none",), ""),
         ("shop-desk shop-10001", ("shop-10001",), "shop-*"),
     ],
 )
-def test_the_groups_of_the_tests_are_known_by_name(groups: str, patterns: tuple[str, ...], of_tests: str) -> None:
+def test_only_named_groups_belong_to_the_tests(groups: str, patterns: tuple[str, ...], of_tests: str) -> None:
     baseline = attempt([event for group in groups.split() for event in send(group)])
     assert Clients(baseline, patterns).test_groups == set(of_tests.split())
 
@@ -177,7 +164,7 @@ def test_the_groups_of_the_tests_are_known_by_name(groups: str, patterns: tuple[
 )
 def test_faults_test_the_service_and_not_its_tests(fault: str, group: str, topic: str, is_spared: bool) -> None:
     baseline = attempt(send("test-feed") + deliver() + send("billing", "invoices") + deliver("probe", "invoices"))
-    assert Clients(baseline, ()).plan(FaultChoice.parse(fault)).spares(group, topic) is is_spared
+    assert Clients(baseline, ["test-*", "probe"]).plan(FaultChoice.parse(fault)).spares(group, topic) is is_spared
 
 
 @pytest.mark.parametrize(

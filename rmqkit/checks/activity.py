@@ -83,7 +83,7 @@ class Effect(StrEnum):
 
     HIT = "hit"
     """A fault changed a request about it, in a way that could show a mistake."""
-    COPY = "copy"
+    DUPLICATE = "duplicate"
     """A handler got it again, although it had not failed."""
     UNCONFIRMED = "unconfirmed"
     """It was stored, but its sender never got SEND_OK."""
@@ -264,7 +264,7 @@ def _copies(events: Sequence[ClientEvent]) -> Iterator[Incident]:
         identity = _identity(delivery)
         if (delivery.client_group, identity) in seen:
             for fault in sorted(faults[identity]) or [""]:
-                yield _incident(Role.HANDLER, Effect.COPY, replace(delivery, fault=fault))
+                yield _incident(Role.HANDLER, Effect.DUPLICATE, replace(delivery, fault=fault))
         seen.add((delivery.client_group, identity))
 
 

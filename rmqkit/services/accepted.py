@@ -75,7 +75,7 @@ def accept_findings(results: TrialResults, path: Path) -> None:
 def _check_line(fault: str, name: str) -> None:
     if fault.startswith(AUDIT_PREFIX):
         if not name:
-            raise UsageError("it names no group and topic", hint="for example: audit:copy billing orders")
+            raise UsageError("it names no group and topic", hint="for example: audit:redeliver billing orders")
         return
     if not name:
         raise UsageError("it names no test", hint="for example: redeliver BillingTest.chargesOnce")

@@ -17,7 +17,7 @@ _MAX_TESTS: Final = 5
 _MAX_TEXT: Final = 240
 _HEADINGS: Final = {
     Effect.HIT: "messages hit",
-    Effect.COPY: "delivered again",
+    Effect.DUPLICATE: "delivered again",
     Effect.NEVER_STORED: "never stored",
     Effect.UNCONFIRMED: "stored, although the send failed",
     Effect.REBUILT: "stored, and sent again with another body",

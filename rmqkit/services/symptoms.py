@@ -57,7 +57,8 @@ class Examination:
         """Return the incidents in which a fault could have shown a mistake."""
         if fault not in self.faults:
             return []
-        own = [each for each in self.incidents if each.fault == fault.kind and each.effect in (Effect.HIT, Effect.COPY)]
+        effects = (Effect.HIT, Effect.DUPLICATE)
+        own = [each for each in self.incidents if each.fault == fault.kind and each.effect in effects]
         roles = [role for role in Role if fault.category.tests(role)]
         return [incident for incident in own if incident.party.role in roles]
 

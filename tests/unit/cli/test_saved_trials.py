@@ -48,7 +48,7 @@ def test_report_draws_the_page_without_matplotlib(run_rmqkit: RunRmqkit, monkeyp
         monkeypatch.setitem(sys.modules, name, None)
     run_rmqkit("report", "out")
     page = Path("out/index.html").read_text()
-    assert "your tests fail" in page
+    assert "fails under busy" in page
     assert "<script>" not in page
 
 

@@ -259,7 +259,7 @@ def _copies(events: Sequence[ClientEvent]) -> Iterator[Incident]:
             faults[_identity(hit)].add(hit.fault)
     seen = set()
     for delivery in _of_kind(events, EventKind.DELIVER):
-        if delivery.is_copy or delivery.attempt > 1:
+        if delivery.is_duplicate or delivery.attempt > 1:
             continue
         identity = _identity(delivery)
         if (delivery.client_group, identity) in seen:

@@ -96,7 +96,7 @@ WITH leases AS (
     bool_or(kind = 'send-back' OR kind = 'ack' AND NOT is_outdated) AS is_settled,
     coalesce(max(at_ns) FILTER (is_outdated) - max(at_ns) FILTER (kind = 'extend') > 5e8, false) AS kept_old_handle,
     attempt < max(attempt) OVER message AS came_again,
-    bool_or(bool_or(fault <> '' OR is_copy OR code <> 0)) OVER message AS is_disturbed,
+    bool_or(bool_or(fault <> '' OR is_duplicate OR code <> 0)) OVER message AS is_disturbed,
     count(*) FILTER (kind = 'deliver' AND is_pop) AS deliveries
   FROM client_events WHERE kind IN ('deliver', 'extend', 'ack', 'send-back', 'hit') AND attempt > 0
   GROUP BY client_group, message_id, checksum, attempt
@@ -291,7 +291,7 @@ CLIENT_RULES = (
         changes AS (FROM client_events WHERE kind IN ('subscribe', 'leave'))
         SELECT client_group AS about, arg_min(label, queue_offset) AS example
         FROM client_events delivery LEFT JOIN committed USING (client_group, broker_group, topic, queue)
-        WHERE kind = 'deliver' AND NOT is_pop AND NOT is_copy AND queue_offset >= coalesce(next_offset, 0)
+        WHERE kind = 'deliver' AND NOT is_pop AND NOT is_duplicate AND queue_offset >= coalesce(next_offset, 0)
           AND at_ns + 20e9 < (SELECT max(at_ns) FROM client_events)
           AND (
             SELECT arg_max(kind = 'subscribe' AND NOT is_broadcast, seq) FROM changes

@@ -216,7 +216,7 @@ def follow_messages(
             uncommitted[queue] = [item for item in deliveries if item.offset >= event.offset]
         elif (event.message_id, event.checksum) in paths and event.kind not in _NOT_ON_PATHS:
             paths[event.message_id, event.checksum].append(event)
-            if event.kind is EventKind.DELIVER and not event.is_copy:
+            if event.kind is EventKind.DELIVER and not event.is_duplicate:
                 uncommitted.setdefault(queue, []).append(event)
     found = []
     for path in filter(None, paths.values()):

@@ -70,7 +70,7 @@ CREATE TABLE client_events (
   broker_group VARCHAR, topic VARCHAR, queue BIGINT, queue_offset BIGINT, reached BIGINT, message_id VARCHAR,
   keys VARCHAR, body VARCHAR, checksum BIGINT, attempt BIGINT, code BIGINT, fault VARCHAR, detail VARCHAR,
   is_half BOOLEAN, is_oneway BOOLEAN, decision VARCHAR, subscription VARCHAR, topics VARCHAR, is_broadcast BOOLEAN,
-  is_copy BOOLEAN, is_pop BOOLEAN, as_new_message BOOLEAN, language VARCHAR,
+  is_duplicate BOOLEAN, is_pop BOOLEAN, as_new_message BOOLEAN, language VARCHAR,
   sharding_key VARCHAR, queue_count BIGINT, delay VARCHAR, delay_level BIGINT, timer_ms BIGINT, answers_check BOOLEAN,
   is_orderly BOOLEAN, is_concurrent BOOLEAN, invisible_ms BIGINT, is_outdated BOOLEAN, tags VARCHAR, born_ms BIGINT,
   label AS (coalesce(nullif(nullif(keys, ''), message_id), nullif(body[:60], ''), message_id)));

@@ -295,7 +295,7 @@ class ClientEvent:
     """The subscribed topics, separated by spaces."""
     is_broadcast: bool = False
     # Of a delivery or a send-back:
-    is_copy: bool = False
+    is_duplicate: bool = False
     is_pop: bool = False
     """Whether RocketMQ's proxy acted for a gRPC client."""
     as_new_message: bool = False

@@ -226,7 +226,7 @@ class Delivery(Exchange):
         self.record(
             EventKind.DELIVER,
             fault=fault,
-            is_copy=record.hit is not None,
+            is_duplicate=record.hit is not None,
             is_pop=self.is_pop,
             born_ms=record.message.born_ms,
             **handling,

@@ -35,7 +35,7 @@ def refuse(*names: str, fault: str = "busy", **fields: Any) -> list[ClientEvent]
 def deliver(group: str = "billing", topic: str = "orders", body: str = "order-1", fault: str = "") -> list[ClientEvent]:
     """Return a delivery, and the copy that its ``fault`` makes."""
     first = event(EventKind.DELIVER, group, topic, body, queue=0, attempt=1)
-    copy = replace(first, fault=fault, is_copy=True)
+    copy = replace(first, fault=fault, is_duplicate=True)
     return [first, replace(copy, kind=EventKind.HIT), copy] if fault else [first]
 
 

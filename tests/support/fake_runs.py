@@ -45,7 +45,7 @@ class FakeRun:
 
 
 class FakeRuns:
-    """Replaces ``connect_backend``, ``start_cluster`` and ``run_schedule``.
+    """Replaces ``start_cluster`` and ``run_schedule``.
 
     ``verdict_of`` returns the verdict of a run, or raises its error. ``on_start`` may raise the error of a start.
     A history has only one send, unless ``full_history`` is set: judging it again takes half a second.

@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 from fake_engine import fake_cluster
-from rmqkit.cli.saved_runs import check
 
 from rmqkit.artifacts.circumstances import group_losses, read_circumstances
 from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState, ReplicaView
@@ -32,6 +31,7 @@ from rmqkit.checks import (
     workload_rules,
 )
 from rmqkit.checks.verdict import ADVICE
+from rmqkit.cli.report import report
 from rmqkit.cluster.peers import from_spec
 from rmqkit.faults import CutLink
 from rmqkit.faults.registry import UnderTest, all_faults
@@ -381,8 +381,8 @@ def test_a_saved_run_names_its_bug_everywhere(tmp_path: Path, capsys: pytest.Cap
     history = load_history(file)
     history.add_fault_event("kill", "injected", "n0", at_ns=history.fault_events[-1].at_ns)
     page = write_report(tmp_path, history=history, summary=summary, thresholds=Thresholds())
-    assert check(tmp_path) == 1
+    assert report(tmp_path) == 1
     for text in (capsys.readouterr().out, page.read_text("utf-8"), (tmp_path / "verdict.md").read_text("utf-8")):
         assert re.search(r"matches a known bug: .*9084.*why: .*workaround: .*known-bugs\.md", text, re.S)
-    check(tmp_path, as_json=True)
+    report(tmp_path, as_json=True)
     assert json.loads(capsys.readouterr().out)["known_bugs"]["matches"][0]["id"] == "queue-ends-cut"

@@ -16,8 +16,9 @@ DEFAULT_TIME_LIMIT_S = 180
 TIME_LIMITS_S = {"cluster": 900, "failover": 900, "long": 1800}
 
 TESTS = Path(__file__).parent / "tests"
-DEV_MODULES = ("hypothesis", "pytest_timeout")
-"""Some modules of the extra ``dev``, which only the failover tests can do without."""
+TEST_MODULES = ("hypothesis", "pytest_timeout")
+"""Some modules of the extra ``test``, which only the failover tests can do without."""
+DEV_MODULES = (*TEST_MODULES, "trustme")
 
 
 def pytest_configure() -> None:
@@ -53,7 +54,9 @@ def _selects_failover_tests(config: pytest.Config) -> bool:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    if not _selects_failover_tests(session.config) and not all(map(find_spec, DEV_MODULES)):
+    runs_everything = session.config.args_source is not pytest.Config.ArgsSource.ARGS
+    modules = DEV_MODULES if runs_everything else TEST_MODULES
+    if not _selects_failover_tests(session.config) and not all(map(find_spec, modules)):
         raise pytest.UsageError("run pytest -m failover, or install what the other tests need: pip install -e '.[dev]'")
 
 

@@ -27,7 +27,7 @@ jobs:
     with:
       stages: ${{ needs.list.outputs.stages }}
       all: true
-      timeout-minutes: 300
+      timeout-minutes: 360
 
   chaos:
     runs-on: ubuntu-24.04

@@ -31,8 +31,8 @@ jobs:
         stage: ${{ fromJSON(inputs.stages) }}
     env:
       STAGE: ${{ matrix.stage }}
-      # With --all, the stages for the default version must build its git branch, and not fall back to release 4.5.1.
-      RMQKIT_FALLBACK: ${{ !(inputs.all && contains(fromJSON('["cluster", "scenarios", "repeat"]'), matrix.stage)) }}
+      # With --all, the stage cluster must build the default git branch, and not fall back to release 4.5.1.
+      RMQKIT_FALLBACK: ${{ !(inputs.all && matrix.stage == 'cluster') }}
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
@@ -40,10 +40,10 @@ jobs:
       - if: matrix.stage == 'kubernetes'
         run: |
           sudo sysctl fs.inotify.max_user_instances=1024 fs.inotify.max_user_watches=524288
-          kind create cluster --config tests/k8s/kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 5m
+          kind create cluster --config tests/kubernetes/kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 5m
           echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >>"$GITHUB_ENV"
       # sudo replaces the PATH.
-      - if: matrix.stage == 'windows' || matrix.stage == 'hosts'
+      - if: matrix.stage == 'platforms' || matrix.stage == 'multihost'
         run: |
           "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
-      - run: scripts/test lint types shellcheck docs
+      - run: scripts/test lint
       # actionlint has no wheel, so it is not among the development dependencies.
       - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
@@ -33,10 +33,10 @@ jobs:
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14"]
         dependencies: [locked]
-        stages: [unit]
+        stages: [unit integration]
         include:
           # Only a real cluster shows whether the oldest docker and testcontainers work.
-          - {python: "3.11", dependencies: lowest, stages: unit cluster}
+          - {python: "3.11", dependencies: lowest, stages: 'unit integration cluster -- -m "not scenario"'}
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
@@ -59,7 +59,8 @@ jobs:
         with: {python-version: "3.13"}
       - run: pip install --constraint requirements-dev.txt --editable ".[dev,embedded]" uv
       - run: >-
-          python -m pytest tests/windows tests/unit/test_portability.py tests/unit/test_system.py --all
+          python -m pytest tests/smoke tests/platforms/windows
+          tests/integration/test_portability.py tests/integration/test_system.py --all
           --rmq-backend process --rmq-version 4.9.7 --rmq-timeout 180
       - run: uvx --python 3.13 --from ".[embedded]" rmqkit drill
 
@@ -80,5 +81,5 @@ jobs:
   clusters:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["cluster", "second-version", "macos", "windows", "scenarios", "images", "controller", "hosts", "example", "processes", "services", "audit", "workloads"]'
+      stages: '["smoke", "cluster", "multihost", "examples", "platforms", "services", "audit", "brokers"]'
       timeout-minutes: 60

@@ -219,8 +219,7 @@ base_ensure() {
 
 # docker_is_available: succeeds if the user chose Docker, or on Linux if it is ready or may be installed.
 docker_is_available() {
-    [ "${RMQKIT_BACKEND:-}" != process ] || return 1
-    [ "${RMQKIT_BACKEND:-}" != docker ] && [ -z "${DOCKER_HOST:-}${DOCKER_CONTEXT:-}${INSTALL_ENGINE:-}" ] || return 0
+    [ -z "${DOCKER_HOST:-}${DOCKER_CONTEXT:-}${INSTALL_ENGINE:-}" ] || return 0
     [ "$SYSTEM" = Linux ] || return 1
     ! _engine_may_install Docker >/dev/null || return 0
     _engine_is_up && _compose_v2 && _buildx || return 1

@@ -1,7 +1,7 @@
 """On every version, the leader stays broker 0 in the NameServer while a follower restarts.
 
 Before 4.6.0, a broker that starts as a master registers as broker 0 even if another broker leads (rocketmq #1464, PR
-#1471). rmqkit's brokers start as slaves. ``tests/known_bugs`` covers brokers that start as masters.
+#1471). rmqkit's brokers start as slaves. ``tests/brokers/known_bugs`` covers brokers that start as masters.
 """
 
 from __future__ import annotations

@@ -237,7 +237,7 @@ def fault_commands(system: str) -> list[str]:
     "system", ["GitHub Actions", *(pytest.param(name, marks=pytest.mark.long) for name in ("GitLab CI", "Jenkins"))]
 )
 def test_a_recipe_for_rmqkit_run_runs(repository: WheelInstall, system: str) -> None:
-    """The example's order desk takes the place of Maven, which this stage does not have."""
+    """The example's order desk takes the place of Maven, which is slow to start."""
     requirements = repository.example / "requirements.txt"
     requirements.write_text(requirements.read_text("utf-8").replace(".whl", ".whl[embedded]"), "utf-8")
     place = 'import os, orders; orders.OrderDesk(os.environ["NAMESRV_ADDR"], "orders").place("order-1")'

@@ -505,7 +505,7 @@ def test_each_retry_takes_a_second(service: Service) -> None:
 
 
 @pytest.mark.parametrize("mode", ["push", long("orderly")])
-@with_clients(JAVA, GO)  # C++ needs 16 retries: tests/known_bugs
+@with_clients(JAVA, GO)  # C++ needs 16 retries: tests/brokers/known_bugs
 def test_a_dead_letter_is_noted(service: Service, mode: str) -> None:
     service.consume(mode, max_retries=1)
     service.send("fail-99")

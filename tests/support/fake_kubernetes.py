@@ -1,4 +1,4 @@
-"""A Kubernetes API server on loopback, for tests of what rmqkit refuses to do. tests/k8s uses a real one."""
+"""A Kubernetes API server on loopback, for tests of what rmqkit refuses to do. tests/kubernetes uses a real one."""
 
 from __future__ import annotations
 

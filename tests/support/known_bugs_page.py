@@ -56,7 +56,7 @@ def _row(bug: KnownBug) -> dict[str, str]:
 
 def _report(bug: KnownBug) -> str:
     workaround = textwrap.fill(f"**Workaround:** {_workaround(bug)}", 120, break_on_hyphens=False)
-    command = f"```bash\n.venv/bin/python -m pytest --all tests/known_bugs/{bug.test}\n```"
+    command = f"```bash\n.venv/bin/python -m pytest --all tests/brokers/known_bugs/{bug.test}\n```"
     return "\n\n".join([f"### {bug.title}", bug.report.strip(), workaround, command])
 
 

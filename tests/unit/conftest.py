@@ -1,65 +1,44 @@
-"""Hides Docker, its engine and the cache from unit tests, so that their results do not depend on the machine."""
+"""Keeps unit tests fast: they start no process or thread, open no connection, and wait for no timeout."""
 
 from __future__ import annotations
 
-import gc
-import os
-from contextlib import nullcontext
-from pathlib import Path
+import threading
+from collections.abc import Iterator
+from typing import NoReturn
 
-import duckdb
-import nanoarrow
-import numpy as np
 import pytest
-import yaml
-from hypothesis import settings
+from isolation import docker_folder, frozen_heap, no_catching_up, no_engine  # noqa: F401 - pytest finds them here
 
-from rmqkit.cluster.backends import docker as docker_backend
-
-IMPORTED = (duckdb, nanoarrow, np, yaml)
-"""pytester removes the modules that a run inside this process has imported, but these do not work if they are imported
-a second time."""
-
-# Disable the deadline, which failed a correct test on a busy machine. Every run tries different examples.
-settings.register_profile("rmqkit", deadline=None, max_examples=25)
-settings.load_profile("rmqkit")
-
-DOCKER_WITHOUT_ENGINE = """#!/bin/sh
-[ "$1" != --host ] || DOCKER_HOST=$2
-echo "Cannot connect to the Docker daemon at $DOCKER_HOST. Is the docker daemon running?" >&2
-exit 1
-"""
-
-
-@pytest.fixture(scope="session", autouse=True)
-def frozen_heap() -> None:
-    """Keep the garbage collector from scanning all modules and collected tests again and again."""
-    gc.freeze()
-
-
-@pytest.fixture
-def no_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For replicas that lack a topic or a message for good: a reader waits only briefly for them."""
-    monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.05)
-    monkeypatch.setattr("rmqkit.load.recording.CATCH_UP_TIMEOUT_S", 0.05)
-
-
-@pytest.fixture(scope="session")
-def docker_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with a ``docker`` command that reaches no engine."""
-    docker = tmp_path_factory.mktemp("docker") / "docker"
-    docker.write_text(DOCKER_WITHOUT_ENGINE, encoding="utf-8")
-    docker.chmod(0o755)
-    return docker.parent
+FORBIDDEN = (
+    "os.fork",
+    "os.posix_spawn",
+    "os.system",
+    "socket.socket.connect",
+    "socket.socket.connect_ex",
+    "subprocess.Popen.__init__",
+    "threading.Thread.start",
+    "time.sleep",
+)
 
 
 @pytest.fixture(autouse=True)
-def no_engine(monkeypatch: pytest.MonkeyPatch, docker_folder: Path) -> None:
-    """Docker is installed, but its engine does not answer. To test a machine without Docker, replace the PATH."""
-    monkeypatch.setenv("PATH", str(docker_folder), prepend=os.pathsep)
-    monkeypatch.delenv("DOCKER_CONTEXT", raising=False)  # it takes precedence over DOCKER_HOST
-    monkeypatch.setenv("DOCKER_HOST", "unix:///nonexistent/rmqkit-test.sock")
-    monkeypatch.setenv("RMQKIT_CACHE", "/nonexistent/rmqkit-test-cache")
-    monkeypatch.delenv("RMQKIT_BACKEND", raising=False)
-    # scripts/test builds the real images meanwhile, and holds their locks for minutes.
-    monkeypatch.setattr(docker_backend, "locked_on_this_machine", nullcontext)
+def no_process_and_no_waiting(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Fail a test for the calls that it makes, however long they would take."""
+    refusals = []
+    real_wait = threading.Condition.wait
+
+    def refuse(call: str) -> NoReturn:
+        refusals.append(f"a unit test must not call {call}; move it to tests/integration")
+        pytest.fail(refusals[-1])
+
+    def wait(condition: threading.Condition, timeout: float | None = None) -> bool:
+        """Events, queues and futures all wait here."""
+        if timeout:
+            refuse("wait() with a timeout")
+        return real_wait(condition, timeout)
+
+    for name in FORBIDDEN:
+        monkeypatch.setattr(name, lambda *_, name=name, **__: refuse(name))
+    monkeypatch.setattr(threading.Condition, "wait", wait)
+    yield
+    assert not refusals  # even if the code under test caught the failure

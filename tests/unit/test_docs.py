@@ -257,7 +257,7 @@ def wrong_names(text: str) -> list[str]:
 
 
 def wrong_hosts(text: str) -> list[str]:
-    """Links to hosts that are not allowed. The stage ``docs`` checks all other links."""
+    """Links to hosts that are not allowed. The stage ``lint`` checks all other links."""
     hosts = set(re.findall(r"https?://([^/\s)\"'`]+)", text)) - LINKED_HOSTS
     return [f"{host}: not a host that documents link to" for host in sorted(hosts)]
 

@@ -43,7 +43,9 @@ def not_locked(wanted: Iterable[Requirement], lock: str, python: str) -> list[st
 
 @pytest.mark.parametrize("python", PYTHONS)
 def test_the_lock_file_satisfies_every_requirement(python: str) -> None:
-    assert not not_locked(requirements("report", "kubernetes", "embedded", "dev"), LOCK, python), "run scripts/lock"
+    assert not not_locked(requirements("report", "kubernetes", "embedded", "test", "dev"), LOCK, python), (
+        "run scripts/lock"
+    )
 
 
 @pytest.mark.parametrize("lock", ["", "typer==0.12.5", "typer==0.20.0 ; python_full_version >= '3.12'"])

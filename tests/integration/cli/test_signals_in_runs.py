@@ -1,6 +1,7 @@
 """Each command that records a run keeps its evidence, whichever signal arrives in whichever phase.
 
-The signals are real, the clusters are not. tests/unit/runs/test_execution.py has the phases inside ``run_schedule``,
+The signals are real, the clusters are not.
+tests/integration/runs/test_execution.py has the phases inside ``run_schedule``,
 and tests/cluster/test_interrupt.py has real brokers.
 """
 

@@ -1,4 +1,4 @@
-"""The logic of the Kubernetes backend. tests/k8s tests it on a real cluster."""
+"""The logic of the Kubernetes backend. tests/kubernetes tests it on a real cluster."""
 
 from __future__ import annotations
 

@@ -1,11 +1,8 @@
-"""What must work on every system. The stage ``windows`` runs this under Wine, and the workflows on Windows."""
+"""What must work on every system. The stage ``platforms`` runs this under Wine, and the workflows on Windows."""
 
 from __future__ import annotations
 
 import json
-import os
-import shutil
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,37 +12,12 @@ from pathlib import Path
 import psutil
 import pytest
 import requests
+from portable_commands import RMQKIT, VERSION, project, run  # noqa: F401 - project is a fixture
 
 from rmqkit import start_cluster
-from rmqkit.cluster.backends.distribution import Cache, fetch_compiler, find_distribution
-from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
+from rmqkit.cluster.backends.distribution import Cache, find_distribution
 from rmqkit.errors import MachineError
-from rmqkit.system import platforms
 from rmqkit.waiting import Pending, wait_until
-
-HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
-RMQKIT = (sys.executable, "-m", "rmqkit")
-VERSION = "4.9.7"
-"""It starts much faster than 5.5.1, which some long tests use."""
-
-
-@pytest.fixture(autouse=True)
-def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder = tmp_path / "my project"
-    folder.mkdir()
-    monkeypatch.chdir(folder)
-    monkeypatch.setenv("RMQKIT_BACKEND", "process")
-    monkeypatch.setenv("RMQKIT_VERSION", VERSION)
-    monkeypatch.setenv("RMQKIT_TIMEOUT", "180")
-
-
-def run(*command: str | Path, code: int = 0) -> str:
-    done = subprocess.run(command, input="", capture_output=True, encoding="utf-8", errors="replace", check=False)
-    print(done.stdout, done.stderr)
-    assert done.returncode == code
-    assert "Traceback" not in done.stderr
-    return done.stdout
 
 
 @contextmanager
@@ -89,41 +61,6 @@ def test_the_plugin_does_not_disturb_an_unrelated_test() -> None:
     output = run(sys.executable, "-m", "pytest")
     assert "rmqkit" in next(line for line in output.splitlines() if line.startswith("plugins:"))
     assert "1 passed" in output
-
-
-@pytest.mark.cluster
-def test_run_sees_a_java_program_survive_a_busy_broker(rmq_settings) -> None:
-    run(*RMQKIT, "build", VERSION)
-    cache = Cache.at(rmq_settings.cache)
-    java = pick_java(find_javas(), required_java(VERSION)).executable
-    lib = find_distribution(cache, VERSION).home / "lib"
-    jars = os.pathsep.join(map(str, lib.glob("rocketmq-*.jar")))
-    run(java, "-jar", fetch_compiler(cache), "-8", "-proc:none", "-cp", jars, "-d", ".", HERE / "PlaceOrder.java")
-    command = [str(java), "-Duser.home=.", "-cp", f".{os.pathsep}{lib / '*'}", "PlaceOrder"]
-    if sys.platform == "win32":  # like mvn, which is mvn.cmd
-        Path("order.cmd").write_text(platforms.join_command(command))
-        command = ["order"]
-    output = run(*RMQKIT, "run", "--faults=busy", "--", *command)
-    assert "PASSED" in output
-    assert "order-desk" in output
-
-
-@pytest.mark.cluster
-@pytest.mark.parametrize(
-    ("options", "groups"),
-    [
-        pytest.param(["--experiment=redeliver"], ["billing"], marks=pytest.mark.short, id="redeliver"),
-        pytest.param(["--allow-writes"], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
-    ],
-)
-def test_the_audit_finds_the_mistakes_of_the_sqlite_shop(options, groups, monkeypatch) -> None:
-    for script in (ROOT / "examples" / "audit-sqlite").glob("*.py"):
-        shutil.copy(script, ".")
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        monkeypatch.setenv("SHOP_PORT", str(listener.getsockname()[1]))
-    shop = ["--service", platforms.join_command([sys.executable, "shop.py"]), "--db", "sqlite:///shop.db"]
-    result = json.loads(run(*RMQKIT, "audit", "--json", *shop, *options, "--", sys.executable, "order.py", code=1))
-    assert sorted(finding["parties"][0]["group"] for finding in result["findings"]) == groups
 
 
 @pytest.mark.cluster

@@ -1,6 +1,6 @@
 """The Python example with the real package rocketmq-client-python 2.0.0, and a fake library.
 
-The stages ``example`` and ``services`` run it with rocketmq 0.4.4 and real brokers.
+The stages ``examples`` and ``services`` run it with rocketmq 0.4.4 and real brokers.
 """
 
 from __future__ import annotations

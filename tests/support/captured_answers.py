@@ -10,7 +10,7 @@ from single_frame import decode
 
 from rmqkit.protocol.frames import Command
 
-VECTORS = Path(__file__).parents[2] / "vectors"
+VECTORS = Path(__file__).parents[1] / "vectors"
 VERSIONS = ("4.5.1", "4.9.8")
 
 

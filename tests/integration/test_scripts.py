@@ -186,25 +186,25 @@ def pytest_runs(machine: Machine, *arguments: str, **env: str) -> tuple[str, lis
     return done.stdout, [line for line in words.read_text().splitlines() if line.startswith("-m pytest")]
 
 
-@pytest.mark.parametrize(
-    ("env", "backend"), [({}, "docker"), ({"NO_ENGINE": "1"}, "process"), ({"RMQKIT_BACKEND": "process"}, "process")]
-)
-def test_the_default_stages_need_no_docker_and_name_the_stages_left_out(
-    machine: Machine, env: dict[str, str], backend: str
-) -> None:
-    output, runs = pytest_runs(machine.ready(), **env)
-    assert [run.split()[-1] for run in runs if "not scenario" in run] == [backend]
-    assert any(note.startswith(("docker", "engine")) for note in machine.notes[:-1]) is (backend == "docker")
-    assert ("--install-engine" in output) is (backend == "process")
-    assert "Stages left out: scenarios images" in output
+def test_the_default_stages_need_neither_docker_nor_the_extra_dev(machine: Machine) -> None:
+    installed = machine.temp / "installed"
+    output, _ = pytest_runs(machine.ready(), INSTALLED=str(installed))
+    assert installed.read_text() == f"{machine.root}[embedded,test]\n"
+    assert not any(note.startswith(("docker", "engine")) for note in machine.notes[:-1])
+    assert "Stages left out: lint integration" in output
+
+
+@pytest.mark.parametrize(("unmatched", "code"), [("controller", 0), ("tests/cluster", 1)])
+def test_a_selection_must_match_in_one_run_of_pytest(machine: Machine, unmatched: str, code: int) -> None:
+    assert machine.ready().script("test", "cluster", "--", "-k", "x", UNMATCHED=unmatched).returncode == code
 
 
 def test_on_macos_the_scripts_need_neither_gnu_tools_nor_docker(machine: Machine) -> None:
     machine.program(machine.stubs / "uname", "#!/bin/sh\necho Darwin\n")
     path = machine.ready().path_without("nproc", "setsid", "sha256sum", "timeout")
     output, runs = pytest_runs(machine, PATH=path)
-    assert "they need Linux: unit cluster" in output
-    assert "tests/portable" in runs[-1]
+    assert "Stages left out: unit integration" in output
+    assert "tests/platforms/macos" in runs[-1]
     assert "like_macos" not in runs[-1]
     assert "these stages need Linux: unit" in machine.script("test", "unit", PATH=path).stderr
     assert machine.script("drill", PATH=path).returncode == 0
@@ -220,17 +220,19 @@ def test_all_runs_every_stage_and_every_folder_of_tests(machine: Machine) -> Non
     output, runs = pytest_runs(machine.ready(), "--all")
     stages = [line.split()[0] for line in machine.script("test", "--list").stdout.splitlines()]
     assert set(stages) < set(re.findall(r"(?m)^(\S+) +\d+ s$", output))
-    folders = {f"tests/{test.parts[0]}" for test in (path.relative_to(TESTS) for path in TESTS.rglob("test_*.py"))}
-    assert folders <= {word for run in runs for word in run.split()}
+    files = [path.relative_to(ROOT) for path in TESTS.rglob("test_*.py")]
+    assert {file.parts[1] for file in files} == set(stages) - {"lint"}
+    arguments = {Path(word) for run in runs for word in run.split()}
+    assert [file for file in files if arguments.isdisjoint(file.parents)] == []
 
 
 @pytest.mark.parametrize(
     ("arguments", "env", "code", "text"),
     [
         (["unit", "clutser"], {}, 2, 'no stage or option "clutser"'),
-        (["unit", "hosts"], {}, 4, "these stages need root: hosts"),
-        (["images"], {"RMQKIT_BACKEND": "process"}, 4, "these stages need Docker: images"),
-        (["cluster"], {"BUILD_CODE": "1"}, 4, "failed: builds of RocketMQ"),
+        (["unit", "multihost"], {}, 4, "these stages need root: multihost"),
+        (["cluster"], {"RMQKIT_BACKEND": "process"}, 4, "these stages need Docker: cluster"),
+        (["smoke"], {"BUILD_CODE": "1"}, 4, "failed: builds of RocketMQ"),
     ],
     ids=["unknown", "no root", "no Docker", "failed build"],
 )
@@ -269,7 +271,7 @@ def test_an_interrupted_test_run_stops(machine: Machine) -> None:
 
 def test_builds_in_the_background_end_with_the_run(machine: Machine) -> None:
     script = str(machine.ready().root / "scripts/test")
-    code, output = signalled(machine, script, "cluster", number=signal.SIGTERM, deaf=False, lingers="BUILD_LINGER")
+    code, output = signalled(machine, script, "smoke", number=signal.SIGTERM, deaf=False, lingers="BUILD_LINGER")
     assert code == 130, output
     assert machine.notes[-3:] == ["running", "cleaned up", "engine stopped"]
 
@@ -332,8 +334,8 @@ def test_an_interrupted_stage_removes_its_kubernetes(as_root: Machine, lingers: 
     assert output.splitlines()[-1].endswith(" passed, 1 failed")
 
 
-def test_the_tests_of_the_other_stages_can_be_imported() -> None:
-    folders = [folder for folder in TESTS.iterdir() if folder.name != "unit" and any(folder.glob("test_*.py"))]
+def test_the_tests_that_seldom_run_can_be_imported() -> None:
+    folders = [TESTS / stage for stage in ("brokers", "examples", "kubernetes", "platforms")]
     command = [sys.executable, "-m", "pytest", "--collect-only", "--all", *folders]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stdout

@@ -38,6 +38,7 @@ case "$*" in
     '-m pytest '*)
         echo pytest >>"$NOTES"
         [ -z "$WORDS" ] || echo "$*" >>"$WORDS"
+        [[ -z $UNMATCHED || $* != *"$UNMATCHED"* ]] || exit 5
         echo "<testsuites><testsuite ${{PYTEST_SUITE-tests='1'}}>$PYTEST_ERROR</testsuite></testsuites>" >"${{3#*=}}"
         # Numbers that no process has, and one that lives on.
         [ "$LEFT" != folder ] || mkdir "$TMPDIR/rmqkit-run-99999999@1-x"

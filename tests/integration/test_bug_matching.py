@@ -1,4 +1,4 @@
-"""Which known bugs a run matches. The scenarios in tests/known_bugs check this on real brokers."""
+"""Which known bugs a run matches. The scenarios in tests/brokers/known_bugs check this on real brokers."""
 
 from __future__ import annotations
 

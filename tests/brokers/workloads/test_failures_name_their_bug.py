@@ -1,4 +1,4 @@
-"""Real failures say which known bug they match. tests/known_bugs checks the signatures of the bugs."""
+"""Real failures say which known bug they match. tests/brokers/known_bugs checks the signatures of the bugs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.cluster
 
 CPP_SERVICE = f"""
 import os, sys, time
-sys.path.append({str(Path(__file__).parents[1] / "support")!r})
+sys.path.append({str(Path(__file__).parents[2] / "support")!r})
 from official_clients import CPP, Client
 
 def fail_once(namesrv_addr, topic):

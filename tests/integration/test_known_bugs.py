@@ -15,7 +15,7 @@ from rmqkit.checks import Thresholds, judge
 from rmqkit.history import load_history
 
 ROOT = Path(__file__).parents[2]
-FOLDER = ROOT / "tests" / "known_bugs"
+FOLDER = ROOT / "tests" / "brokers" / "known_bugs"
 ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
 
 SCENARIO = """

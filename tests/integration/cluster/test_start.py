@@ -1,4 +1,4 @@
-"""What ``start_cluster`` decides before it starts processes. tests/processes starts a real cluster with it."""
+"""What ``start_cluster`` decides before it starts processes. tests/platforms/linux starts a real cluster with it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The decisions of the readiness probe of the manifests. tests/k8s runs it in real pods."""
+"""The decisions of the readiness probe of the manifests. tests/kubernetes runs it in real pods."""
 
 from __future__ import annotations
 

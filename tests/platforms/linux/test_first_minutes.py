@@ -21,7 +21,7 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 ABSENT = {"docker", "docker-compose", "dockerd", "git", "podman"}
 NOT_THE_USERS = ("COVERAGE_", "DOCKER_", "PYTEST_", "PYTHON", "RMQKIT_", "VIRTUAL_ENV", "XDG_")
 OF_THE_MACHINE = ("RMQKIT_CA_BUNDLE", "RMQKIT_JAVA", "RMQKIT_MAVEN_SETTINGS")

@@ -16,7 +16,7 @@ from rmqkit.spec.spec import ClusterSpec
 
 @pytest.fixture(autouse=True)
 def _not_root(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behave as a normal user, even under root. tests/processes covers the features that need root."""
+    """Behave as a normal user, even under root. tests/platforms/linux covers the features that need root."""
     monkeypatch.setattr("rmqkit.cluster.backends.process.is_root", lambda: False)
 
 

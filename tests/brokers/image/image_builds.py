@@ -12,7 +12,7 @@ from pathlib import Path
 
 from git_host import redirect
 
-CONTEXT = Path(__file__).resolve().parents[2] / "images" / "rocketmq"
+CONTEXT = Path(__file__).resolve().parents[3] / "images" / "rocketmq"
 MARKER_ROCKETMQ = "rmqkit-marker-rocketmq.properties"
 MARKER_DLEDGER = "rmqkit-marker-dledger.properties"
 

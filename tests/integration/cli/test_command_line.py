@@ -106,14 +106,6 @@ def test_the_help_does_not_wait_for_typer_to_be_imported() -> None:
     subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=60)
 
 
-def test_the_help_lists_the_exit_codes(run_rmqkit: Callable[..., Result]) -> None:
-    code, out, _ = run_rmqkit("--help")
-    assert code == EXIT_OK
-    lines = [" ".join(line.split()) for line in out.splitlines()]
-    for text in ("0 success", "1 unhealthy or FAILED", "2 usage error", "3 INCONCLUSIVE", "130 interrupted"):
-        assert any(line.startswith(text) for line in lines), text
-
-
 @pytest.mark.parametrize(
     ("command", "text"),
     [

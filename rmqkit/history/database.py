@@ -247,7 +247,7 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
 
 
 def _publish(db: DuckDBPyConnection) -> None:
-    """Show users only the documented tables, with the ids of messages instead of their numbers."""
+    """Create views of the documented tables, with the ids of messages instead of their numbers."""
     for name in re.findall(r"CREATE TABLE (\w+)", _TABLES):
         has_ids = name in ("sends", "reads", "receives")
         columns = "message_id(message) AS message_id, * EXCLUDE (message)" if has_ids else "*"

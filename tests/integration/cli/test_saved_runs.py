@@ -16,6 +16,7 @@ from rmqkit.artifacts.saved_runs import write_artifacts
 from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli.output import EXIT_FAILED
 from rmqkit.history import History, load_history
+from rmqkit.resources import install_extra_command
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 
@@ -72,7 +73,7 @@ def test_the_verdict_needs_no_matplotlib(tmp_path: Path, run_rmqkit: RunRmqkit) 
     code, out, err = run_rmqkit("report", artifacts(tmp_path, "failed-acknowledged-lost-whole-tail"))
     assert (code, out.partition(":")[0]) == (EXIT_FAILED, "FAILED")
     assert "needs matplotlib" in err
-    assert "[report]" in err
+    assert install_extra_command("report") in err
 
 
 def test_details_name_a_client_without_a_name_and_count_in_the_singular(run_rmqkit: RunRmqkit) -> None:

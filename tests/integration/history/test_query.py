@@ -15,7 +15,8 @@ def test_the_tables_are_the_documented_ones(pytestconfig: pytest.Config) -> None
     table = page.partition("| Table | Contents |")[2].partition("\n\n")[0]
     documented = re.findall(r"^\| `(\w+)`", table, re.MULTILINE)
     assert "sends" in documented
-    assert query(History(), "SHOW TABLES") == (["name"], [(name,) for name in sorted(documented)])
+    views = "SELECT view_name AS name FROM duckdb_views WHERE schema_name = current_schema() ORDER BY name"
+    assert query(History(), views) == (["name"], [(name,) for name in sorted(documented)])
 
 
 def test_an_invalid_query_is_a_usage_error() -> None:

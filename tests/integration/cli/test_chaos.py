@@ -86,7 +86,7 @@ def test_unsupported_faults_are_skipped_with_a_message(
     code, _, err = run_chaos("--seed", "1", "--faults", "transfer,kill", "--duration", "60")
     assert code == EXIT_OK
     assert "transfer is left out: n0 is too old; take another" in err
-    assert err.splitlines()[-2].endswith("--seed 1 --duration 60 --faults kill"), "the same faults on any cluster"
+    assert err.splitlines()[-1].endswith("--seed 1 --duration 60 --faults kill"), "the same faults on any cluster"
     assert {step.fault.kind for step in fake.done[0].schedule.steps} == {"kill"}
     code, _, err = run_chaos("--faults", "transfer")
     assert code == EXIT_USAGE
@@ -124,13 +124,12 @@ def test_a_new_cluster_is_prepared_for_the_faults(
     assert needs == [("volume", False), ("limited:1g", True), ("limited:1g", False)]
 
 
-def test_every_failure_shows_the_repeat_command(fake: FakeRuns, run_chaos: Callable[..., Result]) -> None:
+def test_every_failure_shows_the_repeat_command(fake: FakeRuns, run_chaos: Callable[..., Result], runs: Path) -> None:
     fake.verdict_of = raising(NotReadyError("it did not come back"))
     code, out, err = run_chaos("--seed", "5")
     assert (code, out) == (EXIT_CLUSTER, "")
-    assert err.splitlines()[-1] == (
-        "To repeat this run: rmqkit chaos --seed 5 --duration 60 --faults kill,stop,restart,pause"
-    )
+    (saved,) = runs.glob("*/schedule.json")
+    assert err.splitlines()[-1] == f"To repeat this run: rmqkit chaos --schedule {saved}"
 
 
 def test_a_run_that_sent_nothing_leaves_no_history(

@@ -48,6 +48,8 @@ def transaction(message_id: str, *decisions: str, code: int = 0) -> list[ClientE
 
 def test_memory_does_not_grow_with_the_messages() -> None:
     window = window_after([], [])
+    add_messages(window, 3000)
+    window.trim()  # warm up, so that imports do not count as growth
     gc.collect()
     before = sys.getallocatedblocks()
     for _ in range(2):

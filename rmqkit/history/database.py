@@ -18,6 +18,7 @@ from rmqkit.history.table import (
     JOINED_ID,
     connect,
     duckdb_path,
+    escape_surrogates,
     execute,
     insert,
     query_memory,
@@ -171,11 +172,13 @@ _idle: list[_IdleDatabase] = []
 
 
 @contextmanager
-def open_database(history: History) -> Iterator[DuckDBPyConnection]:
+def open_database(history: History, *, keep: bool = True) -> Iterator[DuckDBPyConnection]:
     """Open a database with the tables of a history. Do not change them; new tables are dropped when the block ends.
 
-    A database in memory is kept until another one is needed, so that a run is loaded once for its verdict, timelines
-    and charts. Raises :class:`MachineError` if a temporary file cannot be written, or a query needs too much memory.
+    With ``keep``, a database in memory is kept until another one is needed, so that a run is loaded once for its
+    verdict, timelines and charts.
+
+    Raises :class:`MachineError` if a temporary file cannot be written, or a query needs too much memory.
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
@@ -186,7 +189,7 @@ def open_database(history: History) -> Iterator[DuckDBPyConnection]:
             db = _reuse(source, stack) or stack.enter_context(_new_database(history, metadata))
             db.execute("CREATE SCHEMA scratch; USE scratch")
             yield db
-            if history.row_count <= _IN_MEMORY_ROWS:
+            if keep and history.row_count <= _IN_MEMORY_ROWS:
                 db.execute("USE main; DROP SCHEMA scratch CASCADE")
                 _idle.append(_IdleDatabase(source, db, stack.pop_all()))
     except duckdb.OutOfRangeException as error:
@@ -235,10 +238,13 @@ def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]
     """
     import duckdb  # noqa: PLC0415 - slow to import
 
-    with open_database(history) as db:
+    with open_database(history, keep=False) as db:  # the query may change the tables
         _publish(db)
         try:
-            rows = db.execute(sql).fetchall()
+            text = escape_surrogates(sql)
+            if not db.extract_statements(text):
+                raise UsageError("the query is empty", hint='for example "SELECT * FROM sends LIMIT 5"')
+            rows = db.execute(text).fetchall()
         except duckdb.OutOfMemoryException:
             raise
         except duckdb.Error as error:

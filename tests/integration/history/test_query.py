@@ -31,3 +31,23 @@ def test_the_memory_for_queries_can_be_raised(monkeypatch: pytest.MonkeyPatch) -
         query(History(), large)
     monkeypatch.setenv("RMQKIT_QUERY_MEMORY", "4GB")
     assert query(History(), large)[1] == [(10000000,)]
+
+
+@pytest.mark.parametrize("sql", ["", "-- a comment"])
+def test_an_empty_query_is_a_usage_error(sql: str) -> None:
+    with pytest.raises(UsageError, match="empty"):
+        query(History(), sql)
+
+
+def test_a_query_finds_text_that_is_not_unicode() -> None:
+    history = History()
+    history.add_fault_event("kill", "injected", target="n\udcff", at_ns=1)
+    assert query(history, "SELECT kind FROM fault_events WHERE target = 'n\udcff'")[1] == [("kill",)]
+
+
+@pytest.mark.parametrize("sql", ["DELETE FROM main.fault_events", "DROP TABLE main.sends", "BEGIN", "USE memory"])
+def test_a_query_does_not_affect_the_next_one(sql: str) -> None:
+    history = History()
+    history.add_fault_event("kill", "injected", target="n0", at_ns=1)
+    query(history, sql)
+    assert query(history, "SELECT kind FROM fault_events")[1] == [("kill",)]

@@ -8,7 +8,8 @@ import os
 import re
 import time
 import xml.etree.ElementTree as ET
-from collections.abc import Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -21,6 +22,7 @@ READ_ERRORS: Final = (ET.ParseError, OSError, LookupError, ValueError)
 _MAX_DEPTH: Final = 8
 _FAILURES: Final = ("failure", "error", "flakyFailure", "flakyError")
 """Surefire calls a failure flaky if its own rerun passes, which the fault may have spared."""
+_REPEATED: Final = "pytest ran it more than once, which can hide a failure; leave out --reruns and --keep-duplicates"
 _JAVA_FRAME: Final = re.compile(r"^\t+(?:at |\.\.\. \d+ ).*", re.MULTILINE)
 _PYTEST_ERROR: Final = re.compile(r"(?:^E(?: .*)?$\n?)+", re.MULTILINE)
 
@@ -47,27 +49,30 @@ def read_report(path: Path) -> list[Case]:
     root = ET.parse(path).getroot()  # noqa: S314 - the user's own command wrote it
     cases = {element: _case(element) for element in root.iter("testcase")}
     for suite in root.iter("testsuite"):
+        own = [cases[element] for element in suite.findall("testcase")]
         period = _period(suite, written_s=path.stat().st_mtime, is_whole_file=suite is root)
         if period is not None:
-            estimate_times([cases[element] for element in suite.findall("testcase")], *period)
-    if root.get("name") == "pytest tests" or root.find("testsuite[@name='pytest']") is not None:
-        return _join_reruns(cases.values())
+            estimate_times(own, *period)
+        if root.get("name") == "pytest tests" or suite.get("name") == "pytest":
+            _join_reruns(suite, cases)
     return list(cases.values())
 
 
-def _join_reruns(cases: Iterable[Case]) -> list[Case]:
-    """With ``--reruns``, pytest lists a test once for each try, and leaves out the failures of all but the last."""
-    tests: dict[tuple[str, str], Case] = {}
-    for case in cases:
-        first = tests.setdefault((case.package, case.name), case)
-        if first is not case:
-            first.result = Result.FAILED
-            first.text = first.text or case.text
-            first.between_s = None
-    for case in tests.values():
-        if case.result is Result.FAILED and not case.text:
-            case.text = "it failed, and passed when pytest ran it again"
-    return list(tests.values())
+def _join_reruns(suite: ET.Element, cases: dict[ET.Element, Case]) -> None:
+    """With ``--reruns``, pytest lists a test once for each try, and leaves out the failures of all but the last.
+
+    ``--keep-duplicates`` looks the same. The suite's number of tests cannot tell them apart, as it includes subtests.
+    """
+    tries = defaultdict(list)
+    for element in suite.findall("testcase"):
+        tries[cases[element].package, cases[element].name].append(element)
+    for first, *later in tries.values():
+        if later:
+            case = cases[first]
+            texts = [case.text, *(cases.pop(element).text for element in later)]
+            case.result = Result.FAILED
+            case.text = next(filter(None, texts), _REPEATED)
+            case.between_s = None
 
 
 def _case(element: ET.Element) -> Case:

@@ -153,6 +153,15 @@ def test_a_rerun_by_pytest_hides_no_failure() -> None:
     assert made.failed_tests["test_x.test_b"] == "assert 0"
 
 
+@pytest.mark.parametrize(("content", "failed"), [("", []), ("<failure/>", ["T.a"])])
+def test_the_same_test_in_two_suites_is_no_rerun(content: str, failed: list[str]) -> None:
+    suite = '<testsuite name="pytest"><testcase classname="T" name="a">{}</testcase></testsuite>'
+    Path("merged").write_text(f"<testsuites>{suite.format(content)}{suite.format('')}</testsuites>")
+    made = run("cp merged TEST-a.xml")
+    assert made.tests_run
+    assert list(made.failed_tests) == failed
+
+
 def test_a_random_name_is_no_missing_test() -> None:
     usual = replace(PLAIN, passed_tests=["T.a", "T.b[4711]"])
     assert judge(replace(PLAIN, passed_tests=["T.a", "T.b[815]"]), usual=usual).status == "PASSED"

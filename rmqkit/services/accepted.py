@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +11,7 @@ from rmqkit.errors import UsageError
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, TrialResults
-from rmqkit.services.symptoms import symptoms_of
+from rmqkit.services.symptoms import Symptom, symptoms_of
 
 logger = logging.getLogger(__name__)
 
@@ -54,22 +54,31 @@ def add_accepted(lines: Sequence[tuple[str, str]], path: Path) -> None:
 
 def accept_findings(results: TrialResults, path: Path) -> None:
     """Accept what is new in the results and add it to the file, unless it is flaky or lacks evidence."""
-    lines = []
-    refused = set()
+    for name in sorted({symptom.name for symptom in _new_symptoms(results)}.intersection(_UNNAMED)):
+        logger.warning("%s is not accepted: it names no test, so it would hide every later failure", name)
+    lines = _accept_new(results)
+    lines += _accept_new(results)  # the losses that those failures had covered
+    add_accepted(list(dict.fromkeys(lines)), path)
+
+
+def _new_symptoms(results: TrialResults) -> Iterator[Symptom]:
     for symptom in symptoms_of(results):
         is_complete = not (symptom.trial.has_other_cause or symptom.attempt.doubts)
-        if symptom.outcome in (Outcome.ACCEPTED, Outcome.FLAKY, Outcome.INCONCLUSIVE) or not is_complete:
-            continue
+        if symptom.outcome in (Outcome.FAILED, Outcome.LOST) and is_complete:
+            yield symptom
+
+
+def _accept_new(results: TrialResults) -> list[tuple[str, str]]:
+    """Mark the new symptoms as accepted, and return their lines."""
+    lines = []
+    for symptom in _new_symptoms(results):
         if symptom.name in _UNNAMED:
-            refused.add(symptom.name)
             continue
         for fault in symptom.fault_names:
             lines.append((fault, symptom.name))
             results.accepted.setdefault(fault, set()).add(symptom.name)
             symptom.trial.accepted.add(symptom.name)
-    for name in sorted(refused):
-        logger.warning("%s is not accepted: it names no test, so it would hide every later failure", name)
-    add_accepted(list(dict.fromkeys(lines)), path)
+    return lines
 
 
 def _check_line(fault: str, name: str) -> None:

@@ -70,7 +70,7 @@ class Examination:
         return list(dict.fromkeys([*consequences, *hits]))
 
     def losses(self) -> list[Incident]:
-        """Return the lost messages, except those that the baseline loses too, or a test's own fault."""
+        """Return the lost messages, except those lost in the baseline too, or to a fault that a test injected."""
         kinds = {"", *(fault.kind for fault in self.faults)}
         expected = Counter(map(_identity, self._baseline.incidents))
         lost = []
@@ -127,12 +127,12 @@ def symptoms_of(results: TrialResults) -> list[Symptom]:
 
 
 def _other_losses(run: Examination, failures: Sequence[Symptom]) -> list[list[Incident]]:
-    """Return the losses of each party that no failure covers. One test does not cover those of two parties."""
+    """Return the losses of each party that no new failure covers. One test does not cover those of two parties."""
     losses = run.losses()
     covered: set[Incident] = set()
     for failure in failures:
         lost = set(losses).intersection(failure.incidents)
-        if len({incident.party for incident in lost}) == 1:
+        if failure.outcome is not Outcome.ACCEPTED and len({incident.party for incident in lost}) == 1:
             covered |= lost
     by_party = defaultdict(list)
     for incident in losses:

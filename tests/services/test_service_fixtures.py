@@ -226,6 +226,7 @@ def test_the_option_repeats_unchanged_tests_in_parallel_workers(run: Run) -> Non
 
 IGNORES_THE_OUTCOME = f"""{EXISTING}
 test_careless = pytest.mark.xfail(test_careless)
+test_careless = pytest.mark.rmq_accept("never-stored")(test_careless)
 
 def test_silent(desk, rmq_topic):
     desk.send(rmq_topic, b"coffee")

@@ -194,6 +194,16 @@ def test_a_loss_in_the_baseline_excuses_no_other_message() -> None:
     assert outcomes(results_of(dead, usual=baseline, accepted={"none": {"(dead-letter billing orders)"}})) == ["LOST"]
 
 
+def test_the_loss_of_a_failed_test_is_accepted_separately(tmp_path: Path) -> None:
+    lost = attempt(REFUSED, failed=TWICE)
+    assert outcomes(results_of(trial("busy", lost), accepted={"busy": {"T.a"}})) == ["LOST"]
+    assert outcomes(results_of(trial("busy", lost, accepted={"T.a", "(never-stored)"}))) == []
+    results = results_of(trial("busy", lost))
+    accept_findings(results, tmp_path / "accepted")
+    assert read_accepted(tmp_path / "accepted", missing_ok=False) == {"busy": {"T.a", "(never-stored desk orders)"}}
+    assert assess(results).status == "PASSED"
+
+
 def test_an_accepted_test_does_not_hide_the_loss_of_another_sender() -> None:
     lost = attempt(REFUSED + refuse("mailer", "mails", "mail-1"), failed={"T.a": "order-1 is missing"})
     results = results_of(trial("busy", lost), accepted={"busy": {"T.a"}})

@@ -99,7 +99,7 @@ def _title(group: Sequence[Symptom]) -> str:
 def _loss_title(loss: Symptom) -> str:
     party = loss.incidents[0].party
     messages = plural(len(loss.incidents), "message")
-    title = f"{party} gave up on {messages}"
+    title = f"{party} failed to send {messages}"
     if party.role is Role.HANDLER:
         title = f"{party} left {messages} in the dead-letter topic"
     return title if loss.attempt.failures else f"{title}, and no test noticed"
@@ -160,6 +160,8 @@ def _advice(group: Sequence[Symptom]) -> str:
     advice = first.faults[0].advice if first.faults else ""
     if first.outcome is Outcome.LOST and first.incidents[0].effect is Effect.DEAD_LETTER:
         advice = f"Nothing delivers a dead letter again, so find out why the handler failed. {advice}".strip()
+    elif first.outcome is Outcome.LOST:
+        advice += " A retry with another body can look like a new message, and always does if it has no key."
     if first.outcome is Outcome.FLAKY:
         advice = f"The test is flaky, or your service has a race. {advice}"
     elif first.outcome is Outcome.LOST:

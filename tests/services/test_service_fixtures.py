@@ -238,7 +238,7 @@ def test_a_silent_loss_does_not_pass_but_an_accepted_error_does(run: Run) -> Non
     assert "2 passed" in output
     assert "1 xfailed" in output
     assert "INCONCLUSIVE: 1 finding;" in output
-    assert "gave up on 1 message, and no test noticed\n never stored (busy): coffee" in output
+    assert "failed to send 1 message, and no test noticed\n never stored (busy): coffee" in output
 
 
 def test_a_run_in_which_nothing_hit_fails(run: Run) -> None:

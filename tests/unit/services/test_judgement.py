@@ -133,7 +133,7 @@ def test_a_loss_that_no_test_noticed_is_named_and_can_be_accepted(tmp_path: Path
 
     results = lost("paid-3fa9c1d2")
     assert (assess(results).status, outcomes(results)) == ("INCONCLUSIVE", ["LOST"])
-    for part in ("pay → paid-* gave up on 1 message, and no test noticed", "order-1", "outbox"):
+    for part in ("pay → paid-* failed to send 1 message, and no test noticed", "order-1", "outbox", "another body"):
         assert part in text_of(results)
     accept_findings(results, tmp_path / "accepted")
     accepted = read_accepted(tmp_path / "accepted", missing_ok=False)

@@ -141,22 +141,28 @@ def check_namesrv_env(names: Iterable[str]) -> None:
 def broker_keys(options: Iterable[str] | None, *, version: str = "") -> dict[str, str]:
     """Parse ``--config`` options into keys of broker.conf. Raises UsageError for an option without ``=``.
 
-    If ``version`` is a release, unknown keys are refused too, because RocketMQ ignores them. Other builds may add keys.
+    Unknown keys are refused too, because RocketMQ ignores them, unless ``version`` may have added keys.
     """
     keys = {}
     for option in options or ():
         key, equals, value = option.partition("=")
         if not equals:
             raise UsageError(f"--config {option!r} has no value", hint="for example --config minInSyncReplicas=1")
-        if release(version):
+        if _has_known_keys(version):
             _refuse_unknown_key(key)
         keys[key] = value
     return keys
+
+
+def _has_known_keys(version: str) -> bool:
+    """Return whether a version is a release, and no newer than the list of keys."""
+    number = release(version)
+    return number is not None and number <= max(filter(None, map(release, resources.broker_keys().split())))
 
 
 def _refuse_unknown_key(key: str) -> None:
     known = [name for line in resources.broker_keys().splitlines() if line.startswith(" ") for name in line.split()]
     if key not in known:
         similar = get_close_matches(key, known, n=1)
-        hint = f"did you mean {similar[0]}?" if similar else "`mqadmin getBrokerConfig` lists the keys of a broker"
+        hint = f"did you mean {similar[0]}?" if similar else "check its spelling, or leave it out"
         raise UsageError(f"--config: {key!r} is not a known key of broker.conf", hint=hint)

@@ -273,6 +273,7 @@ def kill_leader(
         name=None if spec else chosen_name(cluster, settings, question="" if yes else "Kill its leader?"),
         project=project,
         allow_faults=True,
+        revert_faults=True,
     )
     with sigterm_as_exception(), attaching as target:
         history = History()

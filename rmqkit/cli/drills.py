@@ -45,7 +45,7 @@ class RunningCluster(NamespaceFaultOptions):
         option = "--namespace" if self.namespace else "--cluster"
         reject_cluster_options(RunPlan, plan.changed(), f"{option} names a running cluster")
         self.require_consent()
-        return attach(plan.settings(), self, name=self.cluster, allow_faults=self.allow_faults)
+        return attach(plan.settings(), self, name=self.cluster, allow_faults=self.allow_faults, revert_faults=True)
 
 
 def drill(*, plan: RunPlan, running: RunningCluster, output: OutputOptions, verbose: Verbose = False) -> int:

@@ -158,7 +158,7 @@ def _open_target(options: ClusterOptions) -> Iterator[Target]:
     else:
         from rmqkit.ops.attach import attach  # noqa: PLC0415 - not needed with --namesrv
 
-        with attach(settings, options, name=chosen_name(options, settings)) as cluster:
+        with attach(settings, options, name=chosen_name(options, settings), revert_faults=True) as cluster:
             yield Target.of(cluster)
 
 

@@ -42,11 +42,12 @@ def attach(
     allow_faults: bool = False,
     read_only_reason: str = "",
     for_logs: bool = False,
+    revert_faults: bool = False,
 ) -> Iterator[Cluster]:
     """Attach to a namespace, a deployment, the rmqkit cluster ``name``, or else to the NameServers of the settings.
 
-    A cluster that rmqkit started always accepts faults. Those that a killed run left in it are reverted first, unless
-    it is attached ``for_logs``. Other clusters need ``allow_faults``, and NameServers also need their Compose
+    A cluster that rmqkit started always accepts faults. ``revert_faults`` first reverts those that a killed run left
+    in it, which distort results. Other clusters need ``allow_faults``, and NameServers also need their Compose
     ``project``. ``read_only_reason`` tells the user which of these is missing.
     """
     with ExitStack() as stack:
@@ -73,7 +74,7 @@ def attach(
                 security=access_of(settings),
             )
         cluster = stack.enter_context(context)
-        if cluster.spec is not None and not for_logs:
+        if revert_faults and cluster.spec is not None:
             for fault in revert_orphaned(cluster):
                 logger.warning("reverted a fault that a killed run had left: %s", fault)
         yield cluster

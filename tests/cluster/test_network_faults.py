@@ -232,8 +232,9 @@ def test_the_next_command_reverts_a_fault_whose_run_was_killed(
     before = guards_of(healthy_cluster)
     command = [sys.executable, "-c", KILLED, healthy_cluster.name, "300"]
     subprocess.run(command, check=False, capture_output=True, timeout=120)
-    assert rules_of(healthy_cluster)
     with attach(Settings(timeout_s=60), NamespaceOptions(), name=healthy_cluster.name):
+        assert rules_of(healthy_cluster), "commands such as create-topic leave the fault alone"
+    with attach(Settings(timeout_s=60), NamespaceOptions(), name=healthy_cluster.name, revert_faults=True):
         assert rules_of(healthy_cluster) == []
     assert "reverted a fault that a killed run had left: cut off n0 " in caplog.text
     assert guards_of(healthy_cluster) <= before, "its sidecar is gone"

@@ -237,6 +237,7 @@ def test_the_history_of_a_killed_run_is_inconclusive(folder: Path, tmp_path: Pat
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:-1]))
     checked = recheck_run(folder)
     assert checked.verdict.exit_code == 3
+    assert load_report(folder).verdict == checked.verdict
     assert "incomplete" in {finding.kind for finding in checked.verdict.doubts}
     with record_history(tmp_path / "growing") as history:
         for send in small_history().sends():

@@ -230,7 +230,7 @@ ADVICE: Final = {
         "copy them before that peer starts: a follower removes everything that its leader does not have"
     ),
     MessageState.MISSING_ON_SOME: (
-        "wait until the replica has caught up, and look again. If it still lacks the message, stop that "
+        "wait until the replica has caught up. If it still lacks the message, stop that "
         "peer, move its store away and start it again: it copies everything from the leader. Until then it "
         "must not become the leader"
     ),
@@ -246,8 +246,8 @@ ADVICE: Final = {
         "subscription and tags, and how its members handled the message"
     ),
     MessageState.TRIMMED: "raise fileReservedTime, give the store a larger disk, or consume sooner",
-    MessageState.UNDECIDED: "start the peers again, and look again",
-    MessageState.PRESENT: "look again: the replicas were read too early, or at the wrong offset",
+    MessageState.UNDECIDED: "find out from their logs why these peers are down, and repeat the run",
+    MessageState.PRESENT: "repeat the run: the replicas were read too early, or at the wrong offset",
 }
 
 

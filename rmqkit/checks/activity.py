@@ -149,7 +149,7 @@ def activity_of(history: History, *, aliases: Mapping[str, str] | None = None) -
         for topic in event.topics.split():
             messages[Party.of(Role.HANDLER, event.client_group, (aliases or {}).get(topic, topic))] = 0
 
-    incidents = [*_hits(events), *outage_hits, *_copies(events), *_dead_letters(events), *_own_check_backs(events)]
+    incidents = [*_hits(events), *outage_hits, *_duplicates(events), *_dead_letters(events), *_own_check_backs(events)]
     starts = _of_kind(events, EventKind.START)
     incidents += [_incident(Role.HANDLER, Effect.SKIPPED, start) for start in starts if start.offset > 0]
 
@@ -181,7 +181,7 @@ def _by_party(role: Role, events: Sequence[ClientEvent]) -> dict[Party, list[Cli
 
 def _identity(event: ClientEvent) -> _Identity:
     """A message that is sent again may have a new id. rmqkit's own producer adds the id to the keys."""
-    start_of_id = event.message_id[:16]  # a copy from duplicate-send-new-id has another end
+    start_of_id = event.message_id[:16]  # duplicate-send-new-id changes the end of the id
     keys = [key for key in event.keys.split() if key[:16] != start_of_id]
     return event.topic, event.tags, " ".join(keys), event.checksum
 
@@ -251,8 +251,8 @@ def _outage_hits(history: History, events: Sequence[ClientEvent]) -> Iterator[In
             yield _incident(Role.HANDLER, Effect.HIT, delivery)
 
 
-def _copies(events: Sequence[ClientEvent]) -> Iterator[Incident]:
-    """A copy counts for each fault that hit a send of its message."""
+def _duplicates(events: Sequence[ClientEvent]) -> Iterator[Incident]:
+    """A duplicate delivery counts for each fault that hit a send of its message."""
     faults = defaultdict(set)
     for hit in _of_kind(events, EventKind.HIT):
         if not hit.attempt:

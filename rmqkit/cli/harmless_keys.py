@@ -1,4 +1,4 @@
-"""The keys of broker.conf that rmqkit.toml may set, because its author may be anybody."""
+"""The keys of broker.conf that rmqkit.toml may set. The file is untrusted, so only harmless keys are allowed."""
 
 from __future__ import annotations
 

@@ -133,11 +133,8 @@ class Attempt:
         """Return the tests that passed in the ``baseline`` attempt, and neither passed nor failed in this one."""
         seen = {*self.passed_tests, *self.failed_tests}
         missing = [name for name in baseline.passed_tests if name not in seen]
-        renamed = seen - {
-            *baseline.passed_tests,
-            *baseline.failed_tests,
-            *baseline.skipped_tests,
-        }  # by a random parameter
+        known = {*baseline.passed_tests, *baseline.failed_tests, *baseline.skipped_tests}
+        renamed = seen - known  # by a random parameter
         vanished = Counter(map(_without_parameters, missing)) - Counter(map(_without_parameters, renamed))
         return [name for name in missing if name in self.skipped_tests or _without_parameters(name) in vanished]
 

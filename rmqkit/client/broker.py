@@ -48,11 +48,6 @@ class RuntimeInfo:
         return tuple(map(int, match.groups())) if match else None
 
     @property
-    def boot_ms(self) -> int:
-        """When the store was started, in milliseconds since the epoch. Changes with every restart."""
-        return int(self.number("bootTimestamp"))
-
-    @property
     def committed_position(self) -> int:
         """commitLogMaxOffset. In DLedger mode, the byte position up to which a majority has the log."""
         return int(self.number("commitLogMaxOffset"))

@@ -100,7 +100,7 @@ ONCE_A_MINUTE = {"registerNameServerPeriod": "60000"}
 
 def wait_registered_for(cluster: Cluster, leader: Peer, *, seconds: float) -> None:
     """Wait until the leader's next periodic registration is at least this far away. Needs ``ONCE_A_MINUTE``."""
-    boot_ms = cluster.broker(leader).runtime_info().boot_ms
+    boot_ms = cluster.broker(leader).runtime_info().number("bootTimestamp")
 
     def far() -> bool | Pending:
         up_s = time.time() - boot_ms / 1000

@@ -65,7 +65,7 @@ def test_runtime_figures_have_names_types_and_units(version: str) -> None:
     pool.on(ADDRESS, RequestCode.GET_BROKER_RUNTIME_INFO, replay(version, "runtime_info_leader"))
     info = BrokerClient(pool, ADDRESS).runtime_info()
     assert info.version == f"V{version.replace('.', '_')}"
-    assert info.boot_ms > 1_700_000_000_000
+    assert info.number("bootTimestamp") > 1_700_000_000_000
     assert (info.committed_position, info.min_position, info.dispatch_behind_bytes) == (0, 0, 0)
     assert (info.number("putTps"), info.number("sendThreadPoolQueueSize")) == (0, 0)
     assert info.earliest_message_ms is None

@@ -311,11 +311,10 @@ def refuse_service_results(path: Path) -> None:
             )
 
 
-def load(directory: Path, *, incomplete_ok: bool = False) -> SavedRun:
+def load(directory: Path) -> SavedRun:
     """Read the data that :func:`save` wrote.
 
-    Raises UsageError if a file is missing, damaged or a link. For ``incomplete_ok`` see
-    :func:`~rmqkit.history.load_history`.
+    Raises UsageError if a file is missing, damaged or a link. The history may be incomplete.
     """
     refuse_links(directory)
     try:
@@ -325,9 +324,7 @@ def load(directory: Path, *, incomplete_ok: bool = False) -> SavedRun:
         _verify_checksums(directory, details=[error.what])
         raise
     _verify_checksums(directory)
-    history = (
-        History() if SERVICE_RESULTS in summary else load_history(directory / HISTORY, incomplete_ok=incomplete_ok)
-    )
+    history = History() if SERVICE_RESULTS in summary else load_history(directory / HISTORY, incomplete_ok=True)
     return SavedRun(history=history, summary=summary, **values)
 
 

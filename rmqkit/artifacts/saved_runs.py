@@ -111,7 +111,7 @@ def recheck_run(path: Path) -> RecheckResult:
         saved = SavedRun(history=load_history(path, incomplete_ok=True), title=path.name)
     else:
         _check_is_saved_run(path)
-        saved = run_folder.load(path, incomplete_ok=True)
+        saved = run_folder.load(path)
     thresholds = saved.thresholds or LENIENT_THRESHOLDS
     return RecheckResult(path, saved, judge_run(saved.history, thresholds, saved.summary))
 

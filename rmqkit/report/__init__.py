@@ -49,7 +49,7 @@ def load_report(directory: Path) -> RunFolder:
     Raises UsageError if a file is missing, damaged or does not belong to the report, and MachineError if one cannot be
     read.
     """
-    saved = run_folder.load(directory, incomplete_ok=True)
+    saved = run_folder.load(directory)
     verdict = judge_run(saved.history, saved.thresholds, saved.summary) if saved.thresholds else None
     return RunFolder(directory, saved, verdict)
 

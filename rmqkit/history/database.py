@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import atexit
 import re
 import tempfile
+import threading
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -171,6 +173,13 @@ class _IdleDatabase(NamedTuple):
 _idle: list[_IdleDatabase] = []
 
 
+@atexit.register
+def _close_idle() -> None:
+    """DuckDB cannot run a statement once Python has begun to unload its modules."""
+    while _idle:
+        _idle.pop().cleanup.close()
+
+
 @contextmanager
 def open_database(history: History, *, keep: bool = True) -> Iterator[DuckDBPyConnection]:
     """Open a database with the tables of a history. Do not change them; new tables are dropped when the block ends.
@@ -189,7 +198,8 @@ def open_database(history: History, *, keep: bool = True) -> Iterator[DuckDBPyCo
             db = _reuse(source, stack) or stack.enter_context(_new_database(history, metadata))
             db.execute("CREATE SCHEMA scratch; USE scratch")
             yield db
-            if keep and history.row_count <= _IN_MEMORY_ROWS:
+            is_exiting = not threading.main_thread().is_alive()
+            if keep and not is_exiting and history.row_count <= _IN_MEMORY_ROWS:
                 db.execute("USE main; DROP SCHEMA scratch CASCADE")
                 _idle.append(_IdleDatabase(source, db, stack.pop_all()))
     except duckdb.OutOfRangeException as error:

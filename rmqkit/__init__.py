@@ -9,7 +9,6 @@ __version__ = "0.1.0"
 
 _EXPORTS = {
     "artifacts.saved_runs": ["recheck_run"],
-    "artifacts.store": ["read_store"],
     "checks": ["Thresholds", "VerdictStatus", "judge", "judge_clients", "traces"],
     "client.access": ["read_client_config"],
     "client.consumer": ["GroupConsumer"],

@@ -1,6 +1,5 @@
 # The public API for type checkers and editors. __init__.py imports these names on first use.
 from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.artifacts.store import read_store
 from rmqkit.checks import Thresholds, VerdictStatus, judge, judge_clients, traces
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
@@ -75,7 +74,6 @@ __all__ = [
     "query",
     "read_back",
     "read_client_config",
-    "read_store",
     "recheck_run",
     "record_check_backs",
     "record_history",

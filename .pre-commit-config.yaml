@@ -1,4 +1,4 @@
-# The hooks use the locked tools in .venv, which scripts/test creates, so they agree with CI.
+# The hooks use the locked tools in .venv, which `scripts/test lint` installs, so they agree with CI.
 repos:
   - repo: local
     hooks:

@@ -178,7 +178,7 @@ WORKLOAD_RULES = (
         "intervals-shortened",
         NOTE,
         """
-        -- The brokers did not have RocketMQ's default intervals, which may change the number of copies.
+        -- The brokers did not have RocketMQ's default intervals, which may change the number of duplicates.
         SELECT shortened AS about FROM workloads WHERE shortened <> ''
         """,
         text="shorter intervals than RocketMQ's defaults: {about}",

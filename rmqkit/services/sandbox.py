@@ -122,7 +122,7 @@ class Sandbox:
         self.interceptor.wait_consuming(consumer_group, members=members, timeout_s=timeout_s)
 
     def wait_consumed(self, consumer_group: str | None = None, *, timeout_s: float = WAIT_S) -> None:
-        """Wait until a consumer group (None: each one) has committed everything, including retries and copies.
+        """Wait until a consumer group (None: each one) has committed everything, including retries and duplicates.
 
         Raises WaitTimeoutError, also if no consumer connects.
         """

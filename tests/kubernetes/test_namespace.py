@@ -270,7 +270,7 @@ class TestOwnManifests:
         program = "import os, orders\nlist(map(orders.OrderDesk(os.environ['NAMESRV_ADDR'], {!r}).place, 'abcdefgh'))"
         (user.folder / "run-tests").write_text(f"#!{sys.executable}\n{program.format(user.namespace)}\nos._exit(0)")
         (user.folder / "run-tests").chmod(0o755)
-        assert re.search(r"PASSED.* kill 1 ", user.shell(RUN))
+        assert re.search(r"PASSED.* kill 1 ", user.shell(RUN.replace("rmqkit run", "rmqkit run -v")))
 
     @pytest.mark.long
     def test_other_clients_reach_the_brokers_with_large_messages(self, user: User) -> None:

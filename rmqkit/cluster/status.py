@@ -23,7 +23,7 @@ from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.errors import RemoteError, RmqkitError, error_summary
-from rmqkit.replication import DLEDGER
+from rmqkit.replication import DLEDGER, mode_of
 from rmqkit.transport.pool import ChannelPool, Requester
 
 BEHIND_AFTER_S: Final = 3.0
@@ -221,6 +221,18 @@ class ClusterStatus:
 
     def group(self, name: str) -> GroupStatus:
         return next(group for group in self.groups if group.name == name)
+
+    def has_quorum(self, group: GroupStatus) -> bool | None:
+        """Return whether enough processes answer to elect a leader and acknowledge messages; None without elections."""
+        mode = mode_of(self.mode)
+        if mode.has_raft:
+            return sum(not view.leadership_error for view in group.peers) * 2 > len(group.peers)
+        if mode.has_controllers:
+            following = len(self.controllers) - len(self.stray_controllers)
+            running = sum(not view.broker_error or view.refuses_requests for view in group.peers)
+            required = max(int(view.config.get("minInSyncReplicas", "1")) for view in group.peers)
+            return following * 2 > len(self.controllers) and running >= required
+        return None
 
     def cluster_of(self, group: str) -> str:
         """Return the cluster to which a group belongs, according to the NameServers; empty if none of them knows it."""

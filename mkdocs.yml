@@ -70,6 +70,7 @@ nav:
           - production.md
           - kubernetes.md
           - operations.md
+          - monitoring.md
           - consumer-groups.md
           - security.md
           - scaling.md

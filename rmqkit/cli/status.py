@@ -19,7 +19,7 @@ from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli.attach import choose_cluster, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
-from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json
+from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_unwrapped
 from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
@@ -62,18 +62,24 @@ def status(
     list_clusters: Annotated[bool, typer.Option("--list", help="list the running rmqkit clusters")] = False,
     consumer_groups: ConsumerGroups = None,
     as_json: AsJson = False,
+    prometheus: Annotated[
+        bool, typer.Option("--prometheus", help="print metrics for Prometheus; exit with 0 even if unhealthy")
+    ] = False,
 ) -> int:
     """Checks whether clients can send and receive, without writing anything. The exit code is 0 if Raft, the brokers
     and the NameServers agree on the leader, every broker has caught up, and nothing is seen that refuses messages.
     Warnings about dangerous versions and settings do not change it.
     """
+    if prometheus and any((spec, watch, wait, wide, list_clusters, consumer_groups, as_json)):
+        raise UsageError(
+            "--prometheus cannot be used with a cluster.yaml, --wait, or another option that changes the output",
+            hint="rmqkit status --prometheus --namesrv host:port",
+        )
     if wait and (watch or list_clusters):
         raise UsageError("--wait cannot be used with --watch or --list", hint="rmqkit status --wait")
     if timeout is not None and not wait:
         raise UsageError("--timeout needs --wait", hint="rmqkit status --wait --timeout 2m")
     wait_s = cluster.settings(timeout_s=timeout).timeout_s if wait else 0.0
-    if as_json and watch:
-        raise UsageError("--json and --watch cannot be used together", hint="run `rmqkit status --json` repeatedly")
     if consumer_groups and (watch or list_clusters or spec):
         raise UsageError(
             "--consumer-group cannot be used with --watch, --list or a cluster.yaml",
@@ -93,7 +99,9 @@ def status(
             raise UsageError("--list takes no other option", hint="rmqkit status --list")
         show([str(running) for running in running_clusters()] or ["no rmqkit cluster is running"])
         return EXIT_OK
-    return _cluster_status(cluster, consumer_groups, watch=watch, wait_s=wait_s, wide=wide, as_json=as_json)
+    return _cluster_status(
+        cluster, consumer_groups, watch=watch, wait_s=wait_s, wide=wide, as_json=as_json, prometheus=prometheus
+    )
 
 
 def _find_peers(pool: ChannelPool, nameservers: Sequence[str]) -> PeerSet:
@@ -104,8 +112,17 @@ def _find_peers(pool: ChannelPool, nameservers: Sequence[str]) -> PeerSet:
 
 
 def _cluster_status(
-    options: ClusterOptions, consumer_groups: list[str] | None, *, watch: bool, wait_s: float, wide: bool, as_json: bool
+    options: ClusterOptions,
+    consumer_groups: list[str] | None,
+    *,
+    watch: bool,
+    wait_s: float,
+    wide: bool,
+    as_json: bool,
+    prometheus: bool,
 ) -> int:
+    if as_json and watch:
+        raise UsageError("--json and --watch cannot be used together", hint="run `rmqkit status --json` repeatedly")
     settings = options.settings()
     security = access_of(settings)
     grpc_endpoint = ""
@@ -135,6 +152,11 @@ def _cluster_status(
         def fetch() -> ClusterStatus:
             return fetch_status(pool, peer_set if peer_set.peers else _find_peers(pool, nameservers), nameservers)
 
+        if prometheus:
+            from rmqkit.cli.metrics import collect_metrics  # noqa: PLC0415 - only this option needs prometheus_client
+
+            show_unwrapped(collect_metrics(pool, peer_set, nameservers))
+            return EXIT_OK
         if watch:
             return watch_status(_examiner(pool, fetch), wide=wide)
         # Read the build info in parallel: it takes as long as fetching the status.

@@ -156,6 +156,19 @@ class ConsumerGroupStatus:
         return {"name": self.name, "healthy": self.healthy, "lag": self.lag, **asdict(self), "members": members}
 
 
+@dataclass(frozen=True, slots=True)
+class Backlog:
+    """The messages that a consumer group has not consumed on one broker group.
+
+    ``members`` is None if they may be behind a proxy. ``lag`` is by topic, and empty if the members broadcast.
+    """
+
+    consumer_group: str
+    members: int | None
+    lag: Mapping[str, int]
+    dead_letters: int
+
+
 class _Master:
     """The master of one broker group. Its tables are requested once."""
 
@@ -248,6 +261,37 @@ class _Master:
         committed = offsets.get(consumer_group, min(offsets.values(), default=0))
         return max(0, extent.max_offset - max(extent.min_offset, committed))
 
+    def dead_letters(self, name: str) -> int:
+        """Count a consumer group's dead letters by their offsets, because their topic may be write-only."""
+        if DLQ_PREFIX + name not in self.topics:
+            return 0
+        ranges = self.client.topic_stats(DLQ_PREFIX + name).values()
+        return sum(extent.max_offset - extent.min_offset for extent in ranges)
+
+    def backlog(self, name: str) -> Backlog:
+        online = self.client.consumer_connections(name)
+        topics = {topic for topic, group in self.offsets if group == name}
+        members = None if _PROXY_TOPIC in self.topics else 0
+        if online:
+            members = sum(map(len, online.members.values()))
+            # A group keeps its offsets in topics that it no longer subscribes to.
+            topics = {item.topic for item in online.subscriptions} or topics
+            if online.message_model == _BROADCASTING:
+                topics = set()
+        lag = {
+            topic: sum(queue.lag or 0 for queue in _progress(self, name, topic, hidden={}, members=()))
+            for topic in sorted(topics & self.topics.keys())
+            if topic.startswith(RETRY_PREFIX) or not _SYSTEM_TOPIC.match(topic)
+        }
+        return Backlog(name, members, lag, self.dead_letters(name))
+
+
+def fetch_backlogs(pool: ChannelPool, broker_group: str, address: str) -> list[Backlog]:
+    """Return the backlog of each consumer group that uses the master at ``address``. No member is asked."""
+    master = _Master(pool, broker_group, address)
+    backlogs = map(master.backlog, sorted(master.consumer_groups))
+    return [backlog for backlog in backlogs if backlog.members or backlog.lag or backlog.dead_letters]
+
 
 class Inspector:
     """One look at the masters that the NameServers list. Raises ClusterError if no NameServer answers."""
@@ -335,9 +379,7 @@ class Inspector:
                     problems += _hidden_queue_problems(master, topic, hidden[topic], name)
                     problems += _permission_problems(master, topic)
             problems += (*_retry_problems(master, name), *_transaction_problems(master, names))
-            if DLQ_PREFIX + name in master.topics:
-                ranges = master.client.topic_stats(DLQ_PREFIX + name).values()
-                dead_letters += sum(extent.max_offset - extent.min_offset for extent in ranges)
+            dead_letters += master.dead_letters(name)
         retries = sum(queue.end - queue.start for queue in queues if queue.topic in retry_topics)
         queues = [queue for queue in queues if queue.topic in names or queue.end]
         if broadcasts:

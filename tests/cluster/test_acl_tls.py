@@ -392,6 +392,13 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
     )
     assert done.returncode == 0, done.stderr
 
+    leader = healthy_cluster.broker(healthy_cluster.leader())
+    leader.create_subscription_group("monitored")
+    leader.update_consumer_offset(rmq_topic, 0, 0, consumer_group="monitored")
+    no_admin = {"RMQKIT_ACCESS_KEY": PRODUCER.access_key, "RMQKIT_SECRET_KEY": PRODUCER.secret_key.reveal()}
+    done = rmqkit("status", *namesrv, "--prometheus", environment={**tls, **no_admin})
+    assert f'consumer_group="monitored",topic="{rmq_topic}"' in done.stdout, done.stderr
+
     done = rmqkit("status", *namesrv, environment=tls)
     assert done.returncode != 0
     assert "the broker requires a signature" in done.stdout + done.stderr

@@ -102,6 +102,14 @@ def test_a_healthy_group_shows_members_and_lag_and_then_its_retries_and_dead_let
     remedies = {problem.kind: problem.remedy for problem in rmq_admin.consumer_group(shop).problems}
     assert "enablePropertyFilter=true" in remedies["no-member"]
 
+    leader = rmq_cluster.leader()
+    rmq_cluster.broker(leader).update_consumer_offset(rmq_topic, 0, 2, consumer_group=shop)
+    labels = f'broker_group="{leader.group}",consumer_group="{shop}"'
+    metrics = rmqkit(rmq_cluster, "status --prometheus")
+    assert f"rmqkit_consumer_members{{{labels}}} 0.0" in metrics
+    assert f'rmqkit_consumer_lag_messages{{{labels},topic="{rmq_topic}"}} 14.0' in metrics
+    assert f"rmqkit_consumer_dead_letters{{{labels}}} 1.0" in metrics
+
 
 @pytest.mark.docker
 def test_java_members_with_different_tags_are_named(

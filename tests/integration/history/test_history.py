@@ -158,7 +158,7 @@ history = History()
 history.add_fault_event("kill", "injected", "n0")
 history.add_send(SendRecord("m", "T", 1, 2, Outcome.UNKNOWN, -1, -1, "", ""))
 assert len(list(history.sends())) == 1
-assert "duckdb" not in sys.modules
+assert not {"duckdb", "prometheus_client"} & sys.modules.keys()
 """
     subprocess.run([sys.executable, "-c", code], check=True)
 

@@ -1,0 +1,123 @@
+"""``rmqkit status --prometheus``: the status as metrics. A value that is unknown has no sample."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from functools import partial
+
+from prometheus_client import CollectorRegistry, Gauge, generate_latest
+
+from rmqkit.cluster.consumer_groups import Backlog, fetch_backlogs
+from rmqkit.cluster.peers import PeerSet, discover
+from rmqkit.cluster.problems import examine
+from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare, fetch_status
+from rmqkit.errors import ClusterError, RmqkitError
+from rmqkit.transport.pool import ChannelPool
+
+logger = logging.getLogger(__name__)
+
+HELP = {
+    "status_timestamp_seconds": "When these metrics were collected.",
+    "nameserver_up": "Whether the NameServer answers.",
+    "controller_up": "Whether the controller answers and follows the leading controller.",
+    "group_has_quorum": "Whether enough processes answer to elect a leader and acknowledge messages.",
+    "group_has_leader": "Whether the group has an elected leader that serves as master.",
+    "group_blocking_problems": "Problems found that keep clients from sending or receiving.",
+    "replica_up": "Whether the broker answers.",
+    "replica_in_sync": "Whether the broker follows the leader and keeps up.",
+    "replica_lag_bytes": "How much of the group's log the broker lacks.",
+    "replica_disk_used_ratio": "The used fraction of the store's disk.",
+    "consumer_check_success": "Whether the leader reported its consumer groups.",
+    "consumer_members": "Members of the consumer group that are online.",
+    "consumer_lag_messages": "Messages after the committed offsets.",
+    "consumer_dead_letters": "Dead letters that the broker still stores.",
+}
+
+
+def collect_metrics(pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[str]) -> list[str]:
+    """Return the lines of the metrics, even if nothing answers. Without peers, they are discovered."""
+    if not peer_set.peers:
+        try:
+            peer_set = discover(pool, nameservers)
+        except ClusterError as error:
+            logger.warning("%s", error)
+    # One look is enough, because the alert rules decide whether a problem lasts.
+    status = examine(pool, fetch_and_compare(partial(fetch_status, pool, peer_set, nameservers)), topics=False)
+    metrics = _Metrics()
+    metrics.add_servers(status)
+    for group in status.groups:
+        metrics.add_group(status, group)
+        metrics.add_consumers(group.name, _fetch_backlogs(pool, group))
+    metrics.set("status_timestamp_seconds", time.time())
+    return generate_latest(metrics.registry).decode().splitlines()
+
+
+def _fetch_backlogs(pool: ChannelPool, group: GroupStatus) -> list[Backlog] | None:
+    leader = group.reported_leader
+    if leader is None or leader.address is None or leader not in group.serving:
+        return None
+    try:
+        return fetch_backlogs(pool, group.name, leader.address)
+    except RmqkitError as error:
+        logger.warning("the consumer groups of %s were not checked: %s", group.name, error)
+        return None
+
+
+class _Metrics:
+    def __init__(self) -> None:
+        self.registry = CollectorRegistry()
+        self._gauges: dict[str, Gauge] = {}
+
+    def set(self, name: str, value: float | None, **labels: str) -> None:
+        if value is None:
+            return
+        if name not in self._gauges:
+            self._gauges[name] = Gauge(f"rmqkit_{name}", HELP[name], list(labels), registry=self.registry)
+        gauge = self._gauges[name]
+        if labels:
+            gauge = gauge.labels(**labels)
+        gauge.set(value)
+
+    def add_servers(self, status: ClusterStatus) -> None:
+        for server in status.nameservers:
+            self.set("nameserver_up", not server.error, address=server.address)
+        for address in status.controllers:
+            self.set("controller_up", address not in status.stray_controllers, address=address)
+        # A registered group of which no broker answers has only problems.
+        for name in sorted({group.name for group in status.groups} | {problem.group for problem in status.problems}):
+            blocking = [problem for problem in status.problems if problem.group == name and problem.blocks]
+            self.set("group_blocking_problems", len(blocking), broker_group=name)
+
+    def add_group(self, status: ClusterStatus, group: GroupStatus) -> None:
+        has_leader = group.reported_leader in group.serving
+        self.set("group_has_quorum", status.has_quorum(group), broker_group=group.name)
+        self.set("group_has_leader", has_leader, broker_group=group.name)
+        for view in group.peers:
+            # The label must survive the broker's death. Controllers then know only its address, and Raft only its id.
+            peer = str(view.peer.address) if status.controllers else view.peer.id
+            labels = {"broker_group": group.name, "peer": peer}
+            self.set("replica_up", not view.broker_error, **labels)
+            if view.runtime is not None:
+                self.set("replica_disk_used_ratio", view.runtime.fullest_disk_ratio, **labels)
+            if has_leader and view.usable_position is not None:
+                self.set("replica_lag_bytes", group.end - view.usable_position, **labels)
+                self.set("replica_in_sync", _is_in_sync(view, group), **labels)
+
+    def add_consumers(self, broker_group: str, backlogs: Sequence[Backlog] | None) -> None:
+        self.set("consumer_check_success", backlogs is not None, broker_group=broker_group)
+        for backlog in backlogs or ():
+            labels = {"broker_group": broker_group, "consumer_group": backlog.consumer_group}
+            self.set("consumer_members", backlog.members, **labels)
+            self.set("consumer_dead_letters", backlog.dead_letters, **labels)
+            for topic, lag in backlog.lag.items():
+                self.set("consumer_lag_messages", lag, topic=topic, **labels)
+
+
+def _is_in_sync(view: PeerStatus, group: GroupStatus) -> bool | None:
+    if view.reported_leader != str(group.reported_leader) or view.in_sync is False:
+        return False
+    if None in group.behind.values():  # a replica did not report its position, so none was compared
+        return None
+    return view.peer.id not in group.behind

@@ -67,6 +67,7 @@ nav:
           - drivers.md
           - api.md
       - Operate a cluster:
+          - runbook.md
           - production.md
           - kubernetes.md
           - operations.md

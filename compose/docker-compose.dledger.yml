@@ -131,7 +131,9 @@ x-process: &process
   # By default, the image is built locally and never pulled from a registry.
   pull_policy: ${RMQ_PULL_POLICY:-never}
   # A broker advertises one address, which both clients and other brokers must be able to reach.
-  network_mode: host
+  # With RMQ_ACL_FILE, the value is invalid on purpose, and docker-compose.secure.yml replaces it. So if you forget
+  # that file, Compose stops instead of starting brokers without accounts.
+  network_mode: "${RMQ_ACL_FILE:+service:RMQ_ACL_FILE is set, so also use docker-compose.secure.yml on this }host"
   # Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,
   # set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
   restart: ${RMQ_RESTART:-unless-stopped}

@@ -16,10 +16,10 @@ import subprocess
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from audits import assert_nothing_lost
@@ -31,15 +31,20 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.errors import ReadOnlyClusterError, RmqkitError
+from rmqkit.errors import ReadOnlyClusterError, RemoteError, RmqkitError
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
+from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
 from rmqkit.spec.spec import ClusterSpec
+from rmqkit.transport.connect import ClientSecurity, Tls
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
+
+if TYPE_CHECKING:
+    from conftest import Certificates
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.docker]
 
@@ -281,6 +286,38 @@ def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() ->
         second = acknowledged(pool, "127.0.0.1:9876", b"y")
         assert second.queue_offset > first.queue_offset
         kill_and_restart_leader(running)
+
+
+@pytest.mark.scenario
+def test_with_the_secure_file_a_broker_requires_an_account_or_does_not_start(
+    tmp_path: Path, certificates: Certificates
+) -> None:
+    accounts = tmp_path / "plain_acl.yml"
+    variables = {
+        **QUICK_START,
+        "RMQ_N1": "0",
+        "RMQ_N2": "0",
+        "RMQ_HEALTH_INTERVAL": "1s",
+        "RMQ_ACL_FILE": str(accounts),
+        "RMQ_TLS_CERTIFICATE": str(certificates.server),
+        "RMQ_TLS_KEY": str(certificates.server_key),
+        "RMQ_TLS_CA": str(certificates.ca),
+    }
+    secure = FILE.with_name("docker-compose.secure.yml")
+    stranger = ClientSecurity(tls=Tls(ca=certificates.ca))
+    operator = replace(stranger, credentials=Credentials("operator", Secret("top-secret")))
+    with exclusive_ports(STOCK.ports()), project(FILE, secure, **variables) as running:
+        assert f"also use {secure.name}" in replace(running, more=()).run("up", "-d", check=False).stderr
+        assert f"does not exist: {accounts}" in running.run("up", "-d", check=False).stderr
+        assert "n0" not in running.states()
+
+        accounts.write_text("accounts: [{accessKey: operator, secretKey: top-secret, admin: true}]", encoding="utf-8")
+        running.up()
+        with ChannelPool(security=operator) as pool:
+            assert BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).config()["aclEnable"] == "true"
+        with ChannelPool(security=stranger) as pool, pytest.raises(RemoteError, match="requires a signature"):
+            BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).topic_stats("TBW102")
+        running.run("kill")  # a clean stop takes seconds
 
 
 def run_the_commands_of_the_guide() -> None:

@@ -17,7 +17,9 @@ import yaml
 from commands import VERSION, CommandResult, ship
 from hosts import Host
 
+from rmqkit.client.access import read_client_config
 from rmqkit.cluster import Cluster
+from rmqkit.transport.connect import NO_SECURITY
 from rmqkit.waiting import Pending, wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
@@ -43,6 +45,10 @@ def commands(heading: str, *, of: str = "operations.md") -> list[str]:
 RENDER, PREPARE, COPY_IMAGE, START, STATUS, CREATE_TOPIC, SEND = commands("Step by step", of="production.md")
 ROLL, REVERT_FIRST_HOST = commands("Make a rolling change", of="production.md")
 (STOP,) = commands("Stop the cluster", of="production.md")
+RUNBOOK = "runbook.md"
+SHELL, RENDERED_NAMES = commands("Prepare your shell", of=RUNBOOK)
+(BACK_UP,) = commands("Back up", of=RUNBOOK)
+RESTORE, DELETE_OLD_STORES = commands("Restore", of=RUNBOOK)
 
 _PROGRAMS = {
     "sudo": 'exec "$@"',
@@ -116,10 +122,21 @@ class DocRunner:
         self.check_output(RENDER)
         self.check_output(START)
 
+    def create_secrets(self) -> None:
+        """Create the accounts and the certificate of docs/security.md, and copy them to the hosts."""
+        for name, language in (("plain_acl.yml", "yaml"), ("client.properties", "properties")):
+            text = blocks("Deployments", language, of="security.md")[0]
+            (self.folder / name).write_text(self.localize(text), encoding="utf-8")
+        certify, copy, _ = commands("Deployments", of="security.md")
+        self.check_output(certify + copy)
+
     @contextmanager
     def attach(self) -> Iterator[Cluster]:
         """Attach to the deployment through its NameServers, and wait until it is healthy."""
-        with Cluster.attach([f"{host.address}:9876" for host in self.hosts], timeout_s=180) as cluster:
+        account = self.folder / "client.properties"
+        security = read_client_config(account) if account.exists() else NO_SECURITY
+        nameservers = [f"{host.address}:9876" for host in self.hosts]
+        with Cluster.attach(nameservers, timeout_s=180, security=security) as cluster:
             cluster.wait_ready()
             yield cluster
 

@@ -106,23 +106,6 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
         load.note("kill", "caught-up", peer)
 
 
-def test_an_empty_host_replaces_a_dead_one(doc_runner: DocRunner, cluster: Cluster) -> None:
-    start, wait = commands("A host is dead")
-    host = doc_runner.hosts[1]
-    with under_load(cluster, "replaced") as load:
-        host.power_off()
-        load.note("host-off", "injected", host.name)
-        for left in (host.folder / "data", doc_runner.stores / "raftnode00-n1", doc_runner.stores / "namesrv1"):
-            shutil.rmtree(left)
-        host.power_on()
-        doc_runner.copy_image()
-        doc_runner.check_output(start)
-        doc_runner.check_output(wait)
-        load.note("host-off", "undone", host.name)
-        assert_healthy(doc_runner, cluster)
-        load.note("host-off", "caught-up", host.name)
-
-
 def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, cluster: Cluster) -> None:
     """If the two started together, they could elect one of themselves, and the third host's data would be lost."""
     create_topic(cluster, "two_lost", queues=8, group=GROUP)
@@ -141,7 +124,7 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
             shutil.rmtree(left)
         host.power_on()
     doc_runner.copy_image()
-    start, wait = commands("A host is dead")
+    start = 'ssh rmq-b "cd rmq-b && sudo sh create-stores.sh && docker compose up -d"'
 
     def filled(number: int) -> bool | Pending:
         with suppress(NoLeaderError):  # a leader fills an empty store only when somebody writes
@@ -154,7 +137,7 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
     wait_until(lambda: filled(1), label="the first empty host has the messages", timeout_s=180, interval_s=1)
     doc_runner.check_output(start.replace("rmq-b", "rmq-a"))
     wait_until(lambda: filled(0), label="the second empty host has the messages", timeout_s=180, interval_s=1)
-    doc_runner.check_output(wait)
+    doc_runner.check_output("rmqkit status cluster.yaml --wait --timeout 5m")
     assert_healthy(doc_runner, cluster)
     assert stored(cluster, "two_lost") == 50
 
@@ -216,29 +199,3 @@ def test_an_added_group_shares_a_topic_and_can_be_removed(doc_runner: DocRunner,
     assert doc_runner.containers() == before
     assert all((doc_runner.stores / f"raftnode01-n{number}" / "store").is_dir() for number in range(3))
     doc_runner.retry_until_ok(LOOK)
-
-
-def test_a_group_is_restored_from_a_backup(doc_runner: DocRunner, cluster: Cluster) -> None:
-    back_up, restore = commands("Back up and restore")
-    create_topic(cluster, "backed_up", queues=8, group=GROUP)
-    follower = cluster.peer("n2", group=GROUP)
-    if cluster.leader(GROUP) == follower:
-        doc_runner.check_output("docker --host ssh://10.0.0.3 restart --time 30 orders-raftnode00-n2-1")
-        cluster.wait_ready()
-    assert cluster.leader(GROUP) != follower
-    with RmqProducer(cluster.nameservers) as producer:
-        for number in range(50):
-            producer.send_acked("backed_up", f"{number}".encode(), retries=3)
-        cluster.wait_caught_up(GROUP)
-        wait_topic_everywhere(cluster, "backed_up", group=GROUP)
-        doc_runner.check_output(back_up)
-        assert "store/dledger-n2/data/" in doc_runner.check_output("tar -tzf raftnode00.tar.gz")
-        assert_healthy(doc_runner, cluster)
-        for number in range(20):
-            producer.send_acked("backed_up", f"later {number}".encode(), retries=3)
-    assert stored(cluster, "backed_up") == 70
-    doc_runner.check_output(restore)
-    assert_healthy(doc_runner, cluster)
-    assert stored(cluster, "backed_up") == 50
-    with RmqProducer(cluster.nameservers) as producer:
-        producer.send_acked("backed_up", b"and on", retries=3)

@@ -12,22 +12,29 @@ import yaml
 
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.spec.compose import compose_file, local_compose_file
+from rmqkit.spec.security import AclSpec, TlsSpec
 from rmqkit.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).resolve().parents[3]
 FILE = ROOT / "compose" / "docker-compose.dledger.yml"
 EXAMPLE = ROOT / "compose" / ".env.example"
 CONTROLLER_FILE = FILE.with_name("docker-compose.controller.yml")
+SECURE_FILE = FILE.with_name("docker-compose.secure.yml")
 DOCKERFILE = ROOT / "images" / "rocketmq" / "Dockerfile"
 
 TEXT = FILE.read_text(encoding="utf-8")
 EXAMPLE_TEXT = EXAMPLE.read_text(encoding="utf-8")
 BODY = "\n".join(line for line in TEXT.splitlines() if not line.lstrip().startswith("#"))
-_INNERMOST = re.compile(r"\$\{(\w+):-([^${}]*)\}")
+_INNERMOST = re.compile(r"\$\{(\w+):([-+?])([^${}]*)\}")
 
 
 def with_variables(body: str = BODY, **variables: str) -> dict[str, Any]:
     """The file as Compose reads it with these variables set."""
+
+    def substitute(match: re.Match[str]) -> str:
+        name, operator, text = match.groups()
+        value = variables.get(name, "")
+        return {"-": value or text, "+": value and text, "?": value}[operator]
 
     def filled(value: Any) -> Any:
         if isinstance(value, dict):
@@ -36,7 +43,7 @@ def with_variables(body: str = BODY, **variables: str) -> dict[str, Any]:
             return [filled(item) for item in value]
         if not isinstance(value, str):
             return value
-        while (again := _INNERMOST.sub(lambda values: variables.get(values[1]) or values[2], value)) != value:
+        while (again := _INNERMOST.sub(substitute, value)) != value:
             value = again
         return value
 
@@ -61,6 +68,17 @@ def test_without_variables_it_is_the_stock_specification(mode: str, version: str
         assert expected.items() <= actual.items()
     assert rendered["volumes"].items() <= tree["volumes"].items()
     assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
+
+
+def test_the_secure_file_adds_what_render_adds_for_accounts_and_tls() -> None:
+    files = {"RMQ_ACL_FILE": "/acl", "RMQ_TLS_CERTIFICATE": "/pem", "RMQ_TLS_KEY": "/key", "RMQ_TLS_CA": "/ca"}
+    tls = TlsSpec(certificate="/pem", key="/key", ca="/ca", nameserver_mode="enforcing")
+    rendered = with_variables(compose_file(ClusterSpec.stock().replace(acl=AclSpec(file="/acl"), tls=tls)).text)
+    base, secure = with_variables(), with_variables(SECURE_FILE.read_text(encoding="utf-8"), **files)
+    assert secure["services"].keys() == base["services"].keys()
+    for name, expected in rendered["services"].items():
+        assert environment(base, name) | environment(secure, name) == expected["environment"]
+        assert base["services"][name]["volumes"] + secure["services"][name]["volumes"] == expected["volumes"]
 
 
 def test_without_variables_it_is_the_cluster_of_the_tutorial() -> None:
@@ -163,8 +181,8 @@ def test_build_arguments_and_defaults_match_the_dockerfile() -> None:
     assert arguments == defaults
 
 
-def test_the_env_example_has_every_variable_of_both_files() -> None:
-    texts = [file.read_text(encoding="utf-8") for file in (FILE, CONTROLLER_FILE)]
+def test_the_env_example_has_every_variable_of_all_files() -> None:
+    texts = [file.read_text(encoding="utf-8") for file in (FILE, CONTROLLER_FILE, SECURE_FILE)]
     used = {name for text in texts for name in re.findall(r"\$\{(RMQ_\w+)", text)}
     assert set(re.findall(r"^#(RMQ_\w+)=", EXAMPLE_TEXT, flags=re.MULTILINE)) == used
 

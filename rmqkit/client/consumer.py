@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Self
@@ -49,6 +49,7 @@ from rmqkit.errors import (
     NotFoundError,
     RemoteError,
     RmqkitError,
+    TransportError,
     UsageError,
     WaitTimeoutError,
     plural,
@@ -62,8 +63,9 @@ from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
-ROUTE_INTERVAL_S = 5.0
-"""Java's clients use 30 s. If a leader steps down and its connection stays open, only this detects it."""
+ROUTE_INTERVAL_S = 2.0
+"""Java's clients use 30 s. To a held pull, a former leader or a dead host looks like an idle queue, so only a new route
+reveals it. A producer notices it after the timeout of a send, which is 3 s."""
 REBALANCE_INTERVAL_S = 20.0
 """RebalanceService.waitInterval."""
 COMMIT_INTERVAL_S = 5.0
@@ -80,6 +82,7 @@ _BEHIND_RETRY_DELAY_S = 1.0
 _REWIND_AFTER_S = 10.0
 _CLOSE_TIMEOUT_S = 10.0
 _BUFFER_BYTES = 64 * 1024 * 1024  # of all queues together
+_NO_LEADER_HINT = "wait for the group to have a leader again"
 
 RETRY_TOPIC = "RETRY_TOPIC"
 """The property with the original topic of a message that was sent back (MessageConst.PROPERTY_RETRY_TOPIC)."""
@@ -241,7 +244,7 @@ def query_lag(
 
 
 def _no_master(queue: MessageQueue) -> NoLeaderError:
-    return NoLeaderError(f"no connection to the master of {queue}", hint="wait for the group to have a leader again")
+    return NoLeaderError(f"no connection to the master of {queue}", hint=_NO_LEADER_HINT)
 
 
 class GroupConsumer:
@@ -297,6 +300,7 @@ class GroupConsumer:
         self.client_id = new_client_id()
         self._started_ms = time.time_ns() // 1_000_000
         self._subscriptions = {item.topic: item for item in subscriptions}
+        self._heartbeat = heartbeat_command(self.client_id, consumer_group=consumer_group, subscriptions=subscriptions)
         self._begin = begin
         self._auto_commit = auto_commit
         self._max_reconsume_times = max_reconsume_times
@@ -327,6 +331,7 @@ class GroupConsumer:
             self._refresh_routes: ROUTE_INTERVAL_S,
             self._check_subscriptions: REBALANCE_INTERVAL_S,  # first: a heartbeat overwrites the subscription
             self._send_heartbeat: HEARTBEAT_INTERVAL_S,
+            self._send_heartbeat_to_followers: HEARTBEAT_INTERVAL_S,
             self._rebalance: REBALANCE_INTERVAL_S,
             self._commit_all: COMMIT_INTERVAL_S,
         }
@@ -405,7 +410,7 @@ class GroupConsumer:
             if threads:
                 self._membership_thread.join(deadline.left_s)
             errors = self._commit(tuple(self._states.values()))
-            self._request_all(unregister_command(self.client_id, consumerGroup=self.consumer_group))
+            self._request_all(self._addresses, unregister_command(self.client_id, consumerGroup=self.consumer_group))
         finally:
             self._pool.close()
         for thread in threads:
@@ -810,6 +815,12 @@ class GroupConsumer:
         return tuple(dict.fromkeys((*self._masters.values(), *sorted(self._brokers))))
 
     def _broker(self, address: str) -> BrokerClient:
+        """Return the client of a broker. Raises :class:`NoLeaderError` for a silent master.
+
+        Only heartbeats wait for a silent master. Each further timeout would delay the search for its successor.
+        """
+        if address in self._silent_masters:
+            raise NoLeaderError(f"the master at {address} does not answer", hint=_NO_LEADER_HINT)
         return BrokerClient(self._pool, address, timeout_s=self._timeout_s)
 
     def _master_of(self, queue: MessageQueue) -> BrokerClient:
@@ -854,41 +865,43 @@ class GroupConsumer:
                 self._masters = masters
                 for state in self._states.values():
                     state.committed = None  # the new master may have an older offset: commit again
-            self._due.update({self._send_heartbeat: 0.0, self._commit_all: 0.0})
+            self._run_soon(self._send_heartbeat, self._send_heartbeat_to_followers, self._commit_all)
 
     def _check_subscriptions(self) -> None:
-        masters = [self._broker(address) for address in self._masters.values()]
+        masters = [self._broker(address) for address in self._masters.values() if address not in self._silent_masters]
         check_subscriptions(masters, self.client_id, self.consumer_group, tuple(self._subscriptions.values()))
 
     def _send_heartbeat(self) -> None:
-        """Send a heartbeat to all brokers. Raises the error of a master that does not accept it.
+        """Send a heartbeat to the masters. Raises the error of one that does not accept it."""
+        errors = self._register(self._masters.values())
+        self._silent_masters.update(address for address, error in errors.items() if isinstance(error, TransportError))
+        for error in errors.values():
+            raise error
 
-        Followers get it, too, so that they know the group when they become leaders
-        (MQClientInstance.sendHeartbeatToAllBroker).
-        """
-        command = heartbeat_command(
-            self.client_id, consumer_group=self.consumer_group, subscriptions=tuple(self._subscriptions.values())
-        )
-        problem: RmqkitError | None = None
-        for address, result in self._request_all(command).items():
+    def _send_heartbeat_to_followers(self) -> None:
+        """Let followers know the group before they become leaders (MQClientInstance.sendHeartbeatToAllBroker)."""
+        self._register(self._brokers - set(self._masters.values()))
+
+    def _register(self, addresses: Iterable[str]) -> dict[str, RmqkitError]:
+        """Send a heartbeat to these brokers. Returns the errors by address."""
+        errors = {}
+        for address, result in self._request_all(addresses, self._heartbeat).items():
             if isinstance(result, Ticket):
-                self._registered[address] = result.channel
                 self._silent_masters.discard(address)
-            elif address in self._masters.values():
-                self._silent_masters.add(address)
-                problem = result
-        if problem is not None:
-            raise problem
+                self._registered[address] = result.channel
+            else:
+                errors[address] = result
+        return errors
 
-    def _request_all(self, command: Command) -> dict[str, Ticket | RmqkitError]:
-        requests = {address: (address, command) for address in self._addresses}
+    def _request_all(self, addresses: Iterable[str], command: Command) -> dict[str, Ticket | RmqkitError]:
+        requests = {address: (address, command) for address in addresses}
         return request_all(self._pool, requests, timeout_s=self._timeout_s)
 
     def _rebalance(self) -> None:
         """Release the queues of other members, then take over new ones."""
         ids = self._members()
         if self.client_id not in ids:  # the broker was restarted, or it runs 5.x and lacks the group
-            self._due[self._send_heartbeat] = 0.0
+            self._run_soon(self._send_heartbeat, self._send_heartbeat_to_followers)
             what = f"a broker does not know this member of {self.consumer_group} yet"
             raise ClusterError(what, hint=CREATE_GROUP_HINT)
         assigned = {
@@ -948,7 +961,7 @@ class GroupConsumer:
             requests: dict[QueueState, tuple[str, Command]] = {}
             for state, offset in offsets.items():
                 queue = state.queue
-                if queue.broker_name not in masters:
+                if queue.broker_name not in masters or masters[queue.broker_name] in self._silent_masters:
                     errors[queue] = _no_master(queue)
                     continue
                 ext = {

@@ -118,7 +118,8 @@ class Routes:
 
         Another NameServer is asked if one fails, has no route, or lists no master for a group: a NameServer that is cut
         off from some brokers lists only the others. Once there is a route, the timeout is ``FALLBACK_TIMEOUT_S``, so
-        that a group without a leader and a dead NameServer do not delay sends to the other groups.
+        that a group without a leader and a dead NameServer do not delay sends to the other groups. A NameServer
+        that does not answer is asked last from then on.
 
         The masters in ``doubted`` and the one that has just failed do not count. A NameServer that is cut off continues
         to list the old leader for two minutes, while the others list the new one.
@@ -135,6 +136,8 @@ class Routes:
                 route = NameServerClient(self._pool, address, timeout_s=timeout_s).topic_route(topic)
             except (NotFoundError, TransportError, RemoteError, WireError) as error:
                 failures.append(error)
+                if isinstance(error, TransportError):
+                    self._nameservers = (*(other for other in self._nameservers if other != address), address)
                 continue
             if best_route is None or _count_masters(route, doubted) > _count_masters(best_route, doubted):
                 best_route = route

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from rmqkit.errors import RemoteError, RmqkitError, WireError
+from rmqkit.errors import RemoteError, RmqkitError, TransportError, WireError
 from rmqkit.protocol.codes import RequestCode, ResponseCode, request_name, response_name
 from rmqkit.protocol.frames import Command
 from rmqkit.transport.channel import Ticket
@@ -118,11 +118,20 @@ class ServerClient:
 def request_all(
     pool: ChannelPool, requests: Mapping[K, tuple[str, Command]], *, timeout_s: float
 ) -> dict[K, Ticket | RmqkitError]:
-    """Send all requests before waiting for the first answer. Returns each request's ticket or error."""
+    """Send all requests before waiting for the first answer. Returns each request's ticket or error.
+
+    An address that cannot be reached is tried only once, because each attempt may take a whole timeout.
+    """
+    unreachable: dict[str, TransportError] = {}
     results: dict[K, Ticket | RmqkitError] = {}
     for key, (address, command) in requests.items():
+        if address in unreachable:
+            results[key] = unreachable[address]
+            continue
         try:
             (results[key],) = pool.begin(address, [command], timeout_s=timeout_s)
+        except TransportError as error:
+            results[key] = unreachable[address] = error
         except RmqkitError as error:
             results[key] = error
     for key, ticket in results.items():

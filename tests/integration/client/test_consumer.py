@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -18,8 +19,10 @@ from stored_bytes import encode_stored
 import rmqkit.client.consumer
 from rmqkit.client.consumer import GroupConsumer, QueueState
 from rmqkit.client.message import MessageQueue
+from rmqkit.client.request import request_all
 from rmqkit.errors import (
     ClusterError,
+    ConnectFailedError,
     NoLeaderError,
     NotFoundError,
     RemoteError,
@@ -401,6 +404,33 @@ def test_the_new_leader_is_found_although_a_nameserver_names_the_dead_one(
                 asked = len(behind.requests)
                 until(lambda asked=asked: len(behind.requests) > asked + 2)  # queried again, but ignored
                 assert member.problem is None
+
+
+def test_only_heartbeats_wait_for_a_silent_master(peer: LoopbackBroker) -> None:
+    with LoopbackBroker("T", queues=2) as old:
+        peer.leader = old.address
+        old.queues[0] = 1
+        with consumer(peer, timeout_s=0.3) as member:
+            take(member, 1)
+            old.override = dict.fromkeys(RequestCode, lambda _command: None)
+            with pytest.raises(RequestTimeoutError):
+                member.commit()
+            until(lambda: isinstance(member.problem, RequestTimeoutError))
+            for request in (member.commit, member.lag):
+                with pytest.raises(NoLeaderError):
+                    request()
+            peer.leader = ""
+            peer.queues[0] = 2
+            assert [message.queue_offset for message in take(member, 1)] == [1]
+    assert peer.committed["T", 0] == 2
+
+
+def test_a_batch_of_requests_tries_a_dead_address_once() -> None:
+    pool = Mock()
+    pool.begin.side_effect = error = ConnectFailedError("no answer", address="a:1", request_sent=False)
+    requests = dict.fromkeys(range(8), ("a:1", Command.request(RequestCode.UPDATE_CONSUMER_OFFSET)))
+    assert request_all(pool, requests, timeout_s=1) == dict.fromkeys(requests, error)
+    pool.begin.assert_called_once()
 
 
 QUEUE = MessageQueue("T", "b", 0)

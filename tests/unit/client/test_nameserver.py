@@ -53,7 +53,10 @@ def test_the_next_nameserver_is_asked_if_one_is_down_or_has_no_route(pool: Scrip
     routes = Routes(pool, [ONE, TWO])
     pool.on(TWO, ROUTE, replay("4.9.8", "route"))
     assert routes.get("VectorTopic").queues
-    pool.on(ONE, ROUTE, replay("4.9.8", "route_unknown"))
+    routes.refresh("VectorTopic")
+    assert pool.codes(ONE) == (ROUTE,), "a dead NameServer must not cost a timeout for every route"
+    pool.on(ONE, ROUTE, replay("4.9.8", "route"))
+    pool.on(TWO, ROUTE, replay("4.9.8", "route_unknown"))
     routes.forget("VectorTopic")
     assert routes.get("VectorTopic").queues
     assert pool.codes(ONE) == (ROUTE, ROUTE)

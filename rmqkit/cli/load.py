@@ -6,6 +6,7 @@ and a consumer of group test_consumer_group.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
@@ -28,6 +29,8 @@ from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
 from rmqkit.load.runner import Load
 from rmqkit.load.statistics import ConsumerSummary, Ending, Percentiles, ProducerSummary, Summary
 from rmqkit.system.signals import sigterm_as_exception
+
+logger = logging.getLogger(__name__)
 
 _MAX_REASONS = 10
 
@@ -147,7 +150,12 @@ def _run(
         show(summary_lines(summary))
     if load.failure is not None:
         raise load.failure
-    return exit_code(summary, has_limit=bool(load.plan.duration_s or load.plan.count))
+    failures = list(find_failures(summary, has_limit=bool(load.plan.duration_s or load.plan.count)))
+    if not failures:
+        return EXIT_OK
+    code, _ = failures[0]
+    logger.error("exit code %d: %s", code, "; ".join(reason for _, reason in failures))
+    return code
 
 
 @contextmanager
@@ -162,20 +170,24 @@ def _open_target(options: ClusterOptions) -> Iterator[Target]:
             yield Target.of(cluster)
 
 
-def exit_code(summary: Summary, *, has_limit: bool) -> int:
-    """Return the exit code of a load, as the command's help lists them. Without a limit, Ctrl-C is the normal end."""
+def find_failures(summary: Summary, *, has_limit: bool) -> Iterator[tuple[int, str]]:
+    """Yield the exit code and the reason of each failure of a load. The first one decides the exit code."""
     produced = summary.produced
-    if produced is not None and (not produced.sent or produced.acknowledged < produced.sent):
-        return EXIT_FAILED
+    if produced is not None:
+        if not produced.sent:
+            yield EXIT_FAILED, "no message was sent"
+        elif failed := produced.sent - produced.acknowledged:
+            yield EXIT_FAILED, f"the brokers did not acknowledge {failed} of {plural(produced.sent, 'send')}"
     consumed = summary.consumed
     if consumed is not None:
         if not consumed.received:
-            return EXIT_FAILED
-        if produced is not None and not consumed.drained:
-            return EXIT_INCONCLUSIVE
-        if consumed.missing:
-            return EXIT_FAILED
-    return EXIT_INTERRUPTED if summary.ended_by is Ending.INTERRUPT and has_limit else EXIT_OK
+            yield EXIT_FAILED, "no message was received"
+        elif produced is not None and not consumed.drained:
+            yield EXIT_INCONCLUSIVE, "the consumer group did not receive everything in time"
+        elif consumed.missing:
+            yield EXIT_FAILED, f"the consumer group did not receive {plural(consumed.missing, 'acknowledged message')}"
+    if summary.ended_by is Ending.INTERRUPT and has_limit:  # without a limit, Ctrl-C is the normal end
+        yield EXIT_INTERRUPTED, "the load was interrupted before --duration or --count was reached"
 
 
 def summary_lines(summary: Summary) -> list[str]:

@@ -22,6 +22,7 @@ from rmqkit.load.statistics import (
     ProducerSummary,
     Statistics,
     Summary,
+    without_duration,
 )
 from rmqkit.system.signals import INTERRUPTS, ignore_repeated_hangup, signals_handled, sigterm_as_exception
 from rmqkit.transport.pool import ChannelPool
@@ -73,6 +74,7 @@ class Load:
         self._deliveries = DeliveryCounter(self.run_id)
         self._start_ns = 0
         self._shown_s = 0.0
+        self._shown_problems: set[str] = set()
         self._received_until_s = 0.0
         self._stop_requests = 0
         self._drained = False
@@ -227,8 +229,12 @@ class Load:
         if self._consumers is not None:
             lag = "unknown" if self._consumers.problem else sum(self._consumers.lag.values())
             yield f"{self._recent.received / interval_s:.0f} received/s, lag {lag}"
-            if self._consumers.problem:
-                yield self._consumers.problem
+            problem = without_duration(self._consumers.problem)
+            if not problem:
+                self._shown_problems.clear()
+            elif problem not in self._shown_problems:
+                self._shown_problems.add(problem)
+                yield problem
 
     def _notes(self) -> Iterator[str]:
         if self.failure is not None:

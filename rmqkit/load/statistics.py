@@ -151,6 +151,11 @@ def compute_percentiles(latencies: Latencies) -> Percentiles:
     )
 
 
+def without_duration(error: str) -> str:
+    """Remove the time from the text of an error, because it differs in each attempt."""
+    return re.sub(r"(, after| within) [\d.]+ s", "", error)
+
+
 class Statistics:
     """Counts sends and deliveries, for use by one thread."""
 
@@ -172,7 +177,7 @@ class Statistics:
 
     def _add_error(self, status: SendStatus, reason: str) -> None:
         kind = _ERROR_KINDS[status]
-        reason = re.sub(r", after [\d.]+ s", "", reason)  # the same error takes a different time in each attempt
+        reason = without_duration(reason)
         if (kind, reason) not in self._errors and len(self._errors) >= MAX_REASONS:
             reason = "other reasons"
         self._errors[kind, reason] += 1

@@ -16,7 +16,7 @@ from fake_runs import raising
 from loopback_broker import LoopbackBroker
 
 from rmqkit.cli import main
-from rmqkit.cli.load import exit_code, summary_lines
+from rmqkit.cli.load import find_failures, summary_lines
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.errors import ClusterError
@@ -112,8 +112,9 @@ def test_json_output_is_only_the_summary(run_load: Callable[..., Result], cluste
 
 def test_unacknowledged_sends_set_the_exit_code(run_load: Callable[..., Result], cluster: LoopbackBroker) -> None:
     cluster.busy = 3
-    code, out, _ = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "2")
+    code, out, err = run_load("produce", "--namesrv", cluster.address, "--count", "30", "--threads", "2")
     assert code == EXIT_FAILED
+    assert err.splitlines()[-1] == "exit code 1: the brokers did not acknowledge 3 of 30 sends"
     assert "27 acknowledged" in out
     assert "3  flow control: 2 SYSTEM_BUSY" in out
     assert "held back" in out
@@ -173,19 +174,22 @@ def summary_with(produced: dict[str, Any], consumed: dict[str, Any]) -> Summary:
 
 
 @pytest.mark.parametrize(
-    ("produced", "consumed", "code"),
+    ("produced", "consumed", "code", "reason"),
     [
-        ({}, {}, EXIT_OK),
-        ({"sent": 3}, {}, EXIT_FAILED),
-        ({"sent": 0, "acknowledged": 0}, {}, EXIT_FAILED),
-        ({}, {"drained": False}, EXIT_INCONCLUSIVE),
-        ({}, {"drained": False, "missing": 3}, EXIT_INCONCLUSIVE),
-        ({}, {"missing": 3}, EXIT_FAILED),
-        ({}, {"received": 0}, EXIT_FAILED),
+        ({"sent": 3}, {}, EXIT_FAILED, "did not acknowledge 1 of 3 sends"),
+        ({"sent": 0, "acknowledged": 0}, {}, EXIT_FAILED, "no message was sent"),
+        ({}, {"drained": False}, EXIT_INCONCLUSIVE, "in time"),
+        ({}, {"drained": False, "missing": 3}, EXIT_INCONCLUSIVE, "in time"),
+        ({}, {"missing": 3}, EXIT_FAILED, "did not receive 3 acknowledged messages"),
+        ({}, {"received": 0}, EXIT_FAILED, "no message was received"),
     ],
 )
-def test_the_exit_code_reports_failed_loads(produced: dict[str, Any], consumed: dict[str, Any], code: int) -> None:
-    assert exit_code(summary_with(produced, consumed), has_limit=True) == code
+def test_each_failure_has_an_exit_code_and_a_reason(
+    produced: dict[str, Any], consumed: dict[str, Any], code: int, reason: str
+) -> None:
+    ((found_code, found_reason),) = find_failures(summary_with(produced, consumed), has_limit=True)
+    assert found_code == code
+    assert reason in found_reason
 
 
 @pytest.mark.parametrize(

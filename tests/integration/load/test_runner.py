@@ -189,6 +189,24 @@ def test_progress_shows_rates_and_latencies(
     assert re.search(r"[1-9]\d* acked/s  p50 .* ms  [1-9]\d* received/s, lag \d", caplog.text)
 
 
+def test_progress_shows_a_lasting_error_once(
+    make_load: MakeLoad, group: FakeGroup, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def lag() -> None:
+        seen = caplog.text.count("lag unknown")
+        if seen >= 3 and not load._stop_requests:
+            load.stop()
+        raise RmqkitError(f"cannot connect to a:1 (timed out, after 2.0{seen} s)")
+
+    monkeypatch.setattr(rmqkit.load.runner, "PROGRESS_INTERVAL_S", 0.0)
+    monkeypatch.setattr(rmqkit.load.clients, "LAG_INTERVAL_S", 0.0)
+    monkeypatch.setattr(group, "lag", lag)
+    caplog.set_level("INFO", "rmqkit")
+    load = make_load(receive=ReceivePlan(duration_s=30))
+    load.run()
+    assert caplog.text.count("cannot connect") == 1
+
+
 def test_two_quick_signals_skip_the_drain(
     make_load: MakeLoad, group: FakeGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,7 +89,8 @@ def with_warnings(status: ClusterStatus) -> ClusterStatus:
             release = view.runtime.release if view.runtime else None
             if release is None:
                 unknown = "version" if view.config else "version and settings"
-                not_checked.append(f"the {unknown} of {name} ({view.broker_error or 'not reported'})")
+                reason = "no answer" if view.silence else view.broker_error
+                not_checked.append(f"the {unknown} of {name} ({reason or 'not reported'})")
             for risk in risks.values():
                 if risk.applies(release, status.mode, view.config):
                     affected[risk.kind].append(name)

@@ -30,7 +30,7 @@ from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.system.terminal import table_lines
-from rmqkit.transport.connect import NO_SECURITY, split_addresses
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, host_of, split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
@@ -104,6 +104,20 @@ def status(
     )
 
 
+def _open_pool(security: ClientSecurity) -> ChannelPool:
+    """A status asks each host on several ports, and several times. Only the first attempt waits long for a dead one."""
+    return ChannelPool(security=security, silent_host_timeout_s=0.3)
+
+
+def _show_headline(status: ClusterStatus, **is_healthy: bool) -> None:
+    """Print the first sentence. ``is_healthy`` has the results of the checks that are not part of ``status``."""
+    failed = " and the ".join(name for name, healthy in is_healthy.items() if not healthy)
+    if status.healthy and failed:
+        show([f"The brokers are healthy, but the check of the {failed} failed.", ""])
+    else:
+        show([status.headline, ""])
+
+
 def _find_peers(pool: ChannelPool, nameservers: Sequence[str]) -> PeerSet:
     try:
         return discover(pool, nameservers)
@@ -137,14 +151,12 @@ def _cluster_status(
             nameservers = backend.nameservers()
             security = backend.access(settings)
         if options.namespace or settings.namesrv is not None:
-            pool = stack.enter_context(ChannelPool(security=security))
+            pool = stack.enter_context(_open_pool(security))
             peer_set = _find_peers(pool, nameservers) if watch else PeerSet(())
         else:
             running = choose_cluster(options.cluster_name)
             spec = ClusterSpec.from_json(running.spec_json)
-            pool = stack.enter_context(
-                ChannelPool(security=security_for(spec) if security == NO_SECURITY else security)
-            )
+            pool = stack.enter_context(_open_pool(security_for(spec) if security == NO_SECURITY else security))
             peer_set = from_spec(spec)
             grpc_endpoint = spec.grpc_endpoint
             nameservers = [nameserver.address for nameserver in spec.nameservers]
@@ -171,6 +183,7 @@ def _cluster_status(
         proxy = {"proxy": {"address": grpc_endpoint, "error": proxy_error or None}} if grpc_endpoint else {}
         show_json({"build": build, **result.as_dict(), **proxy, **consumption.as_dict()})
     else:
+        _show_headline(result, consumers=consumption.healthy, proxy=not proxy_error)
         show_status(result, wide=wide)
         if build:
             show([f"build: {build}"])
@@ -234,7 +247,7 @@ def _deployment_status(
     # --wait ignores the containers: during a rolling change, those of the remaining hosts differ from the file.
     found = [] if wait_s else processes.fetch_processes(plan, engine.parse_engines(engines))
     nameservers = [server.address for server in plan.spec.nameservers]
-    with ChannelPool(security=security) as pool:
+    with _open_pool(security) as pool:
         fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
         result = poll_until_in_sync(pool, fetch, Deadline.after(wait_s)) if wait_s else fetch_and_examine(pool, fetch)
     healthy = result.healthy and all(process.healthy for process in found)
@@ -247,6 +260,7 @@ def _deployment_status(
     if as_json:
         show_json({**result.as_dict(), "healthy": healthy, "processes": [process.as_dict() for process in found]})
     else:
+        _show_headline(result, containers=healthy)
         if found:
             show_processes(found)
         show_status(result, wide=wide)
@@ -304,27 +318,32 @@ class StatusChanges:
         They are not compared.
         """
         current: dict[str | tuple[str, ...], tuple[object, str]] = {}
+        current["headline"] = status.headline, status.headline
         for group in status.groups:
             silent = {view.peer.id for view in group.peers if view.leadership_error or view.broker_error}
             problems = find_group_problems(group.name, group.peers, status.nameservers)
             absent = [(peer, "" if not peer or peer in silent else text) for peer, text in problems]
-            current[group.name] = (group.reported_leader, group.disagreements, absent, set(group.behind)), group.summary
+            views = group.reported_leader, group.disagreements, absent, set(group.behind)
+            current[group.name] = views, status.summary_of(group)
+        dead_hosts = status.dead_hosts
+        current |= {f"host {host}": ((), text) for host, text in dead_hosts.items()}
         for server in status.nameservers:
             if server.error:
-                current[server.address] = (), f"NameServer {server.address}: {server.error}"
+                name = f"NameServer {server.address}"
+                current[name] = (), dead_hosts.get(host_of(server.address), f"{name}: {server.error}")
         for problem in status.problems:
             current[problem.key] = problem.blocks, f"{problem}. What to do: {problem.remedy}"
         new = [line for key, (state, line) in current.items() if self._previous.get(key) != state]
         new += [_describe_end(key) for key in self._previous if key not in current]
         self._previous = {key: state for key, (state, _) in current.items()}
         stamp = time.strftime("%H:%M:%SZ", time.gmtime())
-        stamped = [f"{stamp} {line}" for line in new]
+        stamped = [f"{stamp} {line}" for line in dict.fromkeys(new)]
         self.last += stamped
         return stamped
 
 
 def _describe_end(key: str | tuple[str, ...]) -> str:
-    return f"NameServer {key} answers again" if isinstance(key, str) else "{}: resolved: {} ({})".format(*key)
+    return f"{key} answers again" if isinstance(key, str) else "{}: resolved: {} ({})".format(*key)
 
 
 @contextmanager
@@ -343,7 +362,7 @@ def _open_display(screen: Console | None, *, wide: bool) -> Iterator[Callable[[C
             changes.update(status)
             clock = time.strftime("%H:%M:%SZ now; press Ctrl-C to stop", time.gmtime())
             rows = table_rows(status, width=screen.width, wide=wide)
-            lines = [*table_lines(rows, screen.width), "", *view_lines(status), "", clock]
+            lines = [status.headline, "", *table_lines(rows, screen.width), "", *view_lines(status), "", clock]
             lines += reversed(changes.last)  # a short terminal cuts off the oldest changes
             display.update(text.Text(printable("\n".join(lines))), refresh=True)
             return True

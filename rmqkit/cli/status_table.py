@@ -12,6 +12,7 @@ from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
 from rmqkit.errors import installed_paths
 from rmqkit.replication import mode_of
 from rmqkit.system.terminal import display_width, table_lines
+from rmqkit.transport.connect import host_of
 
 if TYPE_CHECKING:
     from rmqkit.ops.processes import Process
@@ -32,9 +33,11 @@ def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
 
 
 def show_processes(processes: Sequence[Process]) -> None:
-    """Print a row for each process on each host of a deployment."""
+    """Print a row for each process of a deployment, and one error for each host that could not be asked."""
     rows = [("Host", "Process", "State", "Since", "Image", "Differs from the file")]
     for process in processes:
+        if process.error:
+            continue
         container = process.container
         since = container.started_at[:19].replace("T", " ") if container else "-"
         image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
@@ -99,28 +102,30 @@ def _cells(view: PeerStatus, end: int) -> dict[str, str]:
 
 
 def view_lines(status: ClusterStatus) -> list[str]:
-    """Describe the view of each NameServer, and summarize each group."""
-    lines = []
+    """Describe what has failed and the view of each NameServer, and summarize each group."""
+    lines = status.failure_lines()
+    dead_hosts = status.dead_hosts
     for nameserver in status.nameservers:
         if nameserver.error:
-            lines.append(f"NameServer {nameserver.address}: {nameserver.error}")
             continue
         for name, ids in nameserver.table.items():
-            brokers = ", ".join(f"{number}={address}" for number, address in sorted(ids.items()))
+            brokers = ", ".join(
+                f"{number}={'(no answer)' if host_of(address) in dead_hosts else address}"
+                for number, address in sorted(ids.items())
+            )
             lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
         if not nameserver.table:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
-    lines += status.stray_controllers.values()
     if status.timing:
         lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
     lines += [f"not checked: {text}" for text in status.not_checked]
     lines += map(str, status.warnings)
-    addresses = [nameserver.address for nameserver in status.nameservers]
+    addresses = [nameserver.address for nameserver in status.nameservers if not nameserver.error]
     for group in status.groups:
         if group.in_sync:
             lines.append(f"{group.name}: in the SyncStateSet: {', '.join(group.in_sync)}")
-        lines.append(group.summary)
-        if group.behind and mode_of(status.mode).has_raft and not group.problems:
+        lines.append(status.summary_of(group))
+        if group.leader and group.behind and mode_of(status.mode).has_raft and not group.problems:
             lines.append(f"{group.name}: {installed_paths(refill_hint(group, group.behind, addresses))}")
     for problem in status.problems:
         lines += [str(problem), f"What to do: {installed_paths(problem.remedy)}"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from rmqkit.client.request import ServerClient
@@ -158,6 +159,28 @@ class Routes:
 def _count_masters(route: TopicRoute, doubted: Collection[str]) -> int:
     """Count the broker groups with a master that is not in ``doubted``."""
     return sum(broker.master is not None and broker.master not in doubted for broker in route.brokers)
+
+
+def fetch_cluster_infos(
+    pool: Requester, nameservers: Sequence[str], *, timeout_s: float = 3.0
+) -> tuple[list[ClusterInfo], dict[str, RmqkitError]]:
+    """Ask all NameServers at once. Returns their answers in order, and their errors by address.
+
+    Raises :class:`ClusterError` if none answers.
+    """
+    clients = [NameServerClient(pool, address, timeout_s=timeout_s) for address in nameservers]
+    with ThreadPoolExecutor(max(1, len(clients)), thread_name_prefix="rmqkit-ask") as threads:
+        answers = {client.address: threads.submit(client.cluster_info) for client in clients}
+    infos = []
+    errors = {}
+    for address, answer in answers.items():
+        try:
+            infos.append(answer.result())
+        except RmqkitError as error:
+            errors[address] = error
+    if errors and not infos:
+        raise no_nameserver_error(errors) from errors[nameservers[-1]]
+    return infos, errors
 
 
 def no_nameserver_error(errors: Mapping[str, RmqkitError]) -> ClusterError:

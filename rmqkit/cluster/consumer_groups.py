@@ -13,7 +13,7 @@ from typing import Any, Final
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, PRODUCER_GROUP, RETRY_PREFIX, retry_topic
-from rmqkit.client.nameserver import NameServerClient, no_nameserver_error
+from rmqkit.client.nameserver import fetch_cluster_infos
 from rmqkit.client.pull import pull_once
 from rmqkit.client.request import CREATE_GROUP_HINT, header_int, request_all
 from rmqkit.cluster.topics import creates_consumer_groups, name_queues, queue_ranges
@@ -544,19 +544,10 @@ class Inspector:
 def _registered_brokers(pool: ChannelPool, nameservers: Sequence[str]) -> list[BrokerData]:
     """Return the broker groups of all NameServers that answer: one that has just started lists only some."""
     brokers: dict[str, BrokerData] = {}
-    errors = {}
-    for address in nameservers:
-        try:
-            listed = NameServerClient(pool, address, timeout_s=TIMEOUT_S).cluster_info().brokers
-        except RmqkitError as error:
-            errors[address] = error
-            continue
-        brokers = {
-            **listed,
-            **{name: broker for name, broker in brokers.items() if broker.master or name not in listed},
-        }
-    if errors and len(errors) == len(nameservers):
-        raise no_nameserver_error(errors)
+    infos, _ = fetch_cluster_infos(pool, nameservers, timeout_s=TIMEOUT_S)
+    for info in infos:
+        kept = {name: broker for name, broker in brokers.items() if broker.master or name not in info.brokers}
+        brokers = {**info.brokers, **kept}
     return [brokers[name] for name in sorted(brokers)]
 
 

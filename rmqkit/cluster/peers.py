@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
-from rmqkit.client.nameserver import NameServerClient, no_nameserver_error
+from rmqkit.client.nameserver import fetch_cluster_infos
 from rmqkit.errors import (
     ClusterError,
     NotFoundError,
@@ -214,16 +214,8 @@ def _broker_addresses(
     pool: ChannelPool, nameservers: Sequence[str], *, timeout_s: float
 ) -> tuple[list[str], list[str]]:
     """Return the addresses that the NameServers list, and their errors. Raises ClusterError if none answers."""
-    addresses: list[str] = []
-    errors = {}
-    for nameserver in nameservers:
-        try:
-            brokers = NameServerClient(pool, nameserver, timeout_s=timeout_s).cluster_info().brokers
-            addresses += [address for broker in brokers.values() for address in broker.addresses.values()]
-        except RmqkitError as error:
-            errors[nameserver] = error
-    if errors and errors.keys() == set(nameservers):
-        raise no_nameserver_error(errors) from errors[nameservers[-1]]
+    infos, errors = fetch_cluster_infos(pool, nameservers, timeout_s=timeout_s)
+    addresses = [address for info in infos for broker in info.brokers.values() for address in broker.addresses.values()]
     lines = [f"NameServer {address}: {error_summary(error)}" for address, error in errors.items()]
     return list(dict.fromkeys(addresses)), lines
 

@@ -20,6 +20,7 @@ from rmqkit.cluster.status import BrokerProblem, ClusterStatus, GroupStatus, Pee
 from rmqkit.errors import RmqkitError, error_summary, plural
 from rmqkit.protocol.bodies import READ_PERMISSION, SPECIAL_TYPES, WRITE_PERMISSION, SlaveCounts
 from rmqkit.replication import Replication, mode_of
+from rmqkit.transport.connect import host_of
 from rmqkit.transport.pool import Requester
 
 TIMEOUT_S: Final = 2.0
@@ -67,6 +68,7 @@ def examine(
     for group in status.groups:
         moved = {v.peer.id for v in group.peers if before.get(v.peer) not in (None, v.position)}
         checks.append(_check_group(pool, group, mode_of(status.mode), moved))
+        checks.append(_check_quorum(status, group))
     with ThreadPoolExecutor(16, thread_name_prefix="rmqkit-ask") as threads:
         found = [finding for findings in threads.map(_run, checks) for finding in findings]
     problems = [finding for finding in found if isinstance(finding, BrokerProblem)]
@@ -126,6 +128,8 @@ def _check_registered(pool: Requester, status: ClusterStatus, name: str, address
         config = BrokerClient(pool, address, timeout_s=TIMEOUT_S).config()
     except RmqkitError as error:
         kind, cause, remedy = explain_unusable(address, error)
+        if kind == "unreachable" and _is_dead_peer(status, name, address):
+            return
         # An account that may not read the configuration may still be allowed to send.
         yield BrokerProblem(name, kind, address, cause, remedy, blocks if kind == "unreachable" else ())
         return
@@ -145,6 +149,15 @@ def _check_registered(pool: Requester, status: ClusterStatus, name: str, address
         cause = f"the broker at {address} is registered in this group, but is not one of its peers"
         remedy = "if it has just started, ask again; otherwise, check that its brokerName and brokerId are unique"
         yield BrokerProblem(name, "unknown-broker", address, cause, remedy)
+
+
+def _is_dead_peer(status: ClusterStatus, name: str, address: str) -> bool:
+    """Return whether a silent address belongs to a peer that is down. NameServers list it for two more minutes."""
+    for group in status.groups:
+        hosts = {view.host for view in group.peers if view.peer.address is None and view.silence}
+        if group.name == name and hosts:
+            return host_of(address) in hosts or not status.has_quorum(group)
+    return False
 
 
 def _check_names(status: ClusterStatus) -> Findings:
@@ -281,6 +294,22 @@ def _check_group(pool: Requester, group: GroupStatus, mode: Replication, moved: 
     yield from _check_load(group, master, master.runtime)
     if not mode.has_raft:  # a Raft leader without a majority steps down
         yield from _check_slaves(pool, group, master, mode, moved)
+
+
+def _check_quorum(status: ClusterStatus, group: GroupStatus) -> Findings:
+    mode = mode_of(status.mode)
+    if not mode.has_raft or status.has_quorum(group):
+        return
+    size = len(group.peers)
+    needed = mode.acknowledged_copies(size)
+    silent = [view.peer.id for view in group.peers if view.silence]
+    answering = size - len(silent)
+    cause = f"a leader needs {needed} of {plural(size, 'broker')}, but there is no answer from {' and '.join(silent)}"
+    remedy = (
+        f"bring back at least {plural(needed - answering, 'more broker')}, and keep every store; "
+        "the group then elects a leader. If the brokers are running, check the network"
+    )
+    yield BrokerProblem(group.name, "no-quorum", group.name, cause, remedy, SEND)
 
 
 def _check_heartbeats(group: GroupStatus) -> Findings:

@@ -76,9 +76,8 @@ def _uncopied_topics(pool: Requester, group: GroupStatus) -> Iterator[BrokerProb
 
 def describe_obstacles(status: ClusterStatus) -> list[str]:
     """Return the reasons why a cluster is not in sync."""
-    lines = [f"NameServer {server.address}: {server.error}" for server in status.nameservers if server.error]
-    lines += status.stray_controllers.values()
-    lines += [group.summary for group in status.groups if not group.healthy]
+    lines = status.failure_lines()
+    lines += [status.summary_of(group) for group in status.groups if not group.healthy]
     lines += [str(problem) for problem in status.problems]
     return lines
 

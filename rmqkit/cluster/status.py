@@ -12,8 +12,8 @@ A single query cannot tell whether a replica is behind, because under traffic ev
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -22,8 +22,9 @@ from typing import Any, Final
 from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.peers import Peer, PeerSet
-from rmqkit.errors import RemoteError, RmqkitError, error_summary
+from rmqkit.errors import RemoteError, RmqkitError, error_summary, plural
 from rmqkit.replication import DLEDGER, mode_of
+from rmqkit.transport.connect import host_of
 from rmqkit.transport.pool import ChannelPool, Requester
 
 BEHIND_AFTER_S: Final = 3.0
@@ -95,6 +96,18 @@ class PeerStatus:
     """Whether ``broker_error`` is the broker's own answer, as with access control."""
     is_heard: bool | None = None
     """Whether the leading controller gets its heartbeats; None if that is unknown."""
+
+    @property
+    def host(self) -> str:
+        """The peer's host. Without its address for clients, it is the host of its Raft port."""
+        return host_of(self.peer.address or self.peer.leadership_address)
+
+    @property
+    def silence(self) -> str:
+        """The error of a peer that gave no answer at all, else ""."""
+        if self.peer.address is None:
+            return self.leadership_error
+        return "" if self.config or self.refuses_requests else self.broker_error
 
     @property
     def leads(self) -> bool:
@@ -219,6 +232,61 @@ class ClusterStatus:
         degraded = self.problems or self.stray_controllers or any(nameserver.error for nameserver in self.nameservers)
         return bool(self.groups) and all(group.healthy for group in self.groups) and not degraded
 
+    @property
+    def dead_hosts(self) -> Mapping[str, str]:
+        """A description of each host on which no known process answers, by host."""
+        processes: dict[str, dict[str, str]] = defaultdict(dict)
+        for server in self.nameservers:
+            processes[host_of(server.address)][f"NameServer at {server.address}"] = server.error
+        for group in self.groups:
+            for view in group.peers:
+                processes[view.host][f"{group.name}/{view.peer.id}"] = view.silence
+        dead = {}
+        for host, errors in sorted(processes.items()):
+            if all(errors.values()):
+                details = f"({', '.join(errors)}): {next(iter(errors.values()))}"
+                dead[host] = f"nothing answers on {host} {details.replace(f'{host}:', 'port ')}"
+        return dead
+
+    @property
+    def headline(self) -> str:
+        """One short sentence about the worst finding."""
+        return next(self._headlines(), "The cluster is healthy.")
+
+    def _headlines(self) -> Iterator[str]:
+        """Yield a sentence for each finding, the worst first."""
+        if all(server.error for server in self.nameservers):
+            yield "No NameServer answers."
+        if not self.groups:
+            yield "No registered broker can be used."
+        for group in self.groups:
+            if self.has_quorum(group) is False:
+                yield f"Group {group.name} has lost its quorum."
+        for problem in self.problems:
+            if problem.blocks:
+                yield f"Clients of group {problem.group} cannot {' or '.join(problem.blocks)}."
+        yield from (f"Group {group.name} has no agreed leader." for group in self.groups if group.leader is None)
+        if self.dead_hosts:
+            yield f"Every group has a leader, but nothing answers on {plural(len(self.dead_hosts), 'host')}."
+        if not self.healthy:
+            yield "Every group has a leader, but the cluster is degraded."
+
+    def summary_of(self, group: GroupStatus) -> str:
+        """Return the summary of a group without the errors that :meth:`failure_lines` describes."""
+        dead_hosts = self.dead_hosts
+        dead = [view.peer.id for view in group.peers if view.host in dead_hosts]
+        nameservers = [server for server in self.nameservers if not server.error]
+        absent = [f"{peer} does not answer" for peer in dead]
+        absent += [text for peer, text in find_group_problems(group.name, group.peers, nameservers) if peer not in dead]
+        return replace(group, absent=tuple(absent)).summary
+
+    def failure_lines(self) -> list[str]:
+        """Describe each dead host, and each NameServer or controller that has failed on another host."""
+        dead_hosts = self.dead_hosts
+        failed = {ns.address: f"NameServer {ns.address}: {ns.error}" for ns in self.nameservers if ns.error}
+        failed.update(self.stray_controllers)
+        return [*dead_hosts.values(), *(text for at, text in failed.items() if host_of(at) not in dead_hosts)]
+
     def group(self, name: str) -> GroupStatus:
         return next(group for group in self.groups if group.name == name)
 
@@ -226,10 +294,10 @@ class ClusterStatus:
         """Return whether enough processes answer to elect a leader and acknowledge messages; None without elections."""
         mode = mode_of(self.mode)
         if mode.has_raft:
-            return sum(not view.leadership_error for view in group.peers) * 2 > len(group.peers)
+            return sum(not view.silence for view in group.peers) * 2 > len(group.peers)
         if mode.has_controllers:
             following = len(self.controllers) - len(self.stray_controllers)
-            running = sum(not view.broker_error or view.refuses_requests for view in group.peers)
+            running = sum(not view.silence for view in group.peers)
             required = max(int(view.config.get("minInSyncReplicas", "1")) for view in group.peers)
             return following * 2 > len(self.controllers) and running >= required
         return None

@@ -88,6 +88,11 @@ def split_addresses(addresses: str | Sequence[str]) -> tuple[str, ...]:
     return tuple(address.strip() for address in text.replace(",", ";").split(";") if address.strip())
 
 
+def host_of(address: str) -> str:
+    """Return ``host:port`` without the port."""
+    return address.rpartition(":")[0]
+
+
 def parse_nameservers(nameservers: str | Sequence[str]) -> tuple[str, ...]:
     """Split the addresses of NameServers. Raises :class:`UsageError` if there is none."""
     addresses = split_addresses(nameservers)

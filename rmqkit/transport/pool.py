@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
+import socket
 import threading
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
-from rmqkit.errors import ConnectionLostError, RequestTimeoutError, UsageError
+from rmqkit.errors import ConnectFailedError, ConnectionLostError, RequestTimeoutError, UsageError
 from rmqkit.protocol.frames import Command, Request, SignedRequest
 from rmqkit.resources import Closing
 from rmqkit.transport.channel import Channel, OnDone, OnRequest, Ticket
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, TlsClient
+from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, TlsClient, dial, host_of
 from rmqkit.waiting import Deadline
 
 T = TypeVar("T")
@@ -34,18 +36,24 @@ class ChannelPool(Closing):
 
     ``security`` determines whether requests are signed and whether connections use TLS. Its files are read when the
     first connection is opened.
+
+    ``silent_host_timeout_s`` limits the wait for a TCP connection to a host that did not answer the previous attempt,
+    on any port. With it, a dead host costs the whole ``connect_timeout_s`` only once.
     """
 
     def __init__(
         self,
         *,
         connect_timeout_s: float = 3.0,
+        silent_host_timeout_s: float = math.inf,
         on_request: OnRequest | None = None,
         security: ClientSecurity = NO_SECURITY,
     ) -> None:
         self.security = security
         self._tls = None if security.tls is None else TlsClient(security.tls)
         self._connect_timeout_s = connect_timeout_s
+        self._silent_host_timeout_s = silent_host_timeout_s
+        self._silent_hosts: set[str] = set()
         self._on_request = on_request
         self._lock = threading.Lock()
         self._channels: dict[str, Channel] = {}
@@ -104,6 +112,19 @@ class ChannelPool(Closing):
         channel = self._channels.get(address)
         return channel if channel is not None and channel.is_usable else None
 
+    def _dial(self, address: str, *, timeout_s: float) -> socket.socket:
+        host = host_of(address)
+        if host in self._silent_hosts:
+            timeout_s = min(timeout_s, self._silent_host_timeout_s)
+        try:
+            stream = dial(address, timeout_s=timeout_s)
+        except ConnectFailedError as error:
+            if not isinstance(error.__cause__, ConnectionRefusedError):
+                self._silent_hosts.add(host)
+            raise
+        self._silent_hosts.discard(host)
+        return stream
+
     def _connect(self, address: str, deadline: Deadline) -> Channel:
         """Open a channel, or return the one that another thread has opened meanwhile."""
         with self._lock:
@@ -126,7 +147,7 @@ class ChannelPool(Closing):
                 connect_timeout_s=timeout_s,
                 on_request=self._on_request,
                 tls=self._tls,
-                tunnel=self.security.tunnel,
+                tunnel=self.security.tunnel or self._dial,
             )
             with self._lock:
                 if not self._closed:

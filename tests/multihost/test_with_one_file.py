@@ -7,11 +7,13 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from commands import VERSION, compose, compose_up, ship
+from commands import VERSION, compose, compose_up, rmqkit, ship
 from doc_runner import commands
 from hosts import Host
 from loads import under_load
@@ -111,26 +113,61 @@ def test_one_of_three_nameservers_is_enough_for_existing_and_new_clients(
         assert load.outage_s("RaftNode00") < 5, "clients that had a route need no NameServer"
 
 
-def test_the_load_of_the_tutorial_loses_nothing_when_a_host_dies(running: Path, three_hosts: tuple[Host, ...]) -> None:
+def check_status(hosts: tuple[Host, ...], *, dead: list[Host], headline: str) -> str:
+    """Wait until `rmqkit status` begins with ``headline``, check how it names the dead hosts, and return its output."""
+
+    def probe() -> str | Pending:
+        started = time.monotonic()
+        status = rmqkit("status", "--namesrv", namesrv_addr(hosts))
+        print(f"status took {time.monotonic() - started:.1f} s:\n{status.out}")
+        assert status.code == 1, status.err
+        return status.out if status.out.startswith(f"{headline}\n") else Pending(status.out)
+
+    output = wait_until(probe, label=headline, timeout_s=120)
+    for host in dead:
+        assert output.count(host.address) == 1
+    assert "brokerIP1" not in output
+    return output
+
+
+def resumed_at_s(progress: str, rate: str) -> float:
+    """Return when a rate in the progress lines of a load first rose again after three lines with 0."""
+    found = re.search(rf"(?:.* 0 {rate}.*\n){{3}}\[ *([\d.]+) s\].* [1-9]\d* {rate}", progress)
+    assert found, progress
+    return float(found[1])
+
+
+def test_load_and_status_cope_with_dead_hosts(running: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     (command,) = commands("Test a dead host", of="compose.md")
-    argv = [sys.executable, "-m", *shlex.split(command.replace("$NAMESRV_ADDR", namesrv_addr(three_hosts)))]
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
         cluster.wait_ready()
         create_topic(cluster, "orders")
         leader = cluster.leader()
-        host = next(host for host in three_hosts if str(leader.address).startswith(f"{host.address}:"))
-        with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as load:
+        # The worst case: clients ask the NameServer on the leader's host first.
+        hosts = tuple(sorted(three_hosts, key=lambda host: not str(leader.address).startswith(f"{host.address}:")))
+        first, second, _ = hosts
+        argv = [sys.executable, "-m", *shlex.split(command.replace("$NAMESRV_ADDR", namesrv_addr(hosts)))]
+        with ExitStack() as stack:
+            log = stack.enter_context((tmp_path / "load.log").open("w"))
+            load = stack.enter_context(subprocess.Popen(argv, stdout=log, stderr=log))
+            stack.callback(load.kill)
             wait_until(
                 lambda: cluster.broker(leader).max_offset("orders", 0) > 50 or Pending("few messages"),
                 label="the load runs",
                 timeout_s=60,
             )
-            host.power_off()
-            try:
-                summary = load.communicate(timeout=300)[0]
-            finally:
-                load.kill()
-                host.power_on()
-        assert "no acknowledged message was lost" in summary
-        assert load.returncode == 1, "some sends must have failed"
+            first.power_off()
+            stack.callback(first.power_on)
+            check_status(hosts, dead=[first], headline="Every group has a leader, but nothing answers on 1 host.")
+            load.wait(timeout=300)
+            second.power_off()
+            stack.callback(second.power_on)
+            status = check_status(hosts, dead=[first, second], headline="Group RaftNode00 has lost its quorum.")
         cluster.wait_ready()
+    assert "bring back at least 1 more broker" in status
+    output = (tmp_path / "load.log").read_text(encoding="utf-8")
+    gap_s = resumed_at_s(output, "received/s") - resumed_at_s(output, "acked/s")
+    print(f"{output}deliveries resumed {gap_s:.1f} s after the sends")
+    assert "no acknowledged message was lost" in output
+    assert load.returncode == 1, "some sends must have failed"
+    assert output.splitlines()[-1].startswith("exit code 1: the brokers did not acknowledge ")

@@ -155,7 +155,13 @@ def test_watch_prints_only_changes(scripted: Callable[..., Script], capsys: pyte
     assert script.status_calls == 8
     assert err == "", "Ctrl-C is the end that was asked for: nothing was started, nothing is taken down"
     assert all(re.match(STAMP, line) for line in lines)
-    messages = [re.sub(STAMP, "", line) for line in lines]
+    assert [re.sub(STAMP, "", line) for line in lines[::2]] == [
+        "The cluster is healthy.",
+        "Group RaftNode00 has no agreed leader.",
+        "Every group has a leader, but the cluster is degraded.",
+        "The cluster is healthy.",
+    ]
+    messages = [re.sub(STAMP, "", line) for line in lines[1::2]]
     assert messages[0] == HEALTHY
     assert messages[1].startswith("RaftNode00: DISAGREE: ")
     assert messages[2].startswith("RaftNode00: all agree, n1 leads; but n0 does not answer")

@@ -17,7 +17,7 @@ from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cluster import problems, rolling
 from rmqkit.cluster import status as views
-from rmqkit.cluster.peers import PeerSet, discover
+from rmqkit.cluster.peers import Peer, PeerSet, discover
 from rmqkit.errors import ClusterError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -45,6 +45,7 @@ def status(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
         text = " ".join(capsys.readouterr().out.split())
         assert all(f"What to do: {problem['remedy']}" in text for problem in found["problems"])
         assert ("CLIENTS CANNOT" in text) == any(problem["blocks"] for problem in found["problems"])
+        assert text.startswith("The cluster is healthy.") == found["healthy"]
         assert not group.sends
         return found | {"text": text, "kinds": {problem["kind"]: problem["blocks"] for problem in found["problems"]}}
 
@@ -237,6 +238,35 @@ def test_a_registered_broker_that_cannot_be_reached(status: Status, others: dict
     assert found["kinds"] == {"unreachable": BOTH}
     assert f"registered at {ELSEWHERE}, but this machine cannot reach it" in found["text"]
     assert "brokerIP1" in found["text"]
+
+
+@pytest.mark.parametrize(
+    ("dead", "leader", "headline", "expected"),
+    [
+        ([2], "n0", "Every group has a leader, but nothing answers on 1 host.", {}),
+        ([0], None, "Group RaftNode00 has no agreed leader.", {}),
+        ([0, 1], None, "Group RaftNode00 has lost its quorum.", {"no-quorum": SEND}),
+    ],
+)
+def test_a_dead_host_is_named_once(
+    status: Status, dead: list[int], leader: str | None, headline: str, expected: dict[str, list[str]]
+) -> None:
+    hosts = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
+    peers = [Peer(GROUP, f"n{number}", f"{host}:30911", f"{host}:40911") for number, host in enumerate(hosts)]
+    group = ScriptedGroup(peers)
+    members = ";".join(f"{peer.id}-{peer.leadership_address}" for peer in peers)
+    raft = {"enableDLegerCommitLog": "true", "dLegerGroup": GROUP, "dLegerPeers": members}
+    for number, peer in enumerate(peers):
+        group.settings[peer.id] = raft | {"dLegerSelfId": peer.id}
+        group.votes[peer.id] = leader
+        if number in dead:
+            group.silent.add(peer.id)
+        else:
+            group.serve_table(f"{hosts[number]}:9876")
+    found = status(group, None, "--namesrv", ";".join(f"{host}:9876" for host in hosts))
+    assert found["text"].startswith(headline)
+    assert found["kinds"] == expected
+    assert [found["text"].count(hosts[number]) for number in dead] == [1] * len(dead)
 
 
 def test_a_broker_that_refuses_the_account(status: Status) -> None:

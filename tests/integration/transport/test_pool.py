@@ -126,6 +126,21 @@ def test_the_timeout_of_a_request_includes_connecting() -> None:
                 filler.close()
 
 
+def test_a_dead_host_costs_the_whole_timeout_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    timeouts_s = []
+
+    def dial(address: str, *, timeout_s: float) -> socket.socket:
+        timeouts_s.append(timeout_s)
+        raise ConnectFailedError("no answer", address=address, request_sent=False)
+
+    monkeypatch.setattr("rmqkit.transport.pool.dial", dial)
+    with ChannelPool(connect_timeout_s=3, silent_host_timeout_s=0.3) as pool:
+        for address in ("a:1", "a:2", "b:1"):
+            with pytest.raises(ConnectFailedError):
+                ask(pool, address, timeout_s=60)
+    assert timeouts_s == [3, 0.3, 3]
+
+
 def test_a_oneway_request_survives_a_stale_connection(start_peer: Start) -> None:
     requests: list[str] = []
     arrival = threading.Event()

@@ -7,115 +7,22 @@
 #     docker compose -f compose/docker-compose.controller.yml down         # keeps the stores
 #     docker compose -f compose/docker-compose.controller.yml down -v      # deletes the stores and all messages
 #
-# You do not need to edit this file. Set the variables below in your shell, or in a `.env` file in the same folder.
+# You do not need to edit this file. Set variables in your shell, or in a `.env` file in the same folder.
+# .env.example lists them all, and has an example for three hosts.
 #
 # Notes
 #   - The services use the host's network, so this file works only on Linux.
 #   - If all addresses are 127.0.0.1, the ports are open only there. With any other address, they are open on every
 #     interface, without a password: set up a firewall. On RocketMQ up to 4.9.6 (which includes store_with_dledger)
 #     and 5.0.0 to 5.1.1, anyone who can reach them can run commands in the containers.
-#     On several hosts, set RMQ_VERSION to avoid these versions.
+#     These versions then refuse to start: set RMQ_VERSION=5.5.1, or accept the risk with RMQ_ALLOW_VULNERABLE=true.
 #   - Both clients and the other brokers must be able to reach each broker's address (RMQ_N0_HOST, ...). Followers
 #     copy topics and consumer offsets from their leader's address. If only clients can reach it, the cluster seems
 #     to work, but it loses topics and offsets at the first failover.
 #   - On one machine, the only controller runs inside namesrv0. While it is down, the group accepts messages, but a
 #     dead master is not replaced. With three hosts, there are three controllers, and one of them may fail.
 #   - If you move a store, keep its broker's id (n0, ...) and the user id that owns its files.
-#
-# To use three hosts, copy this file to each of them. All hosts need the same image, so build it once and copy it with
-# `docker save | docker load`. On each host, write a `.env` file that selects its services and lists all addresses.
-# .env.example has every variable. This example is for the host of n1:
-#
-#     RMQ_NAMESRV0=0
-#     RMQ_NAMESRV1=1
-#     RMQ_NAMESRV2=0
-#     RMQ_N0=0
-#     RMQ_N1=1
-#     RMQ_N2=0
-#     RMQ_N0_HOST=10.0.0.1
-#     RMQ_N1_HOST=10.0.0.2
-#     RMQ_N2_HOST=10.0.0.3
-#     RMQ_NAMESRV_ADDR=10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
-#     RMQ_CONTROLLER_ADDR=10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877
-#     RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877
-#
-# Variables (name, default, description)
-#
-#   Services on this host
-#     RMQ_NAMESRV0           1              1 runs the service on this host, 0 turns it off
-#     RMQ_NAMESRV1           0
-#     RMQ_NAMESRV2           0
-#     RMQ_N0                 1
-#     RMQ_N1                 1
-#     RMQ_N2                 1
-#     RMQ_NAMESRV0_STORE     namesrv0-data  volume name, or a host directory that the service's uid can write to
-#     RMQ_NAMESRV1_STORE     namesrv1-data
-#     RMQ_NAMESRV2_STORE     namesrv2-data
-#     RMQ_N0_STORE           n0-data
-#     RMQ_N1_STORE           n1-data
-#     RMQ_N2_STORE           n2-data
-#
-#   Addresses and ports
-#     RMQ_NAMESRV0_HOST             127.0.0.1          address at which brokers reach this NameServer
-#     RMQ_NAMESRV0_PORT             9876               listen port of the NameServer
-#     RMQ_NAMESRV1_PORT             9876
-#     RMQ_NAMESRV2_PORT             9876
-#     RMQ_NAMESRV_ADDR              127.0.0.1:9876     all NameServers, e.g. 10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876
-#     RMQ_NAMESRV0_CONTROLLER_PORT  9877               port of the NameServer's controller
-#     RMQ_CONTROLLER_ADDR           127.0.0.1:9877     all controllers, e.g. 10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877
-#     RMQ_CONTROLLER_PEERS          n0-127.0.0.1:9877  controllers with ids, e.g. n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877
-#     RMQ_N0_PORT                   30911              client port; a broker also uses nearby ports, so keep these 10 apart
-#     RMQ_N1_PORT                   30921
-#     RMQ_N2_PORT                   30931
-#     RMQ_N0_HOST                   127.0.0.1          address for clients and other brokers (brokerIP1)
-#     RMQ_N1_HOST                   127.0.0.1
-#     RMQ_N2_HOST                   127.0.0.1
-#
-#   Names and users
-#     RMQ_CLUSTER_NAME       RaftCluster  name of the cluster
-#     RMQ_GROUP              RaftNode00   name of the broker group (brokerName)
-#     RMQ_NAMESRV0_UID       21001        user id of the process; must be unique and not 0
-#     RMQ_NAMESRV1_UID       21002
-#     RMQ_NAMESRV2_UID       21003
-#     RMQ_N0_UID             21101
-#     RMQ_N1_UID             21102
-#     RMQ_N2_UID             21103
-#     RMQ_N0_ID              n0           the broker's id in its group: one letter and a number
-#     RMQ_N1_ID              n1
-#     RMQ_N2_ID              n2
-#
-#   Resources and behaviour
-#     RMQ_NOFILE             16384           open file limit (production: 655350); at most Docker's own limit
-#     RMQ_RESTART            unless-stopped  restart policy; use `no` for failover drills
-#     RMQ_STOP_GRACE         30s             how long Docker waits for a clean stop
-#     RMQ_HEALTH_INTERVAL    5s              interval between health checks
-#     RMQ_LOG_MAX_SIZE       50m             size at which a container's log is rotated
-#     RMQ_LOG_MAX_FILES      5               number of log files to keep
-#     RMQ_NAMESRV_HEAP       256m            heap size of a NameServer (production: 4g)
-#     RMQ_NAMESRV_JAVA_OPTS                  additional JVM options
-#     RMQ_BROKER_JAVA_OPTS
-#     RMQ_BROKER_HEAP        512m            heap size of a broker (production: 8g)
-#     RMQ_BROKER_DIRECT                      direct memory of a broker; defaults to the heap size
-#     RMQ_TIMING             stock           timing profile: stock, or e.g. 500ms for faster failovers
-#     RMQ_SEND_THREADS       auto            threads that handle sends; auto means one per core
-#     RMQ_NAMESRV_MEMORY     0               memory limit including page cache, e.g. 16g; 0 means no limit
-#     RMQ_BROKER_MEMORY      0
-#
-#   Image and build
-#     RMQ_VERSION            5.5.1                                         release (e.g. 4.9.8) or branch; also the image tag
-#     RMQ_IMAGE              rmqkit/rocketmq:5.5.1                         image for all services
-#     RMQ_PULL_POLICY        never                                         set to `missing` to pull from your own registry
-#     RMQ_SOURCE             auto                                          git, release or path; auto chooses by the version
-#     RMQ_RELEASE                                                          release to build, if it differs from the version
-#     RMQ_ROCKETMQ_URL                                                     git repository; defaults to Apache's
-#     RMQ_DLEDGER_URL                                                      git repository; defaults to OpenMessaging's
-#     RMQ_ROCKETMQ_REF                                                     branch, tag or commit; defaults to the version
-#     RMQ_DLEDGER_REF                                                      DLedger ref; defaults to the version RocketMQ needs
-#     RMQ_REFRESH                                                          change this value to fetch the sources again
-#     RMQ_BUILD_IMAGE        maven:3.9-eclipse-temurin-8-noble             base image with JDK and Maven
-#     RMQ_RUNTIME_IMAGE      eclipse-temurin:8-jre-noble                   base image with a JRE
-#     RMQ_CA_BUNDLE          /dev/null                                     CA certificates of your proxy, for the build
-#     RMQ_MAVEN_SETTINGS     /dev/null                                     Maven's settings.xml, for the build
+#   - All hosts need the same image, so build it once and copy it with `docker save | docker load`.
 
 name: rocketmq-controller
 
@@ -166,6 +73,7 @@ x-process: &process
 x-nameserver-environment: &nameserver-environment
   RMQ_HEAP: ${RMQ_NAMESRV_HEAP:-256m}
   RMQ_JAVA_OPTS: ${RMQ_NAMESRV_JAVA_OPTS:-}
+  RMQ_ALLOW_VULNERABLE: ${RMQ_ALLOW_VULNERABLE:-false}
   # While all of these are 127.0.0.1, the process listens only there. Otherwise it listens on every interface.
   RMQ_CLUSTER_ADDRESSES: &addresses "${RMQ_NAMESRV_ADDR:-${RMQ_NAMESRV0_HOST:-127.0.0.1}:${RMQ_NAMESRV0_PORT:-9876}};${RMQ_N0_HOST:-127.0.0.1};${RMQ_N1_HOST:-127.0.0.1};${RMQ_N2_HOST:-127.0.0.1}"
 
@@ -175,6 +83,7 @@ x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
   RMQ_DIRECT: ${RMQ_BROKER_DIRECT:-}
   RMQ_JAVA_OPTS: ${RMQ_BROKER_JAVA_OPTS:-}
+  RMQ_ALLOW_VULNERABLE: ${RMQ_ALLOW_VULNERABLE:-false}
   RMQ_CLUSTER_ADDRESSES: *addresses
   RMQ_TIMING: ${RMQ_TIMING:-stock}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
@@ -195,6 +104,8 @@ x-broker-environment: &broker-environment
   # Slaves copy all topics at once. With pages, they may miss one (rocketmq #11041).
   RMQ_CONF_enableSplitMetadata: "false"
   RMQ_CONF_sendMessageThreadPoolNums: ${RMQ_SEND_THREADS:-auto}
+  RMQ_CONF_fileReservedTime: ${RMQ_RETENTION_HOURS:-72}
+  RMQ_CONF_flushDiskType: ${RMQ_FLUSH:-ASYNC_FLUSH}
 
 services:
   namesrv0:

@@ -84,7 +84,8 @@ class RocketMQContainer(DockerContainer):
         self.with_command("single").with_exposed_ports(NAMESRV_PORT)
         config = {f"{CONF}{key}": value for key, value in TEST_CONFIG.items()}
         java = {"RMQ_JAVA_OPTS": TEST_JAVA_OPTS, "RMQ_TIMER_SLACK_MS": str(TEST_TIMER_SLACK_MS)}
-        self.env = {**config, **java, **self.env}
+        # start() publishes the ports, and warns if others can reach them.
+        self.env = {**config, **java, "RMQ_ALLOW_VULNERABLE": "true", **self.env}
         self._grpc_port: int | None = None
         self._proxy = False
 

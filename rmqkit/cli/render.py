@@ -14,7 +14,7 @@ from rmqkit.errors import UsageError
 from rmqkit.ops import kubernetes
 from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.spec.versions import open_port_risk
+from rmqkit.spec.versions import open_port_risk, vulnerabilities
 
 logger = logging.getLogger(__name__)
 
@@ -30,6 +30,12 @@ def render(
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="use hosts or kubernetes")
     plan = read_deployment(spec)
+    if vulnerabilities(plan.spec.version) and not plan.deployment.allow_vulnerable:
+        logger.warning(
+            "warning: RocketMQ %s lets anyone run commands, and will refuse to listen beyond 127.0.0.1. "
+            "Change `version`, or accept the risk with `allow_vulnerable: true`.",
+            plan.spec.version,
+        )
     if target == "kubernetes":
         write_folder(output, kubernetes.kubernetes_files(plan), force=force)
         servers = f"NameServers, for clients: {kubernetes.namesrv_addr(plan)}"

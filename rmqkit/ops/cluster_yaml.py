@@ -229,6 +229,7 @@ class _File:
     brokers: Annotated[BrokerSettings, _CHECKED] = field(default_factory=BrokerSettings)
     ports: Annotated[Ports, _CHECKED] = field(default_factory=Ports)
     share_hosts: bool = False
+    allow_vulnerable: bool = False
     acl: _Acl | None = None
     tls: _Tls | None = None
     kubernetes: Annotated[KubernetesSettings, _CHECKED] = field(default_factory=KubernetesSettings)

@@ -281,6 +281,7 @@ class Deployment:
     image: str | None
     ports: Ports
     share_hosts: bool
+    allow_vulnerable: bool
     acl: AclSpec | None
     tls: TlsSpec | None
     kubernetes: KubernetesSettings

@@ -56,6 +56,8 @@ KEY_COMMENTS: Final[Mapping[str, str]] = {
     "mappedFileSize": "Size of the controller's files, which hold little data.",
     "aclEnable": "Requests need an account in conf/plain_acl.yml. Make that file readable only by this user.",
     "sendMessageThreadPoolNums": "Threads that handle sends: one per core of this machine.",
+    "fileReservedTime": "Hours for which messages are kept, consumed or not.",
+    "flushDiskType": "With SYNC_FLUSH, a send waits for the disk. DLedger ignores this key.",
 }
 
 
@@ -125,6 +127,7 @@ def _host_values(plan: DeploymentPlan, host: HostSpec) -> dict[str, str]:
     values = {
         "RMQ_VERSION": plan.spec.version,
         "RMQ_IMAGE": plan.spec.image_ref,
+        "RMQ_ALLOW_VULNERABLE": str(plan.deployment.allow_vulnerable).lower(),
         "RMQ_NAMESRV_HEAP": f"{plan.nameserver_heap_mb(host)}m",
         "RMQ_BROKER_HEAP": f"{plan.broker_heap_mb(host)}m",
         "RMQ_BROKER_DIRECT": f"{plan.broker_direct_mb(host)}m",
@@ -194,9 +197,10 @@ def _jvm_options(plan: DeploymentPlan, sizes_mb: tuple[int, int], *, home: str, 
     """Return JAVA_OPT_EXT for RocketMQ's scripts, which otherwise give each broker 8 GB of heap."""
     heap, direct = sizes_mb
     extra = plan.deployment.brokers.java_opts if broker else plan.deployment.nameservers.java_opts
-    sizes = f"-Xms{heap}m -Xmx{heap}m -Xmn{heap // 2}m -XX:MaxDirectMemorySize={direct}m"
+    sizes = f"-Xms{heap}m -Xmx{heap}m -XX:MaxDirectMemorySize={direct}m"
+    young = "" if broker else f"-Xmn{heap // 2}m"  # runserver.sh sets 2g; runbroker.sh leaves the size to G1
     logs = "" if " " in home else f"-Duser.home={home}"  # the scripts split their options at spaces
-    opts = with_tls(plan.spec, " ".join(filter(None, (sizes, logs, extra))), broker=broker)
+    opts = with_tls(plan.spec, " ".join(filter(None, (sizes, young, logs, extra))), broker=broker)
     for container_path, file in plan.spec.tls.files().items() if plan.spec.tls is not None else ():
         opts = opts.replace(f"={container_path}", f"={file}")
     return without_secrets(opts)  # everyone can read these files; the password is in the `.env`

@@ -469,6 +469,8 @@ def _container_defaults(plan: DeploymentPlan, workload: Workload) -> dict[str, N
 def _container(plan: DeploymentPlan, workload: Workload) -> dict[str, Node]:
     _refuse_secrets(workload)
     variables = {"RMQ_TCP_TIMEOUT_MS": str(TCP_TIMEOUT_MS), **workload.environment}
+    if plan.deployment.allow_vulnerable:
+        variables["RMQ_ALLOW_VULNERABLE"] = "true"
     command = "namesrv" if workload.role == layout.ROLE_NAMESERVER else workload.role  # for the image's entrypoint
     own = f"{workload.address}:{next(iter(workload.ports.values()))}"
     probe: Node = {

@@ -57,6 +57,9 @@ PROXY_OFFSET: Final = 17
 PRODUCTION_CONFIG: Final[Mapping[str, str]] = {
     # The tutorial recommends one thread for each core. The image's entrypoint resolves `auto`.
     "sendMessageThreadPoolNums": "auto",
+    # RocketMQ's defaults, so that each has a variable in the Compose files.
+    "fileReservedTime": "72",
+    "flushDiskType": "ASYNC_FLUSH",
 }
 
 TEST_CONFIG: Final[Mapping[str, str]] = {

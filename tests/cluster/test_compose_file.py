@@ -53,6 +53,7 @@ FILE = ROOT / "compose" / "docker-compose.dledger.yml"
 STOCK = ClusterSpec.stock()
 UP_TIMEOUT_S = 120
 TCP_LISTEN = "0A"
+WITHOUT_COLLECTOR = TEST_JAVA_OPTS.replace("-XX:+UseSerialGC", "")
 QUICK_START = {"RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS, "RMQ_BROKER_JAVA_OPTS": TEST_JAVA_OPTS}
 
 
@@ -224,7 +225,8 @@ def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: P
     """Every host uses the same file. Only its `.env` defines the layout."""
     (tmp_path / "compose").mkdir()
     shutil.copy(FILE, tmp_path / "compose" / FILE.name)
-    example = re.findall(r"^#     (RMQ_\w+=.*)$", FILE.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    head = FILE.with_name(".env.example").read_text(encoding="utf-8").partition("\n\n")[0]
+    example = re.findall(r"^#     (RMQ_\w+=.*)$", head, flags=re.MULTILINE)
     assert "RMQ_N0=0" in example
     addresses = [line for line in example if not re.match(r"RMQ_(N|NAMESRV)\d=", line)]
     switches = [f"RMQ_{kind}{number}={int(number == here)}" for kind in ("N", "NAMESRV") for number in range(3)]
@@ -281,11 +283,43 @@ def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() ->
 
         running.run("down", "--timeout", "20")
         assert running.states() == {}
-        running.up()
-        registered(pool, "127.0.0.1:9876")
+        check_that_wrong_values_change_nothing(running)
+        settings = {"RMQ_RETENTION_HOURS": "168", "RMQ_BROKER_HEAP": "2g", "RMQ_BROKER_JAVA_OPTS": WITHOUT_COLLECTOR}
+        replace(running, variables=QUICK_START | settings).up()
+        assert BrokerClient(pool, registered(pool, "127.0.0.1:9876")[0]).config()["fileReservedTime"] == "168"
+        running.run("exec", "-T", "n0", "sh", "-c", "grep -q UseG1GC logs/gc-*")
         second = acknowledged(pool, "127.0.0.1:9876", b"y")
         assert second.queue_offset > first.queue_offset
         kill_and_restart_leader(running)
+
+
+def check_that_wrong_values_change_nothing(stopped: Project) -> None:
+    list_files = ("run", "--rm", "--no-deps", "-T", "--entrypoint=find", "n0", "-mindepth", "1", "-printf", r"%p %C@\n")
+    before = stopped.run(*list_files).stdout
+    assert "dledger-n0/data/0" in before
+    for name, value, problem in (
+        ("RMQ_RETENTION_HOURS", "7d", "check RMQ_RETENTION_HOURS"),
+        ("RMQ_BROKER_JAVA_OPTS", "-XX:+Wrong", "Unrecognized VM option 'Wrong'"),
+        ("RMQ_N0_ID", "n7", "the store belongs to broker n0"),
+        ("RMQ_NAMESRV_ADDR", "127.0.0.2:9876", "RMQ_VERSION=4.9.8"),  # would listen on all addresses
+    ):
+        wrong = replace(stopped, variables={name: value})
+        assert wrong.run("up", "--wait", "--no-deps", "n0", check=False).returncode != 0
+        (line,) = set(wrong.run("logs", "--no-log-prefix", "n0").stdout.splitlines())  # Docker restarts the container
+        assert problem in line
+    assert stopped.run(*list_files).stdout == before
+
+
+@pytest.mark.scenario
+@pytest.mark.parametrize("version", [STOCK.version, "5.5.1"])
+def test_the_logs_of_a_broker_fit_into_their_share_of_the_disk_formula(version: str) -> None:
+    script = "cd /opt/rocketmq/conf; cat $(ls *logback* | grep -E 'broker|tools|client')"
+    with project(RMQ_VERSION=version) as idle:
+        text = idle.run("run", "--rm", "--no-deps", "-T", "--entrypoint=sh", "n0", "-c", script).stdout
+    limits = re.findall(r"<maxIndex>(\d+)<.*?<maxFileSize>(\d+)MB<", text, re.DOTALL)
+    assert len(limits) == text.count('FileAppender"') > 0
+    gc_and_client_mb = 200 + 32
+    assert sum((int(old_files) + 1) * int(mb) for old_files, mb in limits) + gc_and_client_mb <= 2048
 
 
 @pytest.mark.scenario

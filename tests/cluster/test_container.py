@@ -144,7 +144,7 @@ def test_a_failed_start_leaves_nothing_behind_and_removes_what_a_killed_process_
         assert killed.wait(timeout=90) == -9
     container = RocketMQContainer(version=rmq_version).with_env("RMQ_HEAP", "lots")
     for _ in range(2):  # a container can be started again
-        with pytest.raises(BrokerExitedError, match="'lots' is no JVM size"), container:
+        with pytest.raises(BrokerExitedError, match="'lots' is not a size"), container:
             pass
     assert resources_of(os.getpid()) == before
     assert resources_of(killed.pid) == set()

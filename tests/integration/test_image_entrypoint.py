@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from collections.abc import Callable
+from fnmatch import fnmatch
 from pathlib import Path
 from subprocess import CompletedProcess
 from zipfile import ZIP_DEFLATED, ZipFile
 
 import pytest
+import yaml
 from script_machine import run
 
 from rmqkit.cluster.backends import java
+from rmqkit.spec.versions import LAST_PATCH, vulnerabilities
 from rmqkit.timing import heartbeat_ms
 
 RUNTIME = Path(__file__).resolve().parents[2] / "images" / "rocketmq" / "runtime"
@@ -105,7 +109,7 @@ def test_the_timer_slack_is_inherited_by_the_main_process(rmq: Rmq, tmp_path: Pa
     for wrong in ("5ms", "-1", "1000", "1.5"):
         done = rmq("broker", RMQ_TIMER_SLACK_MS=wrong)
         assert (done.returncode, done.stdout) == (64, "")
-        assert f"RMQ_TIMER_SLACK_MS: '{wrong}' is no number of milliseconds" in done.stderr
+        assert f"RMQ_TIMER_SLACK_MS='{wrong}' is not a number of milliseconds" in done.stderr
 
 
 def test_the_environment_overrides_a_mounted_file_and_keeps_its_other_lines(rmq: Rmq, tmp_path: Path) -> None:
@@ -142,8 +146,8 @@ def test_values_are_escaped_as_java_properties(rmq: Rmq) -> None:
 @pytest.mark.parametrize(
     ("env", "names"),
     [
-        ({"RMQ_CONF_brokerName": "a\nb"}, "RMQ_CONF_brokerName has a line break"),
-        ({"RMQ_CONF_brokerName": "größe"}, "RMQ_CONF_brokerName is not ASCII"),
+        ({"RMQ_CONF_regionId": "a\nb"}, "RMQ_CONF_regionId has a line break"),
+        ({"RMQ_CONF_regionId": "größe"}, "RMQ_CONF_regionId is not ASCII"),
         ({"RMQ_CONF_": "x"}, "lacks a key"),
         ({"RMQ_CONF_FILE": "/no/such.conf"}, "/no/such.conf"),
     ],
@@ -226,10 +230,104 @@ def test_the_heap_comes_from_the_environment_and_extra_options_win(rmq: Rmq) -> 
     assert own.index("-Xmx2g") > own.index("-Xmx1024m")
 
 
-@pytest.mark.parametrize("heap", ["lots", "12x", "1m", ""])
-def test_an_invalid_heap_size_is_rejected_by_name(rmq: Rmq, heap: str) -> None:
-    done = rmq("broker", RMQ_HEAP=heap)
-    assert (done.returncode == 64 and "RMQ_HEAP" in done.stderr) == (heap != "")
+def test_a_large_heap_uses_g1_unless_the_user_chooses_a_collector(rmq: Rmq) -> None:
+    def collector(**variables: str) -> list[str]:
+        return re.findall(r"-XX:\+Use\w+GC\b|-Xmn", rmq("broker", **variables).stdout)
+
+    assert collector(RMQ_HEAP="2047m") == ["-Xmn"]
+    assert collector(RMQ_HEAP="2g") == ["-XX:+UseG1GC"]
+    assert collector(RMQ_HEAP="8g", RMQ_JAVA_OPTS="-XX:+UseSerialGC -Da=b") == ["-XX:+UseSerialGC"]
+
+
+def service_environment(mode: str, service: str, **variables: str) -> dict[str, str]:
+    """Return the environment of a service of a Compose file, with these variables in `.env`."""
+    file = RUNTIME.parents[2] / "compose" / f"docker-compose.{mode}.yml"
+    text = json.dumps(yaml.load(file.read_text(), yaml.CSafeLoader)["services"][service]["environment"])
+    while match := re.search(r"\$\{(\w+):-([^${}]*)\}", text):
+        text = text.replace(match[0], variables.get(match[1], match[2]))
+    return dict(json.loads(text))
+
+
+def refusal(done: CompletedProcess[str]) -> str:
+    """Return the only line of an entrypoint that did not start Java."""
+    assert (done.returncode, done.stdout) == (64, "")
+    (line,) = done.stderr.splitlines()
+    return line
+
+
+@pytest.mark.parametrize("mode", ["dledger", "controller"])
+@pytest.mark.parametrize(("service", "command"), [("n0", "broker"), ("namesrv0", "namesrv")])
+def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_written(
+    rmq: Rmq, tmp_path: Path, mode: str, service: str, command: str
+) -> None:
+    (tmp_path / "bin" / "java").write_text('#!/bin/sh\necho "Unrecognized option: $1"; echo Error; exit 1\n')
+    names = re.findall(r"^#(RMQ_\w+)=", (RUNTIME.parents[2] / "compose" / ".env.example").read_text(), re.MULTILINE)
+    environments = {name: service_environment(mode, service, **{name: "wrong!"}) for name in names}
+    reaching = [name for name in names if "wrong!" in str(environments[name])]
+    assert "RMQ_ALLOW_VULNERABLE" in reaching
+    for name in reaching:
+        line = refusal(rmq(command, **environments[name]))
+        assert "wrong!" in line
+        assert any(fnmatch(name, named) for named in re.findall(r"RMQ_[\w*]+", line)), f"{name}: {line}"
+    assert not list((tmp_path / "data").iterdir())
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "problem"),
+    [
+        ("RMQ_RETENTION_HOURS", "7d", "is not a number of hours"),
+        ("RMQ_RETENTION_HOURS", "0", "is not a number of hours"),
+        ("RMQ_FLUSH", "sync_flush", "is not ASYNC_FLUSH or SYNC_FLUSH"),
+        ("RMQ_BROKER_HEAP", "8m", "is not a size"),
+        ("RMQ_BROKER_DIRECT", "8192", "is not a size"),
+        ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.mode=enforce -Da=b", "tls.server.mode='enforce' is not"),
+        ("RMQ_N0_PORT", "65536", "is not a port"),
+        ("RMQ_N0_HOST", "10.0.0.256", "is not the IPv4 address"),
+        ("RMQ_N0_HOST", "0.0.0.0", "is not the IPv4 address"),
+        ("RMQ_N0_HOST", "10.0.0.1", "mixes loopback with other addresses"),
+        ("RMQ_NAMESRV_ADDR", "10.0.0.1:9876,10.0.0.2:9876", "is not a list"),
+        ("RMQ_N0_ID", "n1", "has the id n1 twice"),
+        ("RMQ_N0_RAFT_PORT", "40912", "has the address 127.0.0.1:40912 twice"),
+    ],
+)
+def test_a_plausible_mistake_is_refused(rmq: Rmq, name: str, value: str, problem: str) -> None:
+    assert problem in refusal(rmq("broker", **service_environment("dledger", "n0", **{name: value})))
+
+
+def test_a_controller_must_be_one_of_its_peers(rmq: Rmq) -> None:
+    assert "lacks the id of this process, n1" in refusal(
+        rmq("namesrv", **service_environment("controller", "namesrv1"))
+    )
+
+
+def test_a_broker_does_not_overlook_the_log_in_its_store(rmq: Rmq, tmp_path: Path) -> None:
+    (tmp_path / "data/store/dledger-n0").mkdir(parents=True)
+    dledger = {"RMQ_CONF_enableDLegerCommitLog": "true"}
+    assert "belongs to broker n0" in refusal(rmq("broker", RMQ_CONF_dLegerSelfId="n3", **dledger))
+    assert "has a DLedger log" in refusal(rmq("broker", RMQ_CONF_dLegerSelfId="n0"))
+    assert rmq("broker", RMQ_CONF_dLegerSelfId="n0", **dledger).returncode == 0
+
+
+@pytest.mark.parametrize("dledger", ["true", "false"])
+def test_a_dledger_broker_warns_that_it_ignores_sync_flush(rmq: Rmq, dledger: str) -> None:
+    done = rmq("broker", RMQ_CONF_enableDLegerCommitLog=dledger, RMQ_CONF_flushDiskType="SYNC_FLUSH")
+    assert (done.returncode, "ignores SYNC_FLUSH" in done.stderr) == (0, dledger == "true")
+
+
+def test_the_image_refuses_exactly_the_releases_that_rmqkit_knows_as_vulnerable(rmq: Rmq, tmp_path: Path) -> None:
+    jar = tmp_path / "home/lib/broker.jar"
+    jar.parent.mkdir()
+    jar.touch()
+    releases = [f"{major}.{minor}.{patch}" for (major, minor), last in LAST_PATCH.items() for patch in range(last + 1)]
+    for release in [*releases, "4.4.0-SNAPSHOT", "4.9.6-SNAPSHOT", "4.9.10", "5.10.0"]:
+        jar = jar.rename(jar.with_name(f"rocketmq-broker-{release}.jar"))
+        done = rmq("namesrv")
+        if vulnerabilities(release.removesuffix("-SNAPSHOT")):
+            (fixed,) = re.findall(r"RMQ_VERSION=(\S+) .* RMQ_ALLOW_VULNERABLE=true", refusal(done))
+            assert vulnerabilities(fixed) == ()
+            assert rmq("namesrv", RMQ_ALLOW_VULNERABLE="true").returncode == 0
+        else:
+            assert done.returncode == 0, release
 
 
 def test_the_driver_starts_with_a_small_heap_or_reports_that_it_is_missing(rmq: Rmq, tmp_path: Path) -> None:

@@ -105,7 +105,7 @@ def cluster(image: str) -> Iterator[Callable[[], None]]:
     def start(name: str, *argv: str, **environment: str) -> None:
         settings = [word for key, value in environment.items() for word in ("-e", f"{key}={value}")]
         joined = [] if name == "net" else ["--network", "container:wirelab-net"]
-        docker("run", "-d", "--name", f"wirelab-{name}", *joined, *settings, *argv)
+        docker("run", "-d", "--name", f"wirelab-{name}", *joined, "--env=RMQ_ALLOW_VULNERABLE=true", *settings, *argv)
 
     def brokers() -> None:
         for peer, address in BROKERS.items():

@@ -231,6 +231,8 @@ LISTEN_ON: Final = "ListenOn"
 """The main class that makes another one listen on a single address (``images/rocketmq/ListenOn.java``)."""
 LISTEN_ON_OPENS: Final = ("--add-opens=java.base/java.net=ALL-UNNAMED", "--add-opens=java.base/sun.net=ALL-UNNAMED")
 _MEMORY_OPTION = re.compile(r"(-Xmx|-XX:MaxHeapSize=|-XX:MaxDirectMemorySize=)(\d+)([kKmMgGtT]?)$")
+_COLLECTOR_OPTION = re.compile(r"-XX:\+Use\w+GC")
+_LARGE_HEAP_MB: Final = 2048
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
@@ -247,11 +249,17 @@ def limited_mb(argv: Sequence[str]) -> int:
     return math.ceil(sum(limits.values()) / _BYTES["m"])
 
 
-def jvm_options(role: str, *, major: int, heap: int, data: Path, home: Path) -> list[str]:
+def jvm_options(role: str, *, major: int, heap: int, data: Path, home: Path, more: Sequence[str] = ()) -> list[str]:
     """Return the options of ``jvm-options.table`` for a role (a key of ``MAIN_CLASSES``) and a major version of Java.
 
-    ``heap`` is in MiB. The young generation gets half of it. Direct memory may be as large, but at least 256 MiB.
+    ``heap`` is in MiB. Direct memory may be as large, but at least 256 MiB. ``more`` has the user's options, which may
+    choose a collector.
     """
+    roles = {role, "server", "all"}
+    if heap < _LARGE_HEAP_MB:
+        roles.add("small")
+    elif not any(map(_COLLECTOR_OPTION.fullmatch, more)):
+        roles.add("large")
     values = {
         "@HEAP@": f"{heap}m",
         "@YOUNG@": f"{heap // 2}m",
@@ -265,7 +273,7 @@ def jvm_options(role: str, *, major: int, heap: int, data: Path, home: Path) -> 
         if line.startswith("#") or len(fields) < 4:
             continue
         applies_to, min_major, max_major, option = fields[:4]
-        if applies_to not in (role, "server", "all"):
+        if applies_to not in roles:
             continue
         if (min_major != "-" and major < int(min_major)) or (max_major != "-" and major > int(max_major)):
             continue
@@ -295,7 +303,7 @@ def jvm_command(
     ``more`` has the user's JVM options. ``launcher`` is the jar of :data:`LAUNCHER`, for a broker with a different
     heartbeat interval. ``listen_on`` is the folder of :data:`LISTEN_ON`, and the only address to listen on.
     """
-    options = jvm_options(role, major=java.major, heap=heap, data=data, home=home)
+    options = jvm_options(role, major=java.major, heap=heap, data=data, home=home, more=more)
     paths = [home / "conf", home / "lib" / "*"]
     main = [MAIN_CLASSES[role]]
     if launcher is not None:

@@ -99,7 +99,9 @@ def container(git_image: str) -> Iterator[Callable[..., str]]:
     started: list[str] = []
 
     def start(*options: str, command: tuple[str, ...]) -> str:
-        started.append(docker("run", "-d", *options, git_image, *command).stdout.strip())
+        started.append(
+            docker("run", "-d", "--env=RMQ_ALLOW_VULNERABLE=true", *options, git_image, *command).stdout.strip()
+        )
         return started[-1]
 
     yield start

@@ -56,8 +56,9 @@ def entrypoint(tmp_path: Path, role: str, jdk: int, **env: str) -> list[str]:
         ("proxy", 17, "256m", True),
     ],
 )
+@pytest.mark.parametrize("more", ["-Da=b -Xint", "-XX:+UseSerialGC"])
 def test_a_process_gets_the_same_options_as_in_the_image(
-    tmp_path: Path, role: str, jdk: int, heap: str, logback: bool
+    tmp_path: Path, role: str, jdk: int, heap: str, logback: bool, more: str
 ) -> None:
     home, data = tmp_path / "home", tmp_path / "data"
     (home / "lib").mkdir(parents=True)
@@ -65,7 +66,7 @@ def test_a_process_gets_the_same_options_as_in_the_image(
     if logback:
         (home / "conf").mkdir()
         (home / "conf" / f"rmq.{role}.logback.xml").touch()
-    theirs = entrypoint(tmp_path, role, jdk, RMQ_HEAP=heap, RMQ_JAVA_OPTS="-Da=b -Xint")
+    theirs = entrypoint(tmp_path, role, jdk, RMQ_HEAP=heap, RMQ_JAVA_OPTS=more)
     java = fake_java(tmp_path / "mine", str(jdk))
     ours = jvm_command(
         role,
@@ -74,7 +75,7 @@ def test_a_process_gets_the_same_options_as_in_the_image(
         data=data,
         home=home,
         conf=data / "conf" / ("rmq-proxy.json" if role == "proxy" else f"{role}.conf"),
-        more=["-Da=b", "-Xint"],
+        more=more.split(),
     )
     assert ours == [str(java.executable), *theirs]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -269,12 +270,25 @@ def test_a_broker_conf_is_complete_commented_and_specific_to_its_host() -> None:
     for number, line in enumerate(lines):
         if line and not line.startswith("#"):
             assert lines[number - 1].startswith("# "), f"{line} has no comment"
-    sizes = "-Xms2048m -Xmx2048m -Xmn1024m -XX:MaxDirectMemorySize=2048m"
+    sizes = "-Xms2048m -Xmx2048m -XX:MaxDirectMemorySize=2048m"
     home = root.removesuffix("/store")
     assert lines[1] == f"#     JAVA_OPT_EXT='{sizes} -Duser.home={home}' bin/mqbroker -c THIS-FILE"
     keys = list(values)
     assert keys[:3] == ["brokerClusterName", "brokerName", "listenPort"]
     assert deployment_files(made)["a/raftnode00-n0/broker.conf"].count("/srv/rocketmq/raftnode00-n0/store") == 2
+
+
+@pytest.mark.parametrize(("target", "file"), [("hosts", "a/.env"), ("kubernetes", "kubernetes/nameservers.yaml")])
+@pytest.mark.parametrize("allowed", [False, True])
+def test_only_the_specification_allows_a_vulnerable_version(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], target: str, file: str, allowed: bool
+) -> None:
+    spec = tmp_path / "cluster.yaml"
+    spec.write_text(SPEC.replace("4.9.8", "4.9.6") + ("allow_vulnerable: true" if allowed else ""))
+    assert main(["render", str(spec), "--for", target, "-o", str(tmp_path / "out")]) == 0
+    assert ("will refuse" in capsys.readouterr().err) != allowed
+    text = (tmp_path / "out" / file).read_text()
+    assert bool(re.search(r'RMQ_ALLOW_VULNERABLE(=|\s+value: ")true', text)) == allowed
 
 
 def test_an_env_file_has_the_local_services_and_the_other_addresses() -> None:

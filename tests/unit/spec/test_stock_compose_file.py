@@ -117,7 +117,7 @@ def test_three_hosts_only_need_variables() -> None:
 
 def test_brokers_and_controllers_find_each_other_on_one_machine_and_on_three_hosts() -> None:
     text = CONTROLLER_FILE.read_text(encoding="utf-8")
-    example = dict(re.findall(r"^#     (RMQ_\w+)=(.*)$", text, flags=re.MULTILINE))
+    example = dict(re.findall(r"^#     (RMQ_\w+)=(.*)$", EXAMPLE_TEXT, flags=re.MULTILINE))
     for variables, hosts in (({}, ["127.0.0.1"]), (example, ["10.0.0.1", "10.0.0.2", "10.0.0.3"])):
         tree = with_variables(text, **variables)
         number = len(hosts) // 2
@@ -146,14 +146,11 @@ def test_other_versions_are_built_from_their_own_sources() -> None:
     }
 
 
-def test_every_variable_is_documented_with_its_default() -> None:
-    used = set(re.findall(r"\$\{(RMQ_\w+)", BODY))
-    head = TEXT[: TEXT.index("\nname:")]
-    rows = dict(re.findall(r"^#     (RMQ_\w+)  +(.*)$", head[head.index("Variables") :], flags=re.MULTILINE))
-    assert set(rows) | set(re.findall(r"^#     (RMQ_\w+)$", head, flags=re.MULTILINE)) == used
-    assert rows["RMQ_N1_PORT"].startswith("30921")
-    assert rows["RMQ_NAMESRV_ADDR"].startswith("127.0.0.1:9876")
-    assert rows["RMQ_VERSION"].startswith("store_with_dledger ")
+def test_every_example_for_three_hosts_has_the_recommended_version() -> None:
+    files = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("compose/*.yml"), EXAMPLE]
+    examples = [file for file in files if "RMQ_N0_HOST=10.0.0.1" in file.read_text(encoding="utf-8")]
+    assert examples
+    assert not [file for file in examples if "RMQ_VERSION=4.9.8" not in file.read_text(encoding="utf-8")]
 
 
 def test_every_host_specific_value_is_a_variable() -> None:

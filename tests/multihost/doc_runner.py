@@ -19,6 +19,7 @@ from hosts import Host
 
 from rmqkit.client.access import read_client_config
 from rmqkit.cluster import Cluster
+from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.transport.connect import NO_SECURITY
 from rmqkit.waiting import Pending, wait_until
 
@@ -40,6 +41,15 @@ def blocks(heading: str, language: str, *, of: str) -> list[str]:
 def commands(heading: str, *, of: str = "operations.md") -> list[str]:
     """Return the bash blocks under a heading, in order."""
     return blocks(heading, "bash", of=of)
+
+
+def env_file(number: int, hosts: Sequence[Host]) -> str:
+    """Return the `.env` of docs/compose.md for one of the hosts, with the tests' image and JVM options."""
+    text = blocks("Three hosts", "text", of="compose.md")[0].replace(DOCUMENTED_VERSION, VERSION)
+    for place, host in enumerate(hosts):
+        text = text.replace(f"10.0.0.{place + 1}", host.address)
+        text = re.sub(rf"(RMQ_(?:NAMESRV|N){place})=\d", rf"\1={int(place == number)}", text)
+    return f"{text}RMQ_BROKER_JAVA_OPTS={TEST_JAVA_OPTS}\nRMQ_NAMESRV_JAVA_OPTS={TEST_JAVA_OPTS}\n"
 
 
 RENDER, PREPARE, COPY_IMAGE, START, STATUS, CREATE_TOPIC, SEND = commands("Step by step", of="production.md")

@@ -9,10 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 from commands import SMALL, VERSION, ship
-from doc_runner import BACK_UP, DOCS, DOCUMENTED_VERSION, RESTORE, RUNBOOK, SHELL, DocRunner, blocks, commands
+from doc_runner import BACK_UP, DOCS, DOCUMENTED_VERSION, RESTORE, RUNBOOK, SHELL, DocRunner, blocks, commands, env_file
 from hosts import Host
 from loads import under_load
-from test_with_one_file import for_host
 
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
@@ -45,7 +44,7 @@ def runner(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFacto
             folder = runner.folder / "home" / host.name / "rmqkit" / "compose"
             shutil.copytree(DOCS.parent / "compose", folder)
             (folder / "small.yml").write_text(json.dumps(small), encoding="utf-8")
-            (folder / ".env").write_text(for_host(number, three_hosts) + runner.localize(settings), encoding="utf-8")
+            (folder / ".env").write_text(env_file(number, three_hosts) + runner.localize(settings), encoding="utf-8")
         runner.check_output(SHELL + 'for n in 0 1 2; do on $n "docker compose up -d"; done; rmqkit status --wait')
         yield runner
 

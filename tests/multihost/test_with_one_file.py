@@ -14,14 +14,13 @@ from pathlib import Path
 
 import pytest
 from commands import VERSION, compose, compose_up, rmqkit, ship
-from doc_runner import commands
+from doc_runner import commands, env_file
 from hosts import Host
 from loads import under_load
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -29,35 +28,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "compose" / "docker-compose.dledger.yml"
 PROJECT = "rocketmq-dledger"
-FOR_TESTS = {
-    "RMQ_VERSION": VERSION,
-    "RMQ_BROKER_JAVA_OPTS": TEST_JAVA_OPTS,
-    "RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS,
-}
-"""The image that the other tests also use, and JVM settings for a small machine."""
-
-
-def example() -> str:
-    """Return the sample `.env` of docs/compose.md, which is for the second of three hosts."""
-    text = (ROOT / "docs" / "compose.md").read_text(encoding="utf-8").partition("\n## Three hosts\n")[2]
-    found = re.search(r"^```text\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-    assert found is not None, "docs/compose.md shows no `.env`"
-    return found[1]
-
-
-def for_host(number: int, hosts: tuple[Host, ...]) -> str:
-    """Adapt the sample to another host and to the test addresses."""
-    lines = []
-    for line in example().splitlines():
-        name, _, value = line.partition("=")
-        if name in FOR_TESTS:
-            continue
-        which = re.fullmatch(r"RMQ_(?:NAMESRV|N)(\d)", name)
-        lines.append(f"{name}={int(int(which[1]) == number)}" if which else f"{name}={value}")
-    text = "\n".join([*lines, *(f"{name}={value}" for name, value in FOR_TESTS.items()), ""])
-    for place, host in enumerate(hosts, 1):
-        text = text.replace(f"10.0.0.{place}", host.address)
-    return text
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +37,7 @@ def running(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathFact
     for number, host in enumerate(three_hosts):
         (folder / host.name).mkdir()
         shutil.copy(FILE, folder / host.name)
-        (folder / host.name / ".env").write_text(for_host(number, three_hosts), encoding="utf-8")
+        (folder / host.name / ".env").write_text(env_file(number, three_hosts), encoding="utf-8")
     ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)
     command = ("--file", FILE.name)
     try:

@@ -58,7 +58,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The group {{ $labels.broker_group }} has no leader.
+          summary: The group {{ $labels.broker_group }} has no leader on which the brokers and NameServers agree.
           action: Run `rmqkit status`. Check that the hosts reach each other, and read the brokers' logs.
 
       - alert: RocketMQClientsBlocked
@@ -89,11 +89,13 @@ groups:
           action: Start it, or replace its host (docs/runbook.md). Do not stop another host meanwhile.
 
       - alert: RocketMQReplicaBehind
-        expr: rmqkit_replica_in_sync == 0
+        expr: |
+          rmqkit_replica_in_sync == 0
+          or (rmqkit_replica_up == 1 unless rmqkit_replica_lag_bytes and ignoring (peer) rmqkit_group_has_leader == 1)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The broker {{ $labels.peer }} of {{ $labels.broker_group }} does not keep up with its leader.
+          summary: The broker {{ $labels.peer }} of {{ $labels.broker_group }} is behind, or reports no position.
           action: Run `rmqkit status`. If the lag does not shrink, see "A replica is behind" in docs/operations.md.
 
       - alert: RocketMQDiskAlmostFull
@@ -104,16 +106,20 @@ groups:
           summary: The disk of {{ $labels.peer }} of {{ $labels.broker_group }} is {{ $value | humanizePercentage }} full.
           action: Enlarge the disk, or shorten the retention. Above 85%, the broker deletes even unread messages.
 
+      # `rmqkit load` leaves test_consumer_group behind.
       - alert: RocketMQConsumerLag
         expr: |
-          rmqkit_consumer_lag_messages > 10000
-          or (rmqkit_consumer_lag_messages > 0 and ignoring (topic) rmqkit_consumer_members == 0)
+          rmqkit_consumer_lag_messages{consumer_group!="test_consumer_group"} > 0
+          and (
+            rmqkit_consumer_lag_messages > 10000
+            or rmqkit_consumer_committed_messages == rmqkit_consumer_committed_messages offset 5m
+          )
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: The group {{ $labels.consumer_group }} has not read {{ $value }} messages of {{ $labels.topic }}.
           action: >-
-            Run `rmqkit status --consumer-group {{ $labels.consumer_group }}`, and start or add consumers.
+            Run `rmqkit status --consumer-group {{ $labels.consumer_group }}`, and start, repair or add consumers.
             If the group is no longer used, remove it with `mqadmin deleteSubGroup`.
 
       # The second half finds a group that already has dead letters when it is first seen.

@@ -23,7 +23,7 @@ HELP = {
     "nameserver_up": "Whether the NameServer answers.",
     "controller_up": "Whether the controller answers and follows the leading controller.",
     "group_has_quorum": "Whether enough processes answer to elect a leader and acknowledge messages.",
-    "group_has_leader": "Whether the group has an elected leader that serves as master.",
+    "group_has_leader": "Whether the brokers and the NameServers agree on the elected leader.",
     "group_blocking_problems": "Problems found that keep clients from sending or receiving.",
     "replica_up": "Whether the broker answers.",
     "replica_in_sync": "Whether the broker follows the leader and keeps up.",
@@ -32,6 +32,7 @@ HELP = {
     "consumer_check_success": "Whether the leader reported its consumer groups.",
     "consumer_members": "Members of the consumer group that are online.",
     "consumer_lag_messages": "Messages after the committed offsets.",
+    "consumer_committed_messages": "The sum of the committed offsets.",
     "consumer_dead_letters": "Dead letters that the broker still stores.",
 }
 
@@ -55,8 +56,8 @@ def collect_metrics(pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[
 
 
 def _fetch_backlogs(pool: ChannelPool, group: GroupStatus) -> list[Backlog] | None:
-    leader = group.reported_leader
-    if leader is None or leader.address is None or leader not in group.serving:
+    leader = group.leader
+    if leader is None or leader.address is None:
         return None
     try:
         return fetch_backlogs(pool, group.name, leader.address)
@@ -91,7 +92,7 @@ class _Metrics:
             self.set("group_blocking_problems", len(blocking), broker_group=name)
 
     def add_group(self, status: ClusterStatus, group: GroupStatus) -> None:
-        has_leader = group.reported_leader in group.serving
+        has_leader = group.leader is not None
         self.set("group_has_quorum", status.has_quorum(group), broker_group=group.name)
         self.set("group_has_leader", has_leader, broker_group=group.name)
         for view in group.peers:
@@ -111,8 +112,11 @@ class _Metrics:
             labels = {"broker_group": broker_group, "consumer_group": backlog.consumer_group}
             self.set("consumer_members", backlog.members, **labels)
             self.set("consumer_dead_letters", backlog.dead_letters, **labels)
-            for topic, lag in backlog.lag.items():
+            for topic, queues in backlog.queues.items():
+                lag = sum(queue.lag or 0 for queue in queues)
+                committed = sum(queue.committed or 0 for queue in queues)
                 self.set("consumer_lag_messages", lag, topic=topic, **labels)
+                self.set("consumer_committed_messages", committed, topic=topic, **labels)
 
 
 def _is_in_sync(view: PeerStatus, group: GroupStatus) -> bool | None:

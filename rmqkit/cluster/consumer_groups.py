@@ -160,12 +160,12 @@ class ConsumerGroupStatus:
 class Backlog:
     """The messages that a consumer group has not consumed on one broker group.
 
-    ``members`` is None if they may be behind a proxy. ``lag`` is by topic, and empty if the members broadcast.
+    ``members`` is None if they may be behind a proxy. ``queues`` is by topic, and empty if the members broadcast.
     """
 
     consumer_group: str
     members: int | None
-    lag: Mapping[str, int]
+    queues: Mapping[str, Sequence[QueueProgress]]
     dead_letters: int
 
 
@@ -278,19 +278,19 @@ class _Master:
             topics = {item.topic for item in online.subscriptions} or topics
             if online.message_model == _BROADCASTING:
                 topics = set()
-        lag = {
-            topic: sum(queue.lag or 0 for queue in _progress(self, name, topic, hidden={}, members=()))
+        queues = {
+            topic: tuple(_progress(self, name, topic, hidden={}, members=()))
             for topic in sorted(topics & self.topics.keys())
             if topic.startswith(RETRY_PREFIX) or not _SYSTEM_TOPIC.match(topic)
         }
-        return Backlog(name, members, lag, self.dead_letters(name))
+        return Backlog(name, members, queues, self.dead_letters(name))
 
 
 def fetch_backlogs(pool: ChannelPool, broker_group: str, address: str) -> list[Backlog]:
     """Return the backlog of each consumer group that uses the master at ``address``. No member is asked."""
     master = _Master(pool, broker_group, address)
     backlogs = map(master.backlog, sorted(master.consumer_groups))
-    return [backlog for backlog in backlogs if backlog.members or backlog.lag or backlog.dead_letters]
+    return [backlog for backlog in backlogs if backlog.members or backlog.queues or backlog.dead_letters]
 
 
 class Inspector:

@@ -108,6 +108,7 @@ def test_a_healthy_group_shows_members_and_lag_and_then_its_retries_and_dead_let
     metrics = rmqkit(rmq_cluster, "status --prometheus")
     assert f"rmqkit_consumer_members{{{labels}}} 0.0" in metrics
     assert f'rmqkit_consumer_lag_messages{{{labels},topic="{rmq_topic}"}} 14.0' in metrics
+    assert f'rmqkit_consumer_committed_messages{{{labels},topic="{rmq_topic}"}} 2.0' in metrics
     assert f"rmqkit_consumer_dead_letters{{{labels}}} 1.0" in metrics
 
 

@@ -15,8 +15,10 @@ tests:
       - {series: 'rmqkit_status_timestamp_seconds{instance="a"}', values: 0+0x10 stale}
       - {series: 'rmqkit_group_has_leader{instance="a", broker_group="g"}', values: 1+0x10 stale}
       - {series: 'rmqkit_replica_up{instance="a", broker_group="g", peer="n0"}', values: 1+0x10 stale}
+      - {series: 'rmqkit_replica_lag_bytes{instance="a", broker_group="g", peer="n0"}', values: 0+0x10 stale}
       - &fresh {series: 'rmqkit_status_timestamp_seconds{instance="b"}', values: 0+60x1600}
       - &leader {series: 'rmqkit_group_has_leader{instance="b", broker_group="g"}', values: 1+0x1600}
+      - &lag {series: 'rmqkit_replica_lag_bytes{instance="b", broker_group="g", peer="n0"}', values: 0+0x1600}
       - &up {series: 'rmqkit_replica_up{instance="b", broker_group="g", peer="n0"}', values: 1+0x1600}
     promql_expr_test:
       - {expr: *firing, eval_time: 5m, exp_samples: []}
@@ -48,6 +50,7 @@ tests:
       - *fresh
       - *leader
       - *up
+      - *lag
       - {series: 'rmqkit_group_has_leader{instance="b", broker_group="h"}', values: 1 stale _x1500 1}
       - {series: 'rmqkit_replica_up{instance="b", broker_group="h", peer="n0"}', values: 1 stale _x1500 1}
     promql_expr_test:
@@ -63,6 +66,7 @@ tests:
     input_series:
       - *fresh
       - *up
+      - *lag
       - {series: 'rmqkit_group_has_quorum{instance="b", broker_group="g"}', values: 0+0x20 1+0x40}
       - {series: 'rmqkit_group_has_leader{instance="b", broker_group="g"}', values: 0+0x40 1+0x20}
       - {series: 'rmqkit_group_blocking_problems{instance="b", broker_group="g"}', values: 1+0x60}
@@ -88,16 +92,20 @@ tests:
       - *fresh
       - *leader
       - *up
+      - *lag
       - {series: 'rmqkit_replica_in_sync{peer="n0"}', values: 0+0x20 1+0x50}
       - {series: 'rmqkit_replica_disk_used_ratio{peer="n0"}', values: 0.81+0x20 0.8+0x50}
       - {series: 'rmqkit_consumer_lag_messages{consumer_group="slow", topic="t"}', values: 10001+0x20 10000+0x50}
-      - {series: 'rmqkit_consumer_lag_messages{consumer_group="offline", topic="t"}', values: 1+0x70}
-      - {series: 'rmqkit_consumer_members{consumer_group="offline"}', values: 0+0x20 1+0x50}
+      - {series: 'rmqkit_consumer_lag_messages{consumer_group="stuck", topic="t"}', values: 1+0x70}
+      - {series: 'rmqkit_consumer_committed_messages{consumer_group="stuck", topic="t"}', values: 0+0x20 1+1x50}
+      - {series: 'rmqkit_consumer_lag_messages{consumer_group="test_consumer_group"}', values: 10001+0x70}
+      - {series: 'rmqkit_replica_up{instance="b", broker_group="g", peer="n1"}', values: 1+0x70}
+      - {series: 'rmqkit_replica_lag_bytes{instance="b", broker_group="g", peer="n1"}', values: _x21 0+0x50}
     promql_expr_test:
       - expr: *firing
         eval_time: 20m
         exp_samples:
-          - {labels: '{alertname="RocketMQReplicaBehind"}', value: 1}
+          - {labels: '{alertname="RocketMQReplicaBehind"}', value: 2}
           - {labels: '{alertname="RocketMQDiskAlmostFull"}', value: 1}
           - {labels: '{alertname="RocketMQConsumerLag"}', value: 2}
       - {expr: *firing, eval_time: 21m, exp_samples: []}
@@ -108,6 +116,7 @@ tests:
       - *fresh
       - *leader
       - *up
+      - *lag
       - {series: 'rmqkit_consumer_dead_letters{consumer_group="grows"}', values: 5+0x70 6+0x70}
       - {series: 'rmqkit_consumer_dead_letters{consumer_group="new"}', values: _x70 1+0x70}
       - {series: 'rmqkit_consumer_dead_letters{consumer_group="expires"}', values: 5+0x70 2+0x70}

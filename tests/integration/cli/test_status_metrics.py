@@ -58,6 +58,12 @@ def test_a_slow_replica_is_behind_and_a_dead_one_has_no_values(monkeypatch: pyte
     assert metrics["consumer_check_success"] == {GROUP: 0}
 
 
+def test_a_group_has_no_leader_if_a_nameserver_names_a_follower() -> None:
+    group = ScriptedGroup()
+    group.registered[0] = N1.address
+    assert collect(group, PEER_SET)["group_has_leader"] == {GROUP: 0}
+
+
 @pytest.mark.parametrize(("silent", "has_quorum"), [({"n2"}, 1), ({"n1", "n2"}, 0), ({FOLLOWING, LEADING}, 0)])
 def test_a_quorum_in_controller_mode_needs_controllers_and_brokers(silent: set[str], has_quorum: int) -> None:
     group = ControlledGroup()
@@ -73,4 +79,4 @@ def test_the_page_lists_all_metrics_and_the_rules_use_no_others() -> None:
         return set(re.findall(r"rmqkit_(\w+)", (Path(__file__).parents[3] / path).read_text(encoding="utf-8")))
 
     assert names("docs/monitoring.md") == HELP.keys()
-    assert names("examples/prometheus/rocketmq-rules.yml") == HELP.keys() - {"replica_lag_bytes"}
+    assert names("examples/prometheus/rocketmq-rules.yml") == HELP.keys() - {"consumer_members"}

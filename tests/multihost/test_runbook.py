@@ -142,6 +142,7 @@ def contents(cluster: Cluster, topic: str) -> list[object]:
 
 
 def test_a_backup_under_traffic_is_restored_into_empty_hosts(runner: DocRunner, cluster: Cluster) -> None:
+    archive = f"{GROUP}.tar.gz"
     create_topic(cluster, "saved", queues=1, wait=False)
     with RmqProducer(cluster.nameservers, security=cluster.security) as producer:
         for number in range(50):
@@ -156,7 +157,10 @@ def test_a_backup_under_traffic_is_restored_into_empty_hosts(runner: DocRunner, 
         wait_until(copied, label="the followers have the offset", timeout_s=60)
         saved = contents(cluster, "saved")
         runner.check_output(SHELL + BACK_UP)
-        failed = runner.run(f"{SHELL}head -c -100 $backup > cut.tar.gz; backup=cut.tar.gz; set +e\n{RESTORE}")
+        failed = runner.run(f"{SHELL}mkdir {archive}.new; set +e\n{BACK_UP}")
+        assert failed.code != 0, str(failed)
+        assert "Is a directory" in failed.err
+        failed = runner.run(f"{SHELL}mkdir cut; head -c -100 {archive} > cut/{archive}; cd cut; set +e\n{RESTORE}")
         assert failed.code != 0, str(failed)
         assert "unexpected end of file" in failed.err
         assert runner.containers("{{.State}}") == {"running"}

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Self
@@ -339,7 +339,7 @@ class GroupConsumer:
         self._brokers: set[str] = set()  # brokers of the routes, among them followers
         self._queues: dict[str, list[MessageQueue]] = {}  # of the routes, by topic
         self._known_queues: set[MessageQueue] = set()
-        self._silent_masters: set[str] = set()  # masters that did not answer the last heartbeat
+        self._failed_masters: dict[str, RmqkitError] = {}  # by address: the error of the last heartbeat
         self._problem: Exception | None = None
         self._committing = threading.Lock()  # an older offset must not overtake a newer one
 
@@ -814,10 +814,15 @@ class GroupConsumer:
         """Every broker of the routes, masters first."""
         return tuple(dict.fromkeys((*self._masters.values(), *sorted(self._brokers))))
 
+    @property
+    def _silent_masters(self) -> set[str]:
+        """The masters that did not answer the last heartbeat."""
+        return {address for address, error in self._failed_masters.copy().items() if isinstance(error, TransportError)}
+
     def _broker(self, address: str) -> BrokerClient:
         """Return the client of a broker. Raises :class:`NoLeaderError` for a silent master.
 
-        Only heartbeats wait for a silent master. Each further timeout would delay the search for its successor.
+        Heartbeats find out whether it is back. Each further timeout would delay the search for its successor.
         """
         if address in self._silent_masters:
             raise NoLeaderError(f"the master at {address} does not answer", hint=_NO_LEADER_HINT)
@@ -836,7 +841,7 @@ class GroupConsumer:
         problem: RmqkitError | None = None
         for topic in self._subscriptions:
             try:
-                route = self._routes.refresh(topic, doubted=self._silent_masters)
+                route = self._routes.refresh(topic, doubted=self._failed_masters)
             except RmqkitError as error:
                 if topic != retry_topic(self.consumer_group):
                     problem = error
@@ -874,7 +879,7 @@ class GroupConsumer:
     def _send_heartbeat(self) -> None:
         """Send a heartbeat to the masters. Raises the error of one that does not accept it."""
         errors = self._register(self._masters.values())
-        self._silent_masters.update(address for address, error in errors.items() if isinstance(error, TransportError))
+        self._failed_masters.update(errors)
         for error in errors.values():
             raise error
 
@@ -887,7 +892,7 @@ class GroupConsumer:
         errors = {}
         for address, result in self._request_all(addresses, self._heartbeat).items():
             if isinstance(result, Ticket):
-                self._silent_masters.discard(address)
+                self._failed_masters.pop(address, None)
                 self._registered[address] = result.channel
             else:
                 errors[address] = result
@@ -948,11 +953,14 @@ class GroupConsumer:
         self._pull(state)
 
     def _commit_all(self) -> None:
-        for error in self._commit(tuple(self._states.values())).values():
+        for error in self._commit(tuple(self._states.values()), skip=self._silent_masters).values():
             raise error
 
-    def _commit(self, queues: Sequence[QueueState]) -> dict[MessageQueue, RmqkitError]:
-        """Commit acknowledged offsets that are not committed yet. Returns the errors by queue. Thread-safe."""
+    def _commit(self, queues: Sequence[QueueState], *, skip: Collection[str] = ()) -> dict[MessageQueue, RmqkitError]:
+        """Commit acknowledged offsets that are not committed yet. Returns the errors by queue. Thread-safe.
+
+        Commits to the masters in ``skip`` fail at once. The last commit of a queue must not skip any.
+        """
         with self._committing:
             with self._lock:
                 masters = self._masters
@@ -961,7 +969,7 @@ class GroupConsumer:
             requests: dict[QueueState, tuple[str, Command]] = {}
             for state, offset in offsets.items():
                 queue = state.queue
-                if queue.broker_name not in masters or masters[queue.broker_name] in self._silent_masters:
+                if queue.broker_name not in masters or masters[queue.broker_name] in skip:
                     errors[queue] = _no_master(queue)
                     continue
                 ext = {

@@ -425,6 +425,16 @@ def test_only_heartbeats_wait_for_a_silent_master(peer: LoopbackBroker) -> None:
     assert peer.committed["T", 0] == 2
 
 
+def test_the_last_commit_is_sent_to_a_master_that_missed_a_heartbeat(peer: LoopbackBroker) -> None:
+    peer.queues[0] = 1
+    with consumer(peer) as member:
+        take(member, 1)
+        peer.override[RequestCode.HEART_BEAT] = lambda _command: None
+        peer.cut()
+        until(lambda: member._silent_masters)
+    assert peer.committed["T", 0] == 1
+
+
 def test_a_batch_of_requests_tries_a_dead_address_once() -> None:
     pool = Mock()
     pool.begin.side_effect = error = ConnectFailedError("no answer", address="a:1", request_sent=False)

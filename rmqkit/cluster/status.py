@@ -264,12 +264,19 @@ class ClusterStatus:
                 yield f"Group {group.name} has lost its quorum."
         for problem in self.problems:
             if problem.blocks:
-                yield f"Clients of group {problem.group} cannot {' or '.join(problem.blocks)}."
+                yield self._describe_block(problem)
         yield from (f"Group {group.name} has no agreed leader." for group in self.groups if group.leader is None)
         if self.dead_hosts:
             yield f"Every group has a leader, but nothing answers on {plural(len(self.dead_hosts), 'host')}."
         if not self.healthy:
             yield "Every group has a leader, but the cluster is degraded."
+
+    def _describe_block(self, problem: BrokerProblem) -> str:
+        """Say what clients cannot do. A problem of one NameServer affects only the clients that ask it."""
+        answering = {server.address for server in self.nameservers if not server.error}
+        blocking = {other.subject for other in self.problems if other.group == problem.group and other.blocks}
+        clients = "Some clients" if blocking < answering else "Clients"
+        return f"{clients} of group {problem.group} cannot {' or '.join(problem.blocks)}."
 
     def summary_of(self, group: GroupStatus) -> str:
         """Return the summary of a group without the errors that :meth:`failure_lines` describes."""
@@ -562,7 +569,7 @@ def _wrong_masters(registered: Mapping[str, str | None], leader: Peer | None, pe
     for address, master in registered.items():
         if master is None:
             problems.append(f"NameServer {address} has no broker 0")
-        elif leader is not None and master != leader.address:
+        elif leader is not None and leader.address not in (None, master):
             name = next((peer.id for peer in peer_set.peers if peer.address == master), master)
             problems.append(f"NameServer {address} names {name} as broker 0, not {leader}")
     return problems

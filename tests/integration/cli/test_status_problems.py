@@ -188,6 +188,13 @@ def test_a_name_in_two_clusters(status: Status, follower: str, expected: dict[st
     assert found["healthy"] == ("different clusters on purpose: C and D" in found["text"]) == (not expected)
 
 
+def test_one_empty_nameserver_affects_only_some_clients(status: Status) -> None:
+    group = ScriptedGroup()
+    register(group, OTHER_NAMESRV, {})
+    assert status(group, PEER_SET, "--namesrv", f"{NAMESRV};{OTHER_NAMESRV}")["text"].startswith("Some clients ")
+    assert status(group, PEER_SET, "--namesrv", OTHER_NAMESRV)["text"].startswith("Clients ")
+
+
 def test_an_isolated_master(status: Status) -> None:
     group = ScriptedGroup()
     del group.registered[0]
@@ -244,6 +251,7 @@ def test_a_registered_broker_that_cannot_be_reached(status: Status, others: dict
     ("dead", "leader", "headline", "expected"),
     [
         ([2], "n0", "Every group has a leader, but nothing answers on 1 host.", {}),
+        ([0], "n0", "Group RaftNode00 has no agreed leader.", {}),
         ([0], None, "Group RaftNode00 has no agreed leader.", {}),
         ([0, 1], None, "Group RaftNode00 has lost its quorum.", {"no-quorum": SEND}),
     ],

@@ -74,6 +74,8 @@ def test_a_broker_that_would_ignore_its_accounts_does_not_start(rmq: Rmq, tmp_pa
     assert rmq("broker", RMQ_CONF_aclEnable="true", RMQ_CONF_authenticationEnabled="true").returncode == 0
     add_jar("rocketmq-acl.jar", "org/apache/rocketmq/acl/plain/PlainAccessValidator.class")
     assert rmq("broker", RMQ_CONF_aclEnable="true").returncode == 0
+    (tmp_path / "home/conf/plain_acl.yml").mkdir()
+    assert "check RMQ_ACL_FILE" in refusal(rmq("broker", RMQ_CONF_aclEnable="true"))
 
 
 def test_environment_variables_become_properties_and_keep_their_case(rmq: Rmq) -> None:
@@ -260,7 +262,7 @@ def refusal(done: CompletedProcess[str]) -> str:
 def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_written(
     rmq: Rmq, tmp_path: Path, mode: str, service: str, command: str
 ) -> None:
-    (tmp_path / "bin" / "java").write_text('#!/bin/sh\necho "Unrecognized option: $1"; echo Error; exit 1\n')
+    (tmp_path / "bin" / "java").write_text('#!/bin/sh\necho "Unrecognized option: $*"; echo Error; exit 1\n')
     names = re.findall(r"^#(RMQ_\w+)=", (RUNTIME.parents[2] / "compose" / ".env.example").read_text(), re.MULTILINE)
     environments = {name: service_environment(mode, service, **{name: "wrong!"}) for name in names}
     reaching = [name for name in names if "wrong!" in str(environments[name])]
@@ -281,9 +283,10 @@ def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_w
         ("RMQ_BROKER_HEAP", "8m", "is not a size"),
         ("RMQ_BROKER_DIRECT", "8192", "is not a size"),
         ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.mode=enforce -Da=b", "tls.server.mode='enforce' is not"),
+        ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.keyPath=/etc", "/etc is not a file that"),
         ("RMQ_N0_PORT", "65536", "is not a port"),
-        ("RMQ_N0_HOST", "10.0.0.256", "is not the IPv4 address"),
-        ("RMQ_N0_HOST", "0.0.0.0", "is not the IPv4 address"),
+        ("RMQ_N0_HOST", "10.0.0.256", "is not the IP address"),
+        ("RMQ_N0_HOST", "0.0.0.0", "is not the IP address"),
         ("RMQ_N0_HOST", "10.0.0.1", "mixes loopback with other addresses"),
         ("RMQ_NAMESRV_ADDR", "10.0.0.1:9876,10.0.0.2:9876", "is not a list"),
         ("RMQ_N0_ID", "n1", "has the id n1 twice"),
@@ -292,6 +295,18 @@ def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_w
 )
 def test_a_plausible_mistake_is_refused(rmq: Rmq, name: str, value: str, problem: str) -> None:
     assert problem in refusal(rmq("broker", **service_environment("dledger", "n0", **{name: value})))
+
+
+def test_unusual_values_are_accepted(rmq: Rmq) -> None:
+    done = rmq("broker", RMQ_HEAP="524288k", RMQ_CONF_brokerIP1="fd00::1", RMQ_CONF_namesrvAddr="[fd00::2]:1;a-b.c:2;")
+    assert "-Xmx512m" in done.stdout.splitlines(), done.stderr
+
+
+@pytest.mark.parametrize(("service", "command"), [("n0", "broker"), ("namesrv0", "namesrv")])
+def test_the_controller_file_refuses_rocketmq_4(rmq: Rmq, tmp_path: Path, service: str, command: str) -> None:
+    (tmp_path / "home/lib").mkdir()
+    (tmp_path / "home/lib/rocketmq-broker-4.9.8.jar").touch()
+    assert "has no Controller mode" in refusal(rmq(command, **service_environment("controller", service)))
 
 
 def test_a_controller_must_be_one_of_its_peers(rmq: Rmq) -> None:

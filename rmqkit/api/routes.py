@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from typing import Annotated, Any
 
+import anyio.to_thread
 from fastapi import APIRouter, Depends, FastAPI, Path, Query, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
@@ -127,6 +128,11 @@ def _session(request: Request) -> Any:
     return request.app.state.session
 
 
+async def _wait(function: Callable[..., object], arguments: Body) -> object:
+    """Call a function that waits as long as the client asks. Unlike other requests, it does not delay a shutdown."""
+    return await anyio.to_thread.run_sync(lambda: function(**arguments.model_dump()), abandon_on_cancel=True)
+
+
 CurrentSession = Annotated[Session, Depends(_session)]
 MessageId = Annotated[str, Path(alias="id", description="the `id` in GET /messages/newest")]
 router = APIRouter(
@@ -175,16 +181,16 @@ def get_consumer_group(session: CurrentSession, name: str) -> dict[str, Any]:
 
 
 @router.post("/wait/consuming")
-def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = None) -> dict[str, Any]:
+async def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = None) -> dict[str, Any]:
     """Wait until a consumer group has so many members and reads all its queues."""
-    session.sandbox.wait_consuming(**(wait or WaitForMembers()).model_dump())
+    await _wait(session.sandbox.wait_consuming, wait or WaitForMembers())
     return {}
 
 
 @router.post("/wait/consumed")
-def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
+async def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
     """Wait until a consumer group has committed every message, including duplicates and retries."""
-    session.sandbox.wait_consumed(**(wait or Wait()).model_dump())
+    await _wait(session.sandbox.wait_consumed, wait or Wait())
     return {}
 
 
@@ -231,9 +237,9 @@ def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]
 
 
 @router.post("/messages/due")
-def make_due(session: CurrentSession, messages: DueMessages | None = None) -> dict[str, Any]:
+async def make_due(session: CurrentSession, messages: DueMessages | None = None) -> dict[str, Any]:
     """Deliver the delayed messages that were sent since the reset now instead of later. Returns their `count`."""
-    return {"count": session.sandbox.make_due(**(messages or DueMessages()).model_dump())}
+    return {"count": await _wait(session.sandbox.make_due, messages or DueMessages())}
 
 
 @router.get("/messages")

@@ -64,6 +64,7 @@ def broker(git_image: str) -> Iterator[str]:
         node = run("--network", f"container:{namesrv}", *env, git_image, "broker")
         wait_until(lambda: health(node)[0] == 0, timeout_s=90, what="the broker listens")
         wait_until(lambda: "Finish to change to master" in logs(node), timeout_s=60, what="the broker leads")
+        wait_until(lambda: "new broker registered" in logs(namesrv), timeout_s=60, what="the broker registers")
         yield node
     finally:
         for process_id in reversed(started):

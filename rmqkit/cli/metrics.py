@@ -56,8 +56,8 @@ def collect_metrics(pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[
 
 
 def _fetch_backlogs(pool: ChannelPool, group: GroupStatus) -> list[Backlog] | None:
-    leader = group.leader
-    if leader is None or leader.address is None:
+    leader = group.reported_leader
+    if leader is None or leader.address is None or leader not in group.serving:
         return None
     try:
         return fetch_backlogs(pool, group.name, leader.address)
@@ -92,9 +92,8 @@ class _Metrics:
             self.set("group_blocking_problems", len(blocking), broker_group=name)
 
     def add_group(self, status: ClusterStatus, group: GroupStatus) -> None:
-        has_leader = group.leader is not None
         self.set("group_has_quorum", status.has_quorum(group), broker_group=group.name)
-        self.set("group_has_leader", has_leader, broker_group=group.name)
+        self.set("group_has_leader", group.leader is not None, broker_group=group.name)
         for view in group.peers:
             # The label must survive the broker's death. Controllers then know only its address, and Raft only its id.
             peer = str(view.peer.address) if status.controllers else view.peer.id
@@ -102,7 +101,7 @@ class _Metrics:
             self.set("replica_up", not view.broker_error, **labels)
             if view.runtime is not None:
                 self.set("replica_disk_used_ratio", view.runtime.fullest_disk_ratio, **labels)
-            if has_leader and view.usable_position is not None:
+            if group.reported_leader in group.serving and view.usable_position is not None:
                 self.set("replica_lag_bytes", group.end - view.usable_position, **labels)
                 self.set("replica_in_sync", _is_in_sync(view, group), **labels)
 

@@ -61,7 +61,9 @@ def test_a_slow_replica_is_behind_and_a_dead_one_has_no_values(monkeypatch: pyte
 def test_a_group_has_no_leader_if_a_nameserver_names_a_follower() -> None:
     group = ScriptedGroup()
     group.registered[0] = N1.address
-    assert collect(group, PEER_SET)["group_has_leader"] == {GROUP: 0}
+    metrics = collect(group, PEER_SET)
+    assert metrics["group_has_leader"] == {GROUP: 0}
+    assert len(metrics["replica_lag_bytes"]) == 3, "the alerts about lag would end"
 
 
 @pytest.mark.parametrize(("silent", "has_quorum"), [({"n2"}, 1), ({"n1", "n2"}, 0), ({FOLLOWING, LEADING}, 0)])

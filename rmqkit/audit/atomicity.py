@@ -11,8 +11,9 @@ from typing import Final, NamedTuple
 
 from rmqkit.audit import vocabulary
 from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of, time_of, without_ids, without_times
-from rmqkit.audit.effects import Difference, Excuse, Kind, Scope, Usual, has_amount, is_valuable
+from rmqkit.audit.effects import BaselineEffect, Difference, IgnoreReason, Kind, has_amount, is_valuable
 from rmqkit.audit.requests import Answer
+from rmqkit.audit.roles import Roles
 from rmqkit.errors import plural
 from rmqkit.interceptor.gate import Message
 
@@ -101,15 +102,15 @@ class Ruling(NamedTuple):
 class Baseline:
     """The usual result of a request. No handler reads the ``unread`` routes; ``recorded`` is the first answer."""
 
-    def __init__(self, runs: Sequence[Run], scope: Scope, *, recorded: Answer, unread: Collection[Route] = ()) -> None:
-        self.scope = scope
+    def __init__(self, runs: Sequence[Run], roles: Roles, *, recorded: Answer, unread: Collection[Route] = ()) -> None:
+        self.roles = roles
         self.answers = [recorded, *(run.answer for run in runs)]
         self._last_run = runs[-1]
         self.sent = runs[0].sent
         self.routes = count_routes(self.sent)
-        self.own = Usual([run.own for run in runs], scope)
-        self.handled = Usual([run.handled for run in runs], scope)
-        self.whole = Usual([run.whole for run in runs], scope)
+        self.own = BaselineEffect([run.own for run in runs], roles)
+        self.handled = BaselineEffect([run.handled for run in runs], roles)
+        self.whole = BaselineEffect([run.whole for run in runs], roles)
         self.unread = unread if self.handled.edits else self.routes
         """The routes whose messages have no handler with a visible effect."""
 
@@ -124,7 +125,7 @@ class Baseline:
 
     def emptied_outboxes(self, at_send: Effect) -> list[str]:
         """Return the outboxes that have a new row during the send, but none in the end."""
-        tables = {edit.table for edit in edits_of(at_send) if _is_outbox(edit) and not self.scope.ignores(edit)}
+        tables = {edit.table for edit in edits_of(at_send) if _is_outbox(edit) and not self.roles.of(edit)}
         return sorted(tables.difference(self.own.tables))
 
     def is_success(self, answer: Answer) -> bool:
@@ -279,7 +280,7 @@ class Aftermath:
     def _after_reported_failure(self, remains: Sequence[Difference]) -> Ruling:
         has_timeout = any(message.is_delayed for message in self._run.sent)
         is_certain = not has_timeout and not all(map(self._is_incidental, remains))
-        new_states = [each for each in self._traces if each.is_new_state and each.excuse is not Excuse.LOG]
+        new_states = [each for each in self._traces if each.is_new_state and each.excuse is not IgnoreReason.LOG]
         if not new_states:
             return Ruling(Ending.HALF_DONE, is_certain)
         # A compensation may leave the rows of a cancelled order, but must give stock and money back.
@@ -323,8 +324,6 @@ class Aftermath:
     def _is_incidental(self, difference: Difference) -> bool:
         """Return whether a change may be that of an admission counter, a cache or a generator of ids."""
         edit = difference.edit
-        if self._baseline.scope.watches(edit):
-            return False
         if edit.lifetime_s is not None and edit.action is not Action.UPDATE:
             return True
         if is_valuable(edit) or edit.name in vocabulary.BUYERS:
@@ -372,9 +371,9 @@ def _is_about_send(difference: Difference) -> bool:
 
 def _is_trace(difference: Difference) -> bool:
     """Return whether a job could tell by a difference that something has gone wrong."""
-    if difference.excuse is Excuse.GENERATED or difference.edit.local_name in vocabulary.METRIC:
+    if difference.excuse is IgnoreReason.GENERATED or difference.edit.local_name in vocabulary.METRIC:
         return False
-    if difference.excuse is Excuse.LOG and difference.kind is Kind.MISSING:
+    if difference.excuse is IgnoreReason.LOG and difference.kind is Kind.MISSING:
         return False
     # A column such as last_error is no trace.
     return difference.column not in vocabulary.GIVEN_UP or difference.column in vocabulary.SENT_FLAG

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from enum import Enum, auto
-from fnmatch import fnmatchcase
 from itertools import islice
 from typing import Final
 
@@ -24,7 +23,7 @@ from rmqkit.audit.edits import (
     without_ids,
     without_times,
 )
-from rmqkit.audit.state import Change
+from rmqkit.audit.roles import Roles
 from rmqkit.errors import plural
 
 _TIME_TOLERANCE_S: Final = 60
@@ -37,42 +36,6 @@ _NEIGHBOURS: Final = 50
 _MAX_LINES: Final = 6
 
 
-@dataclass(frozen=True, slots=True)
-class Scope:
-    """The user's patterns, each for a TABLE or TABLE.COLUMN. A Redis key is ``redis:KEY``, a topic ``send:TOPIC``."""
-
-    ignore: tuple[str, ...] = ()
-    watch: tuple[str, ...] = ()
-
-    def ignores(self, edit: Edit, column: str = "") -> bool:
-        return _matches(self.ignore, _names(edit, column))
-
-    def watches(self, edit: Edit) -> bool:
-        """Return whether a pattern names the table, or one of the changed columns."""
-        return any(_matches(self.watch, _names(edit, column)) for column in ("", *edit.new))
-
-    def watches_row(self, change: Change) -> bool:
-        """Return whether a pattern names the table, or any column of the row, changed or not."""
-        whole = Change(change.table, change.key, None, change.after or change.before)
-        return any(map(self.watches, edits_of(Effect([whole], 0, 0))))
-
-    def watches_column(self, edit: Edit, column: str) -> bool:
-        """Return whether a pattern names this column. Watching a whole table leaves its times and versions ignored."""
-        patterns = [pattern for pattern in self.watch if not _matches([pattern], _names(edit, ""))]
-        return _matches(patterns, _names(edit, column))
-
-
-def _names(edit: Edit, column: str) -> list[str]:
-    tables = [edit.table, edit.name, edit.local_name]
-    if edit.is_redis:
-        tables += [edit.key, f"{edit.table}:{edit.key}"]
-    return [dotted(table, column) for table in tables]
-
-
-def _matches(patterns: Sequence[str], names: Sequence[str]) -> bool:
-    return any(fnmatchcase(f"{name}.", f"{pattern}.*") for pattern in patterns for name in names)
-
-
 class Kind(Enum):
     """How a change compares with the usual one. The worst comes first."""
 
@@ -82,7 +45,7 @@ class Kind(Enum):
     SAME = auto()
 
 
-class Excuse(Enum):
+class IgnoreReason(Enum):
     """Why a difference does not count."""
 
     USER = "as you asked"
@@ -109,7 +72,7 @@ class Difference:
     seen: str
     usual_values: tuple[str, ...] = ()
     """The values of the column in an undisturbed run."""
-    excuse: Excuse | None = None
+    excuse: IgnoreReason | None = None
     is_new_state: bool = False
     """Whether the run has stored something that no undisturbed run leaves behind."""
 
@@ -164,18 +127,18 @@ class Comparison:
 def shape_of(effect: Effect) -> frozenset[str]:
     """Return the changed tables and columns, which tell the kinds of message on one topic apart."""
     shape = set()
-    for edit in Usual([effect], Scope()).edits:
+    for edit in BaselineEffect([effect], Roles()).edits:
         shape.add(f"{edit.action.name} {edit.name}")
         if edit.action is Action.UPDATE:
             shape.update(dotted(edit.name, without_ids(column)) for column in edit.new)
     return frozenset(shape)
 
 
-class Usual:
+class BaselineEffect:
     """The baseline of a step: what its undisturbed runs share. It takes two runs to find generated values."""
 
-    def __init__(self, effects: Sequence[Effect], scope: Scope) -> None:
-        self._scope = scope
+    def __init__(self, effects: Sequence[Effect], roles: Roles) -> None:
+        self._roles = roles
         self._began_at = effects[0].began_at
         self.ignored: dict[str, str] = {}
         """The tables and columns that are left out of comparisons, with the reason."""
@@ -197,7 +160,7 @@ class Usual:
             for column in {*edit.new, *partner.new}:
                 if not self._agree(edit, partner, column, effects[-1]):
                     self._varying[edit].add(column)
-                    self.ignored[dotted(edit.name, column)] = Excuse.GENERATED.value
+                    self.ignored[dotted(edit.name, column)] = IgnoreReason.GENERATED.value
 
         self.is_repeatable = bool(self.edits) or not first
         """Whether the runs did the same work. A row that only the first has may also be a scheduler's."""
@@ -223,7 +186,7 @@ class Usual:
             differences=[each for each in weighed if not each.excuse],
             excused=[each for each in weighed if each.excuse],
             done=done,
-            marks=[each for each in found if each.kind is Kind.SAME and self._purpose(each.edit) is Excuse.MARK],
+            marks=[each for each in found if each.kind is Kind.SAME and self._purpose(each.edit) is IgnoreReason.MARK],
         )
 
     def is_complete(self, effect: Effect) -> bool:
@@ -235,8 +198,8 @@ class Usual:
     def _edits_of(self, effect: Effect) -> list[Edit]:
         edits = []
         for edit in edits_of(effect):
-            if self._scope.ignores(edit):
-                self.ignored[edit.name] = Excuse.USER.value
+            if self._roles.of(edit):
+                self.ignored[edit.name] = IgnoreReason.USER.value
                 continue
             columns = []
             for column in edit.new:
@@ -249,49 +212,45 @@ class Usual:
                 edits.append(edit.only(columns))
         return edits
 
-    def _column_excuse(self, edit: Edit, column: str, effect: Effect) -> Excuse | None:
-        if self._scope.ignores(edit, column):
-            return Excuse.USER
-        if self._scope.watches_column(edit, column):
-            return None
+    def _column_excuse(self, edit: Edit, column: str, effect: Effect) -> IgnoreReason | None:
+        if self._roles.of(edit, column):
+            return IgnoreReason.USER
         if column in vocabulary.BOOKKEEPING and column not in vocabulary.ENDS_IN_AMOUNT:
-            return Excuse.BOOKKEEPING
+            return IgnoreReason.BOOKKEEPING
         # An update within the same second leaves updated_at as it is. But a first time, such as deleted_at, is work.
         time_s = time_of(column, edit.new[column])
         had_time = time_of(column, edit.old.get(column, NULL)) is not None
         if had_time and time_s is not None and effect.is_now(time_s):
-            return Excuse.TIME
+            return IgnoreReason.TIME
         return None
 
-    def _purpose(self, edit: Edit) -> Excuse | None:
+    def _purpose(self, edit: Edit) -> IgnoreReason | None:
         """Return what an edit is for, if it is not the service's work."""
-        if edit.is_send or self._scope.watches(edit):
+        if edit.is_send:
             return None
         if edit.local_name in vocabulary.METRIC:
-            return Excuse.LOG
+            return IgnoreReason.LOG
         if edit.local_name in vocabulary.MAILBOX and not has_amount(edit):
-            return Excuse.MAILBOX
+            return IgnoreReason.MAILBOX
         return _purpose_of_key(edit) if edit.is_redis else _purpose_of_row(edit)
 
     def _weighed(self, difference: Difference) -> Difference:
-        """Excuse a difference, or reclassify it as neither doubled nor missing work."""
+        """IgnoreReason a difference, or reclassify it as neither doubled nor missing work."""
         edit = difference.edit
-        if self._scope.watches(edit):
-            return replace(difference, excuse=None)
         purpose = self._purpose(edit)
         if purpose and (self.work or difference.excuse):
             return replace(difference, excuse=purpose)
         has_other_work = any(other.name != edit.name for other in self.work)
         if has_other_work and _may_be_mark(edit):
-            return replace(difference, excuse=Excuse.MARK)
-        is_doubtful = bool(purpose) and not (purpose is Excuse.LOG and is_valuable(edit))
+            return replace(difference, excuse=IgnoreReason.MARK)
+        is_doubtful = bool(purpose) and not (purpose is IgnoreReason.LOG and is_valuable(edit))
         is_doubtful |= edit.is_shared and not is_valuable(edit)
         if difference.kind is Kind.DOUBLED:
             is_doubtful |= difference.name in self.doubtful or self._may_be_outbox(edit)
         if difference.kind is Kind.MISSING and has_other_work:
             is_counter = moves_amount(edit) and edit.name not in vocabulary.CACHE
             if edit.lifetime_s is not None and not is_counter:
-                return replace(difference, excuse=Excuse.EXPIRING)
+                return replace(difference, excuse=IgnoreReason.EXPIRING)
             is_doubtful |= self._may_be_cache(edit) or (edit.local_name in vocabulary.LOG and not edit.is_send)
         return replace(difference, kind=Kind.OTHER) if is_doubtful else difference
 
@@ -367,9 +326,9 @@ class Usual:
                 if (inserted.name, column) not in changed or self._agree(_as_insert(deleted), inserted, column, effect):
                     continue
                 is_amount = has_amount(again.only([column])) and time_of(column, again.new[column]) is None
-                is_work = is_amount or self._scope.watches_column(again, column)
+                is_work = is_amount
                 if not is_work and (column in self._varying[usual] or _looks_generated(again, column)):
-                    self.ignored[dotted(again.name, column)] = Excuse.GENERATED.value
+                    self.ignored[dotted(again.name, column)] = IgnoreReason.GENERATED.value
                     continue
                 difference = self._second_update(once, again, column, effect)
                 is_certain = is_work and again.new[column] != usual.new.get(column)
@@ -382,9 +341,9 @@ class Usual:
         if _factor(usual, edit, column) == 1:
             kind = Kind.DOUBLED
         elif column in self._varying[usual] and not is_amount:
-            excuse = Excuse.GENERATED
+            excuse = IgnoreReason.GENERATED
         elif edit.new[column] != usual.new.get(column) and self._agree(usual, edit, column, effect):
-            excuse = Excuse.TIME
+            excuse = IgnoreReason.TIME
         both = edit
         if column in usual.old and usual.new.get(column) == edit.old[column]:
             both = replace(edit, old=usual.old)
@@ -411,7 +370,7 @@ class Usual:
             else:
                 kind = Kind.OTHER
                 if _may_be_generated_id(usual, seen, column):
-                    excuse = Excuse.GENERATED
+                    excuse = IgnoreReason.GENERATED
             yield Difference(
                 kind=kind,
                 edit=usual if kind is Kind.MISSING else seen,
@@ -446,13 +405,13 @@ class Usual:
         if not originals:
             is_elsewhere = all(usual.name != edit.name for usual in self.edits)
             if is_elsewhere and not edit.is_send and not is_valuable(edit):
-                return replace(other, excuse=Excuse.ELSEWHERE, is_new_state=True)
+                return replace(other, excuse=IgnoreReason.ELSEWHERE, is_new_state=True)
             return replace(other, is_new_state=True)
         if not edit.is_send:
             return doubled
         differing = min((self._disagreements(partners[usual], edit, effect) for usual in originals), key=len)
         if not differing:
-            return replace(doubled, excuse=Excuse.RESENT)
+            return replace(doubled, excuse=IgnoreReason.RESENT)
         if any(column in vocabulary.IDENTIFIER and column not in vocabulary.ENVELOPE for column in differing):
             return doubled
         return other
@@ -491,7 +450,7 @@ class Usual:
             is_text = first.increase(column) is None and column not in vocabulary.IDENTIFIER
             agree = is_text and without_times(one) == without_times(other)
         if agree:
-            self.ignored[dotted(first.name, column)] = Excuse.TIME.value
+            self.ignored[dotted(first.name, column)] = IgnoreReason.TIME.value
         return agree
 
 
@@ -510,27 +469,30 @@ def is_valuable(edit: Edit) -> bool:
     return has_amount(edit) or edit.local_name in vocabulary.VALUABLE
 
 
-def _purpose_of_row(edit: Edit) -> Excuse | None:
+def _purpose_of_row(edit: Edit) -> IgnoreReason | None:
     if has_amount(edit):
         return None
     if edit.local_name in vocabulary.MARK:
-        return Excuse.MARK
-    return Excuse.LOG if edit.local_name in vocabulary.LOG else None
+        return IgnoreReason.MARK
+    return IgnoreReason.LOG if edit.local_name in vocabulary.LOG else None
 
 
-def _purpose_of_key(edit: Edit) -> Excuse | None:
+def _purpose_of_key(edit: Edit) -> IgnoreReason | None:
     if not moves_amount(edit) and (edit.name in vocabulary.MARK or MESSAGE_ID in edit.name):
-        return Excuse.MARK
+        return IgnoreReason.MARK
     if edit.name in vocabulary.BOOKKEEPING or (edit.name in vocabulary.LOG and not has_amount(edit)):
-        return Excuse.LOG
+        return IgnoreReason.LOG
     if edit.lifetime_s is not None and edit.lifetime_s < _FLEETING_S:
-        return Excuse.EXPIRING
+        return IgnoreReason.EXPIRING
     return None
 
 
 def _is_suspect(difference: Difference) -> bool:
     edit = difference.edit
-    if difference.excuse not in (Excuse.LOG, Excuse.MARK, Excuse.MAILBOX) or edit.local_name in vocabulary.NEVER_WORK:
+    if (
+        difference.excuse not in (IgnoreReason.LOG, IgnoreReason.MARK, IgnoreReason.MAILBOX)
+        or edit.local_name in vocabulary.NEVER_WORK
+    ):
         return False
     if _has_only_id_of_mark(edit) and difference.kind in (Kind.DOUBLED, Kind.MISSING):
         return True
@@ -539,7 +501,7 @@ def _is_suspect(difference: Difference) -> bool:
     if difference.kind is Kind.DOUBLED:
         return _may_be_work(edit)
     if difference.kind is Kind.MISSING and not edit.is_redis:
-        return _may_be_work(edit) and (is_valuable(edit) or difference.excuse is Excuse.MAILBOX)
+        return _may_be_work(edit) and (is_valuable(edit) or difference.excuse is IgnoreReason.MAILBOX)
     return False
 
 

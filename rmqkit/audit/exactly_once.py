@@ -6,7 +6,16 @@ from enum import Enum, auto
 
 from rmqkit.audit import vocabulary
 from rmqkit.audit.edits import Action, Edit, dotted
-from rmqkit.audit.effects import Comparison, Difference, Excuse, Kind, Usual, has_amount, is_valuable, moves_amount
+from rmqkit.audit.effects import (
+    BaselineEffect,
+    Comparison,
+    Difference,
+    IgnoreReason,
+    Kind,
+    has_amount,
+    is_valuable,
+    moves_amount,
+)
 
 
 class Ending(Enum):
@@ -58,7 +67,7 @@ def can_be_resumed(edit: Edit) -> bool:
 def _is_lease(trace: Difference) -> bool:
     if any(column in vocabulary.LEASE for column in trace.edit.new):
         return True
-    return trace.edit.lifetime_s is not None or trace.excuse in (Excuse.MARK, Excuse.MAILBOX)
+    return trace.edit.lifetime_s is not None or trace.excuse in (IgnoreReason.MARK, IgnoreReason.MAILBOX)
 
 
 def _is_record(trace: Difference) -> bool:
@@ -68,7 +77,7 @@ def _is_record(trace: Difference) -> bool:
         return True
     if edit.lifetime_s is not None:
         return edit.name in vocabulary.STATUS or moves_amount(edit)
-    return trace.excuse not in (Excuse.MARK, Excuse.LOG)
+    return trace.excuse not in (IgnoreReason.MARK, IgnoreReason.LOG)
 
 
 def _is_half_compensated(comparison: Comparison, records: list[Difference]) -> bool:
@@ -79,7 +88,7 @@ def _is_half_compensated(comparison: Comparison, records: list[Difference]) -> b
     return gave_back and any(moves_amount(each.edit) for each in comparison.done)
 
 
-def counted_per_delivery(usual: Usual, copy: Comparison) -> set[str]:
+def counted_per_delivery(usual: BaselineEffect, copy: Comparison) -> set[str]:
     """Return the names of what a plain redelivery repeats, perhaps on purpose: receipts and counters of deliveries.
 
     That is plausible if the handler does its other work only once.

@@ -159,5 +159,3 @@ def _ignored_notes(examinations: Sequence[Examination]) -> Iterator[str]:
                 places[reason].add(place)
     for reason in sorted(places):
         yield f"ignored ({reason}): {', '.join(sorted(places[reason]))}"
-    if places:
-        yield "to change what is ignored, give --watch or --ignore a TABLE or TABLE.COLUMN"

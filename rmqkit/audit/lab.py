@@ -13,10 +13,11 @@ from typing import Final
 from rmqkit.audit.callers import Callers
 from rmqkit.audit.databases import Block, Databases
 from rmqkit.audit.edits import SENDS, Effect, without_jobs
-from rmqkit.audit.effects import Kind, Scope, Usual
+from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services, Traffic
 from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Key, Row, State, diff
 from rmqkit.audit.steps import DeliveryStep, Step, may_be_queued_work
 from rmqkit.errors import ServiceError, SilentConsumerError
@@ -64,7 +65,7 @@ class Lab:
     traffic: Traffic
 
     def __post_init__(self) -> None:
-        self.scope = Scope(self.plan.ignore, self.plan.watch)
+        self.roles = Roles(self.plan.ignore, self.plan.cache, self.plan.outbox)
         self.callers = Callers()
         self.may_write = self.plan.allow_writes
         """Whether the user allows writes, and the rows can be restored."""
@@ -275,7 +276,7 @@ class Lab:
         """
         ended_at = time.monotonic()
         changes = [change for change in step.effect.changes if change.table in step.delays_s]
-        recorded = Usual([replace(step.effect, changes=changes)], self.scope)
+        recorded = BaselineEffect([replace(step.effect, changes=changes)], self.roles)
         patience = Deadline.after(step.late_s + PATIENCE_S)
 
         def has_ended(state: State) -> bool:

@@ -38,10 +38,14 @@ class AuditPlan:
             "the service is ready when this answers; repeatable (default: guessed)", metavar="PORT|URL", in_file=False
         ),
     ] = ()
-    ignore: Annotated[tuple[str, ...], Option("changes here are not work; repeatable", metavar="TABLE[.COLUMN]")] = ()
-    watch: Annotated[
-        tuple[str, ...],
-        Option("changes here are work, whatever the name suggests; repeatable", metavar="TABLE[.COLUMN]"),
+    ignore: Annotated[
+        tuple[str, ...], Option("this data is not work, such as a log; repeatable", metavar="TABLE[.COLUMN]")
+    ] = ()
+    cache: Annotated[
+        tuple[str, ...], Option("this data is a cache, and may be evicted; repeatable", metavar="TABLE[.COLUMN]")
+    ] = ()
+    outbox: Annotated[
+        tuple[str, ...], Option("this data holds messages for a job to send; repeatable", metavar="TABLE[.COLUMN]")
     ] = ()
     only: Annotated[tuple[str, ...], Option("audit only this group or topic; repeatable", metavar="GLOB")] = ()
     experiment: Annotated[tuple[str, ...], Option("run only this experiment; repeatable", metavar="NAME")] = ()

@@ -124,7 +124,6 @@ class Recorder:
             changes = diff(previous, state)
             self.idle_changes += changes
             changed.update(places_of(changes))
-            watched |= places_of([change for change in changes if lab.scope.watches_row(change)])
             for change in changes:
                 if change.before is None:
                     inserted.add((change.table, change.key))

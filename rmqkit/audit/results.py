@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from rmqkit.audit.roles import Declaration
 from rmqkit.checks import Party
 from rmqkit.services.assessment import Outcome
 
@@ -43,6 +44,12 @@ class Result:
     """Remarks about the party, each without its subject."""
     ignored: Mapping[str, str] = field(default_factory=dict)
     """The tables and columns whose differences did not count, with the reason."""
+    places: Sequence[str] = ()
+    """The data on which a failure rests, if declaring all of it would end the failure."""
+    declarations: Sequence[Declaration] = ()
+    """The roles that would explain it."""
+    repair_time_s: float | None = None
+    """A longer ``--repair-time`` that would settle it."""
 
     @property
     def is_finding(self) -> bool:

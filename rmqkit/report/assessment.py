@@ -16,6 +16,7 @@ from rmqkit.system.terminal import table_lines
 
 _MAX_TRACE_LINES: Final = 8
 _INDENT: Final = "   "
+ANSWERS_CAPTION: Final = "Keep only what is true of your service, and put it in {file}:"
 
 
 def untested_reasons(assessment: Assessment) -> list[str]:
@@ -95,6 +96,8 @@ def terminal_lines(assessment: Assessment, *, width: int | None, tails: bool = T
         lines += _wrapped(advice, width, _INDENT)
         if finding.repeat:
             lines.append(f"{_INDENT}to repeat: {printable(finding.repeat)}")
+    for file, answers in assessment.answers.items():
+        lines += ["", ANSWERS_CAPTION.format(file=file), *(_INDENT + _one_line(line) for line in answers)]
     return [*lines, "", *_wrapped(assessment.notes, width)]
 
 
@@ -124,6 +127,8 @@ def render_markdown(assessment: Assessment) -> str:
         blocks.append(_code("One of its messages:", _trace_lines(finding)))
         blocks.append(_code("End of the output:", finding.tail))
         blocks.append(_code("To repeat:", finding.repeat.splitlines()))
+    for file, answers in assessment.answers.items():
+        blocks.append(_code(ANSWERS_CAPTION.format(file=escape_markdown(file)), answers))
     blocks += [["### About the run"], _bullets(assessment.notes)]
     return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -82,6 +82,8 @@ class Assessment:
     findings: Sequence[ServiceFinding] = ()
     rows: Sequence[Row] = ()
     notes: Sequence[str] = ()
+    answers: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """For the name of a file, the lines that would answer the open questions."""
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain values for JSON."""
@@ -91,4 +93,5 @@ class Assessment:
             "findings": [finding.as_dict() for finding in self.findings],
             "table": [asdict(row) for row in self.rows],
             "notes": list(self.notes),
+            "answers": {file: list(lines) for file, lines in self.answers.items()},
         }

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from rmqkit.audit.edits import Effect, places_of
-from rmqkit.audit.effects import Usual
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.steps import Step
@@ -60,7 +60,7 @@ class Experiment(ABC):
     needs_writes: ClassVar[bool] = True
 
     step: Step
-    usual: Usual
+    usual: BaselineEffect
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
     breakdowns: list[str] = field(default_factory=list, init=False)

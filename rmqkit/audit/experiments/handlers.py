@@ -13,7 +13,7 @@ from rmqkit.audit import vocabulary
 from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
-from rmqkit.audit.effects import Comparison, Excuse, Kind, Usual, is_valuable
+from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, is_valuable
 from rmqkit.audit.exactly_once import Ending, can_be_resumed, counted_per_delivery, ending_of, traces_in
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
@@ -145,7 +145,7 @@ class HandlerExperiment(Experiment):
         notes = []
         if ending is Ending.ONCE and is_unfinished:
             notes.append("fails on each retry of a duplicate, which would become a dead letter")
-        if any(each.excuse is Excuse.RESENT for each in comparison.excused):
+        if any(each.excuse is IgnoreReason.RESENT for each in comparison.excused):
             notes.append("can send the same message twice, so its consumers must expect that")
         result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.usual.ignored | comparison.ignored)
         if ending is Ending.ONCE:
@@ -431,7 +431,7 @@ def _arrival_s(step: DeliveryStep) -> float:
     return _ARRIVAL_S + MARGIN * (step.took_s + step.late_s)
 
 
-def _has_sends(usual: Usual) -> bool:
+def _has_sends(usual: BaselineEffect) -> bool:
     return any(edit.is_send for edit in usual.edits)
 
 
@@ -627,7 +627,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 
 def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[None]:
     """Find the baseline of a delivery, and conduct the experiments that fit it."""
-    usual = Usual([step.effect], lab.scope)
+    usual = BaselineEffect([step.effect], lab.roles)
     untested = _why_untested(step, usual)
     if untested:
         report(Examination(step.party, untested=untested))
@@ -679,7 +679,7 @@ def _problem_with_copy(results: Sequence[Result]) -> str:
     return ""
 
 
-def _why_untested(step: DeliveryStep, usual: Usual) -> str:
+def _why_untested(step: DeliveryStep, usual: BaselineEffect) -> str:
     if step.handler.obstacle:
         return step.handler.obstacle
     if step.failed:
@@ -701,12 +701,12 @@ def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) ->
     return _effect(lab, start, lab.settle_undisturbed(step))
 
 
-def _repeated(lab: Lab, step: DeliveryStep, recorded: Usual) -> tuple[Usual, str]:
+def _repeated(lab: Lab, step: DeliveryStep, recorded: BaselineEffect) -> tuple[BaselineEffect, str]:
     """Return the baseline of two runs. If they disagree, return the recorded one and a reason to skip tests."""
     second = _undisturbed(lab, step)
     if step.late_s and not recorded.compare(second).of(Kind.MISSING):
         second = _undisturbed(lab, step)  # a slow scheduler may have written during one wait, but not during two
-    usual = Usual([step.effect, second], lab.scope)
+    usual = BaselineEffect([step.effect, second], lab.roles)
     if usual.is_repeatable:
         return usual, ""
     if usual.work:  # a scheduler may have written during one of the runs
@@ -717,7 +717,7 @@ def _repeated(lab: Lab, step: DeliveryStep, recorded: Usual) -> tuple[Usual, str
     return recorded, _NOT_REPEATABLE
 
 
-def _writes_of(lab: Lab, step: DeliveryStep, usual: Usual, tables: Sequence[str]) -> list[Write]:
+def _writes_of(lab: Lab, step: DeliveryStep, usual: BaselineEffect, tables: Sequence[str]) -> list[Write]:
     in_sqlite = [table for table in tables if not lab.databases.can_fail(table)]
     writes = [Write(table) for table in in_sqlite[:1]]  # it has one lock for all tables
     for table in tables:
@@ -726,7 +726,7 @@ def _writes_of(lab: Lab, step: DeliveryStep, usual: Usual, tables: Sequence[str]
     return writes
 
 
-def _count_writes(lab: Lab, step: DeliveryStep, usual: Usual, table: str) -> int:
+def _count_writes(lab: Lab, step: DeliveryStep, usual: BaselineEffect, table: str) -> int:
     """Count the handler's writes to a table by letting them through one by one."""
     start = lab.restore(step.before)
     count = 0

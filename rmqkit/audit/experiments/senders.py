@@ -12,7 +12,7 @@ from typing import ClassVar, Final, NamedTuple, Self, cast
 
 from rmqkit.audit.atomicity import Aftermath, Baseline, Ending, Route, Ruling, Run, content_of, count_routes
 from rmqkit.audit.edits import SENDS, Effect
-from rmqkit.audit.effects import Usual
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -295,7 +295,9 @@ class SenderExperiment(Experiment):
         if self.baseline.surplus(run.sent):
             state = lab.state()
             self.repetition.handle(run.sent[-1:])
-            run = replace(run, handler_doubles=bool(Usual([_without_sends(lab.effect(state))], lab.scope).work))
+            run = replace(
+                run, handler_doubles=bool(BaselineEffect([_without_sends(lab.effect(state))], lab.roles).work)
+            )
         return RequestObservation(effect=run.whole, missed=missed, run=run, had_last_chance=had_last_chance)
 
     def judge(self, observations: Sequence[Observation]) -> Result:
@@ -768,7 +770,7 @@ def _baseline_of(lab: Lab, step: RequestStep) -> Baseline | None:
         if count_routes(run.sent) == routes and run.answer.status == step.answer.status:
             runs.append(run)
         if len(runs) > 1:
-            baseline = Baseline(runs[-2:], lab.scope, recorded=step.answer, unread=unread)
+            baseline = Baseline(runs[-2:], lab.roles, recorded=step.answer, unread=unread)
             if baseline.own.is_repeatable:
                 return baseline
     return None

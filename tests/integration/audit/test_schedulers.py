@@ -9,12 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from rmqkit.audit.edits import edits_of, places_of
-from rmqkit.audit.effects import Effect, Scope, Usual
+from rmqkit.audit.effects import BaselineEffect, Effect
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Race
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.recording import Recorder
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State, Table, diff
 from rmqkit.audit.steps import DeliveryStep, Step
 from rmqkit.interceptor.gate import Handler, Message
@@ -82,16 +83,6 @@ def test_a_job_hides_only_the_fields_that_it_changes(record: Callable[[int, int]
     assert list(edit.new.values()) == ["80"]
 
 
-@pytest.mark.parametrize(("column", "outcome"), [("balance", Outcome.FAILED), ("scanned", Outcome.REVIEW)])
-def test_only_an_amount_in_a_row_of_a_job_is_surely_the_handlers_work(column: str, outcome: Outcome) -> None:
-    def effect(value: int) -> Effect:
-        change = Change("state", (1,), {"id": 1, column: 0}, {"id": 1, column: value})
-        return Effect([SHIPMENT, change], 0, 0, background={"state[1].beat"})
-
-    step = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=Message("orders", b"7"))
-    assert Race(step, Usual([effect(5)], Scope())).judge([Observation(effect=effect(10))]).outcome is outcome
-
-
 def test_a_job_that_only_reformats_a_value_hides_nothing() -> None:
     assert not places_of([Change("orders", (1,), {"id": 1, "doc": '{"a":1}'}, {"id": 1, "doc": '{"a": 1}'})])
 
@@ -106,23 +97,6 @@ def test_usual_work_that_comes_late_delays_the_step() -> None:
 @pytest.mark.parametrize(("topic", "outcome"), [("orders", Outcome.SURVIVED), ("refunds", Outcome.REVIEW)])
 def test_a_handler_is_not_blamed_if_its_message_is_sent_again(topic: str, outcome: Outcome) -> None:
     step = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=Message("orders", b"7"))
-    race = Race(step, Usual([Effect([SHIPMENT], 0, 0)], Scope()))
+    race = Race(step, BaselineEffect([Effect([SHIPMENT], 0, 0)], Roles()))
     send = Change(f"send:{topic}", (2,), None, {"body": "7"})
     assert race.judge([Observation(effect=Effect([SHIPMENT, send], 0, 0))]).outcome is outcome
-
-
-@pytest.mark.parametrize("pattern", ["shipment", "shipment.item"])
-def test_watched_rows_count_although_a_job_changes_them(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", 0.5)
-    monkeypatch.setattr("rmqkit.audit.recording._IDLE_ROUND_S", 0.01)
-    lab = lab_that_sees(State(), state_with(SHIPMENT, SWEEP), State())
-    lab.scope = Scope(watch=(pattern,))
-    assert Recorder(lab).watch_idle() == {"sweeps"}
-
-    step = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=Message("orders", b"7"))
-    step.effect = Effect([SHIPMENT], 0, 0)
-    doubled = Observation(effect=Effect([SHIPMENT, SHIPMENT], 0, 0))
-    monkeypatch.setattr(Race, "run", Mock(return_value=doubled))
-    with pytest.raises(StopIteration) as end:
-        next(Race(step, Usual([step.effect], lab.scope)).conduct(lab))
-    assert end.value.value.outcome is Outcome.REVIEW

@@ -80,7 +80,7 @@ def test_no_output_or_file_has_the_password(run_rmqkit, scripted, error) -> None
 
 def test_the_command_of_a_finding_repeats_only_that_experiment(run_rmqkit, scripted) -> None:
     Path("rmqkit.toml").write_text('ignore = "visits"\nfaults = "all"')
-    out = run_rmqkit(*AUDIT, "--json", "--watch", "points_log", "true")[1]
+    out = run_rmqkit(*AUDIT, "--json", "--cache", "points_log", "true")[1]
     repeat = json.loads(out)["findings"][0]["repeat"]
     run_rmqkit(*shlex.split(repeat.replace("***", SECRET))[1:])
     first, second = scripted.plans

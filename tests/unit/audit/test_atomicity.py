@@ -9,9 +9,9 @@ import pytest
 
 from rmqkit.audit.atomicity import Aftermath, Baseline, Ending, Ruling, Run, content_of
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.effects import Scope
 from rmqkit.audit.experiments.senders import LostRollback, RefusedSend, RequestObservation, SenderExperiment, Target
 from rmqkit.audit.requests import Answer
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Message, Transaction
@@ -62,7 +62,7 @@ def run(*own: Change, handled: Sequence[Change] = (), sent: Sequence[Message] = 
 
 
 def usual(*own: Change, handled: Sequence[Change] = (SHIPMENT,), sent: Sequence[Message] = (EVENT,)) -> Baseline:
-    return Baseline([run(*own, handled=handled, sent=sent)] * 2, Scope(), recorded=SUCCESS)
+    return Baseline([run(*own, handled=handled, sent=sent)] * 2, Roles(), recorded=SUCCESS)
 
 
 TWICE = run(
@@ -161,12 +161,12 @@ def test_a_claim_with_a_time_may_still_expire(column: str, later_s: int, is_cert
 
 
 def test_a_watched_counter_is_work() -> None:
-    baseline = Baseline([run(DOOR, sent=[EVENT])], Scope(watch=("promo_door_*",)), recorded=SUCCESS)
+    baseline = Baseline([run(DOOR, sent=[EVENT])], Roles(watch=("promo_door_*",)), recorded=SUCCESS)
     assert Aftermath(baseline, [run(DOOR, told=ERROR)]).ruling() == Ruling(Ending.HALF_DONE)
 
 
 def test_an_answer_is_a_success_if_it_has_what_the_usual_ones_share() -> None:
-    baseline = Baseline([run(told=answer(code=0, data="A17"))], Scope(), recorded=answer(code=0, data="A16"))
+    baseline = Baseline([run(told=answer(code=0, data="A17"))], Roles(), recorded=answer(code=0, data="A16"))
     assert baseline.is_success(answer(code=0, data="A18"))
     assert not baseline.is_success(answer(code=1, data="A18"))
     assert not baseline.is_success(answer(code=0, data=None))

@@ -11,10 +11,11 @@ from uuid import uuid4
 import pytest
 
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.effects import Scope, Usual, shape_of
+from rmqkit.audit.effects import BaselineEffect, shape_of
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId, Write
 from rmqkit.audit.results import Result
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.interceptor.gate import Handler, Message
@@ -68,14 +69,14 @@ def judge(
     once: Changes,
     *runs: Changes,
     again: Changes = (),
-    scope: Scope | None = None,
+    roles: Roles | None = None,
     **seen: Any,
 ) -> Result:
     """The second undisturbed run comes 100 s after the first, and the experiment 200 s after it."""
     message = Message("orders", b"")
     handler = Handler("billing", "orders")
     step = DeliveryStep(before=State(), after=State(), effect=effect(once), handler=handler, message=message)
-    usual = Usual([step.effect, effect(again or once, 100)], scope or Scope())
+    usual = BaselineEffect([step.effect, effect(again or once, 100)], roles or Roles())
     assert usual.is_repeatable
     return kind(step, usual, Write("account")).judge([Observation(effect=effect(run, 200), **seen) for run in runs])
 
@@ -176,7 +177,7 @@ def replaced(number: int, column: str, old: object, new: object) -> Changes:
     ]
 
 
-@pytest.mark.parametrize("scope", [Scope(), Scope(watch=("account",))])
+@pytest.mark.parametrize("roles", [Roles(), Roles(watch=("account",))])
 @pytest.mark.parametrize(
     ("column", "values", "outcome"),
     [
@@ -191,9 +192,9 @@ def replaced(number: int, column: str, old: object, new: object) -> Changes:
         ("expires", (clock(0), clock(DAY), clock(DAY + 200)), SURVIVED),
     ],
 )
-def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome, scope: Scope) -> None:
+def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome, roles: Roles) -> None:
     once = replaced(1, column, *values[:2])
-    result = judge(SameId, once, replaced(2, column, *values[1:]), scope=scope)
+    result = judge(SameId, once, replaced(2, column, *values[1:]), roles=roles)
     assert result.outcome is outcome
     if outcome is FAILED:
         assert result.evidence == ["account[3].balance   once: 100 -> 90   with the duplicate: 100 -> 80"]
@@ -345,7 +346,7 @@ def test_a_table_needs_no_primary_key() -> None:
 
 @pytest.mark.parametrize("pattern", ["account", "account.balance", "*.bal*"])
 def test_the_user_can_ignore_work(pattern: str) -> None:
-    result = judge(Race, [PAID, CHARGE], [PAID, TWO_CHARGES], scope=Scope(ignore=(pattern,)))
+    result = judge(Race, [PAID, CHARGE], [PAID, TWO_CHARGES], roles=Roles(ignore=(pattern,)))
     assert result.outcome is SURVIVED
     assert list(result.ignored.values()) == ["as you asked"]
 
@@ -356,12 +357,12 @@ def test_the_user_can_ignore_work(pattern: str) -> None:
 )
 def test_the_user_can_watch_what_is_ignored(case: str, pattern: str) -> None:
     once, copy, _ = COPIES[case]
-    assert judge(SameId, once, copy, scope=Scope(watch=(pattern,))).outcome is FAILED
+    assert judge(SameId, once, copy, roles=Roles(watch=(pattern,))).outcome is FAILED
 
 
 def test_runs_must_agree_in_their_work_but_not_in_fleeting_keys() -> None:
-    assert not Usual([effect([CHARGE]), effect([])], Scope()).is_repeatable
-    assert Usual([effect([CHARGE, key("a", None, "1", 2)]), effect([CHARGE])], Scope()).is_repeatable
+    assert not BaselineEffect([effect([CHARGE]), effect([])], Roles()).is_repeatable
+    assert BaselineEffect([effect([CHARGE, key("a", None, "1", 2)]), effect([CHARGE])], Roles()).is_repeatable
 
 
 def test_kinds_of_message_differ_in_columns_and_not_in_ids() -> None:

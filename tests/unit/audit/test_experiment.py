@@ -10,7 +10,7 @@ import pytest
 
 from rmqkit.audit.atomicity import count_routes
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.effects import Scope, Usual
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.experiments import senders
 from rmqkit.audit.experiments.experiment import Experiment, Observation
 from rmqkit.audit.experiments.handlers import (
@@ -26,6 +26,7 @@ from rmqkit.audit.experiments.handlers import (
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.state import Change, State
 from rmqkit.audit.steps import DeliveryStep, RequestStep
@@ -98,7 +99,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     kind: type[Disturbance], states: list[CopyState], sent_to: str, is_missed: bool
 ) -> None:
     step = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
-    usual = Usual([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Scope())
+    usual = BaselineEffect([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Roles())
     lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=State)
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy(step.group, step.message, "id", state=state) for state in states]
@@ -109,7 +110,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
 
 
 def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> None:
-    lab = Mock(plan=AuditPlan(allow_writes=True), may_write=False, why_read_only="a trigger", scope=Scope())
+    lab = Mock(plan=AuditPlan(allow_writes=True), may_write=False, why_read_only="a trigger", roles=Roles())
     lab.restore.side_effect = AssertionError("rows were restored")
     lab.databases.block.side_effect = AssertionError("a table was locked")
     lab.effect.return_value = GOOD.effect
@@ -184,6 +185,6 @@ def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list
     lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)
     lab.effect.return_value = GOOD.effect
     with pytest.raises(StopIteration) as end:
-        next(SameId(Mock(effect=GOOD.effect), Usual([GOOD.effect], Scope())).conduct(lab))
+        next(SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab))
     assert end.value.value.outcome is outcome
     assert bool(end.value.value.notes) == (outcome is Outcome.SURVIVED)

@@ -1,0 +1,66 @@
+"""Questions about the roles of data, and the lines for rmqkit.toml that answer them. No I/O."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.results import Result
+from rmqkit.audit.roles import DataRole, Declaration
+from rmqkit.services.assessment import Outcome
+
+_HINTS: Final = {
+    DataRole.CACHE: "cache|cached|huancun|缓存",
+    DataRole.OUTBOX: "outbox|inbox|mq|local message|bendi xiaoxi",
+    DataRole.IGNORE: (
+        "log|audit|trace|history|metric|rate ?limit|seq|sequence|version|attempt|retry|retries|rizhi|日志"
+        "|dedup|idempotent|idempotency|processed|consumed|lock|nonce|(event|message|msg|request) id"
+    ),
+}
+
+
+def _propose_role(place: str) -> DataRole | None:
+    """Guess a role from a name. Nothing else in the audit reads the words of a name."""
+    words = " ".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[^ -~]+", place)).lower()
+    for role, hints in _HINTS.items():
+        if re.search(f"(?<![a-z])({hints})s?(?![a-z])", words):
+            return DataRole.IGNORE if place.startswith("send:") else role
+    return None
+
+
+def with_question(result: Result) -> Result:
+    """Turn a failure into a question if the names of all its places suggest a role, and say what can be declared."""
+    if result.outcome is Outcome.FAILED and result.places:
+        proposed = [Declaration(role, place) for place in result.places if (role := _propose_role(place))]
+        if len(proposed) < len(result.places):
+            places = _array([*result.places, *(each.place for each in result.declarations)])
+            hint = f"Only if this data is not work, declare it in rmqkit.toml: ignore = {places}"
+            return replace(result, advice=f"{result.advice} {hint}")
+        result = replace(result, outcome=Outcome.REVIEW, declarations=[*result.declarations, *proposed])
+    if result.outcome is not Outcome.REVIEW or not result.declarations:
+        return result
+    places = ", ".join(sorted({each.place for each in result.declarations}))
+    return replace(result, advice=f"{result.advice} Only if this data is not work, declare its role: {places}")
+
+
+def toml_answers(results: Sequence[Result], plan: AuditPlan) -> list[str]:
+    """Return the lines that answer all questions. They repeat what is declared, since TOML allows each key once."""
+    questions = [result for result in results if result.outcome is Outcome.REVIEW]
+    lines = []
+    for role in DataRole:
+        places = [each.place for result in questions for each in result.declarations if each.role is role]
+        if places:
+            lines.append(f"{role} = {_array([*getattr(plan, role), *places])}")
+    repair_time_s = max((result.repair_time_s or 0 for result in questions), default=0)
+    if repair_time_s:
+        lines.append(f'repair-time = "{math.ceil(repair_time_s)}s"')
+    return lines
+
+
+def _array(places: Sequence[str]) -> str:
+    return json.dumps(sorted(set(places)), ensure_ascii=False)

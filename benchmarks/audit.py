@@ -132,7 +132,7 @@ def main() -> None:
             SPRING_DATASOURCE_PASSWORD=PASSWORD,
             SPRING_DATA_REDIS_URL=redis.url,
         )
-        databases = [f"--db={shop.url}", f"--db={redis.url}", "--allow-writes"]
+        databases = [f"--db={shop.url}", f"--db={redis.url}"]
         audit = ["audit", f"--service={SERVICE}", *databases, "--", "sh", "-c", ORDER]
         audit_s = math.nan
         if chosen.part != 2:

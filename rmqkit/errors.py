@@ -120,14 +120,6 @@ class DatabaseError(UsageError):
     """A database of an audit cannot be reached, read or written."""
 
 
-class UnsafeDatabaseError(DatabaseError):
-    """An audit could harm this database, for example because it is remote or others write to it."""
-
-
-class RowChangedError(UnsafeDatabaseError):
-    """Rows were not restored, because somebody else has changed them or refers to them."""
-
-
 class LockBusyError(DatabaseError):
     """A table could not be locked, usually because a transaction stays open."""
 

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
-from rmqkit.audit.callers import Callers
 from rmqkit.audit.databases import Block, Databases
 from rmqkit.audit.edits import SENDS, Effect, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
@@ -66,9 +65,6 @@ class Lab:
 
     def __post_init__(self) -> None:
         self.roles = Roles(self.plan.ignore, self.plan.cache, self.plan.outbox)
-        self.callers = Callers()
-        self.may_write = self.plan.allow_writes
-        """Whether the user allows writes, and the rows can be restored."""
         self.resets_data = False
         """Whether a restart has changed the finished work of the traffic."""
         self.background: set[str] = set()
@@ -84,17 +80,10 @@ class Lab:
         self._answers: list[Future[Answer]] = []
         self._checkpoint = State()
         self._restored = self._checkpoint
-        """The data after the checkpoint was restored. Deadlines in Redis move, and the rows of schedulers stay."""
+        """The data after the checkpoint was restored. Deadlines in Redis move."""
         self._refusal = ""
         self._first_message = 0
         self._began_at = time.time()
-
-    @property
-    def why_read_only(self) -> str:
-        """The reason for the result if ``may_write`` is false, else ""."""
-        if self.may_write:
-            return ""
-        return "its rows cannot be restored" if self.plan.allow_writes else "it needs --allow-writes"
 
     # ---- states ------------------------------------------------------------------------------------------------------
 
@@ -181,7 +170,6 @@ class Lab:
     def start(self, request: Request | None) -> Future[Answer]:
         """Begin a request, or the whole command. The latter answers with the status 200 if it succeeds, else 500."""
         timeout_s = 10 * self.plan.time_limit_s  # an early timeout would look like the end of the work
-        self.callers.expect(request)
         answer = request.start(timeout_s=timeout_s) if request else self.traffic.start(WITHOUT_HTTPS)
         self._answers.append(answer)
         return answer
@@ -214,7 +202,6 @@ class Lab:
             self._put_back(checkpoint)
         self.databases.release_files()
         self.services.start()
-        self.callers.excuse()
         self.wait_quiet(_STARTED_S)
 
     def resume_from(self, crashed: State, *, with_restart: bool) -> None:

@@ -26,9 +26,6 @@ class AuditPlan:
             "a database of the service, such as mysql://app@127.0.0.1/shop; repeatable", metavar="URL", in_file=False
         ),
     ] = ()
-    allow_writes: Annotated[
-        bool, Option("the databases are disposable: lock tables, fail writes and restore rows", in_file=False)
-    ] = False
     messages: Annotated[
         str | None, Option("also deliver these messages: JSON lines with topic, body, tag and keys", metavar="FILE")
     ] = None

@@ -241,14 +241,6 @@ class Services:
     def pids(self) -> set[int]:
         return {pid for process in self._processes for pid in process.pids()}
 
-    @contextmanager
-    def suspended(self) -> Iterator[bool]:
-        """Keep the services from doing anything during the block. Yields whether one goes on in a container."""
-        with ExitStack() as stack:
-            for process in self._processes:
-                stack.enter_context(process.suspended())
-            yield any(map(_runs_container, self._processes))
-
     def kill(self) -> None:
         """Kill the services. A container would outlive its killed client, so it is asked to stop instead."""
         for process in self._processes:

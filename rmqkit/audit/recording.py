@@ -87,7 +87,6 @@ class Recorder:
         """The handlers that did not get all messages, because there was no end to them."""
         self.failure: UsageError | None = None
         """What went wrong with the command."""
-        self.idle_changes: list[Change] = []
         self.requests_without_effect: set[str] = set()
         """The requests that should write, such as ``POST /orders``, but have changed and sent nothing."""
         self._lab = lab
@@ -122,7 +121,6 @@ class Recorder:
             previous = state
             state = lab.state()
             changes = diff(previous, state)
-            self.idle_changes += changes
             changed.update(places_of(changes))
             for change in changes:
                 if change.before is None:
@@ -261,10 +259,10 @@ class Recorder:
                     self._without_effect.setdefault((handler, held.message.tag), (handler, held))
             self._deliver_held()
 
-    def record_late_handlers(self, *, restore: bool = False) -> list[RequestStep | DeliveryStep]:
+    def record_late_handlers(self) -> list[RequestStep | DeliveryStep]:
         """Give the earlier messages to handlers that have subscribed since, and return the new steps.
 
-        With ``restore``, each begins with the data as it was after its send.
+        Each begins with the data as it was after its send.
         """
         lab = self._lab
         first = len(self.steps)
@@ -273,9 +271,7 @@ class Recorder:
             for handler in lab.gate.handlers_of(held.message):
                 if party_of(handler) in reached:
                     continue
-                lab.recover()
-                if restore:
-                    lab.restore(held.sent_in)
+                lab.restore(held.sent_in)
                 self._collected = len(lab.gate.messages())  # those of experiments are not followed
                 self._record_delivery(handler, held)
                 self._deliver_held()
@@ -334,7 +330,6 @@ class Recorder:
     def _extend(self, step: Step, *, quiet_s: float = _FIRST_QUIET_S, last_seen: State | None = None) -> None:
         self._lab.wait_quiet(quiet_s, last_seen=last_seen)
         step.after = self._lab.state(thorough=True)
-        self._lab.databases.expect(step.before, step.after)
         step.effect = replace(self._lab.effect(step.before, step.after), began_at=step.before.taken_at)
         step.delays_s = self._lab.delays_of(step.effect, self._ended_at[step])
 

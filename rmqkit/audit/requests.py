@@ -90,8 +90,6 @@ class Request:
     url: str = field(repr=False)
     headers: Headers = field(default=(), repr=False)
     body: bytes = field(default=b"", repr=False)
-    client_ports: list[int] = field(default_factory=list, repr=False, compare=False)
-    """The ports from which rmqkit has sent it."""
 
     @property
     def is_repeatable(self) -> bool:
@@ -122,8 +120,6 @@ class Request:
         target = re.sub("[\x80-\xff]", lambda match: f"%{ord(match[0]):02X}", target)  # curl sends UTF-8 unquoted
         names = {name.lower() for name, _ in self.headers}
         with closing(http.client.HTTPConnection(url.hostname or "", url.port or 80, timeout=timeout_s)) as connection:
-            connection.connect()
-            self.client_ports.append(connection.sock.getsockname()[1])
             connection.putrequest(self.method, target, skip_host="host" in names, skip_accept_encoding=True)
             for name, value in self.headers:
                 connection.putheader(name, value)

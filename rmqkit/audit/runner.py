@@ -46,7 +46,7 @@ _NO_MESSAGE: Final = "it got no message"
 class Auditor:
     """Audits the services of a plan. The command ``argv``, or the function ``traffic``, makes the traffic.
 
-    Call ``check``, ``run`` and ``close``. Logs go to ``folder``, and saved rows to ``backup_folder``. ``results`` and
+    Call ``check``, ``run`` and ``close``. Logs go to ``folder``. ``results`` and
     ``notes`` grow, so they can be shown after an error or an interruption, too.
     """
 
@@ -54,7 +54,6 @@ class Auditor:
     argv: Sequence[str] = ()
     traffic: Callable[[], object] | None = None
     folder: Path
-    backup_folder: Path
 
     def __post_init__(self) -> None:
         self.results: list[Examination] = []
@@ -83,7 +82,7 @@ class Auditor:
                 raise UsageError(f"there is no experiment {name!r}", hint=f"choose from {', '.join(names)}")
         if plan.messages:
             self._messages = read_messages(Path(plan.messages))
-        databases = Databases(plan.db, allow_writes=plan.allow_writes, folder=self.backup_folder)
+        databases = Databases(plan.db)
         self._databases = self._resources.enter_context(databases)
 
     def close(self) -> None:
@@ -112,31 +111,19 @@ class Auditor:
             )
             stack.callback(traffic.stop)
             lab = Lab(plan=plan, gate=gate, databases=self._databases, services=services, traffic=traffic)
-            self._databases.check_untouched()
             logger.info("starting the service")
             self._databases.release_files()
             services.start()
-            self._databases.excuse_visits(services.pids())
             recorder = self._record(lab)
-            if lab.may_write and recorder.steps:
-                if len(plan.service) > 1 or lab.callers.have_come():  # then other callers are no warning sign
-                    lab.callers.is_enabled = False
-                writing = self._databases.writing(
-                    steps=[(step.before, step.after) for step in recorder.steps],
-                    idle=recorder.idle_changes,
-                    pids=services.pids,
-                    suspended=services.suspended,
-                    was_called=lab.callers.have_come,
-                )
-                stack.enter_context(writing)
-                stack.callback(lab.kill)  # no handler may run while the rows are restored at the end
+            if recorder.steps:
+                stack.callback(lab.kill)
                 recorder.reassign_late_sends()
                 recorder.record_early_timeouts()
             recorded_sends = gate.messages()
             try:
                 self._examine_all(lab, recorder.steps)
                 if recorder.steps:
-                    self._examine_all(lab, recorder.record_late_handlers(restore=lab.may_write))
+                    self._examine_all(lab, recorder.record_late_handlers())
             finally:
                 untested = _without_step(lab, recorder, recorded_sends)
                 self.results += [each for each in untested if plan.selects(each.party)]
@@ -177,11 +164,6 @@ class Auditor:
                 lab.slowest_deliveries[step.handler] = step
         slowest_s = max((step.took_s for step in recorder.steps), default=0.0)
         lab.limit_s = min(lab.limit_s, _LEAST_LIMIT_S + _SLOWDOWN * slowest_s)
-        if lab.may_write:
-            obstacle = self._databases.obstacle([change for step in recorder.steps for change in step.effect.changes])
-            if obstacle:
-                self.notes.append(f"only duplicates were delivered, as without --allow-writes: {obstacle}")
-                lab.may_write = False
         return recorder
 
     def _check_changes(self, recorder: Recorder) -> None:
@@ -212,12 +194,9 @@ class Auditor:
                 _advance(self._examine(lab, step), paused)
                 unexamined.popleft()
             while paused:
-                before = steps[-1].after if lab.may_write else lab.state()
-                lab.restart(before if lab.may_write else None)
+                before = steps[-1].after
+                lab.restart(before)
                 lab.resets_data = _undoes_work(lab.effect(before), steps)
-                if lab.resets_data and not lab.may_write:
-                    refusal = "the service resets its data when it starts, so this needs --allow-writes"
-                    break
                 for _ in range(len(paused)):
                     _advance(paused.popleft(), paused)
         finally:

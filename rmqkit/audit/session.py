@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from rmqkit.artifacts import saving
 from rmqkit.audit.judgement import assess, unaccepted
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
@@ -26,8 +24,6 @@ from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
 
-_BACKUPS: Final = Path("rmqkit-backups")
-"""Backups hide nothing, so they stay apart from the saved runs, which CI jobs upload."""
 _ORDER_NOTE: Final = "an audit never changes the order of messages; `rmqkit run --faults reorder` does"
 
 
@@ -58,9 +54,8 @@ class AuditSession:
         self._unfinished = ""
         self._accepted_file = Path(plan.accepted or ACCEPTED_FILE)
         self._accepted = read_accepted(self._accepted_file, missing_ok=plan.accept or not plan.accepted, for_audit=True)
-        backup = _BACKUPS.absolute() / saving.timestamped_name(str(os.getpid()))
         function = traffic if callable(traffic) else None
-        self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder, backup_folder=backup)
+        self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder)
         self._passwords = self._auditor.passwords
 
     def run(self, opening: AbstractContextManager[Sandbox]) -> None:
@@ -81,7 +76,7 @@ class AuditSession:
     @property
     def has_result(self) -> bool:
         """Whether there is more to show than an error."""
-        return bool(self._auditor.results) or not self._unfinished or self._auditor.backup_folder.exists()
+        return bool(self._auditor.results) or not self._unfinished
 
     def summary(self) -> AuditSummary:
         """Return the result so far."""
@@ -112,8 +107,6 @@ class AuditSession:
     def _assess(self) -> Assessment:
         """An unfinished audit cannot pass, but a failure that it has seen stays a failure."""
         notes = [*self._auditor.notes, _ORDER_NOTE, f"build: {self._build}"]
-        if self._auditor.backup_folder.exists():
-            notes.append(f"backup of your rows, with nothing hidden: {self._auditor.backup_folder}")
         assessment = assess(self._auditor.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
         if not self._unfinished:
             if assessment.status is VerdictStatus.PASSED and self._auditor.doubt:

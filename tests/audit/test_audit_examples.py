@@ -57,17 +57,11 @@ def test_the_documented_command_finds_both_mistakes(sqlite_shop, sqlite) -> None
         assert finding["title"] in page
     (saved,) = Path("rmqkit-runs").glob("*/index.html")
     assert "balance" in saved.read_text()
-    (backup,) = Path().rglob("backup-1.jsonl.gz")
-    assert not backup.is_relative_to("rmqkit-runs")
-    assert any(str(backup.parent) in note for note in result["notes"])
-    subprocess.run(["git", "init", "-q"], check=True)
-    subprocess.run(["git", "check-ignore", backup], check=True)
-    assert sqlite.run("SELECT status, balance FROM orders, account") == [("paid", 90)]
 
 
 @pytest.mark.long
 def test_the_fixed_shop_passes(sqlite_shop, rmq_audit) -> None:
-    result = rmq_audit("python order.py", service="python shop.py --fixed", db="sqlite:///shop.db", allow_writes=True)
+    result = rmq_audit("python order.py", service="python shop.py --fixed", db="sqlite:///shop.db")
     assert [row.was_tested for row in result.rows] == [True] * 3
 
 
@@ -98,7 +92,7 @@ def test_the_spring_boot_shop(jar, mysql, redis_db, port, tmp_path, monkeypatch,
         f"--spring.datasource.url=jdbc:mysql://127.0.0.1:{mysql.port}/{mysql.name} "
         f"--spring.datasource.password={mysql.password} --spring.data.redis.url={redis_db.url}"
     )
-    databases = ["--db", mysql.url, "--db", redis_db.url, "--allow-writes"]
+    databases = ["--db", mysql.url, "--db", redis_db.url]
     order = ["curl", "-f", "-d", "item=1", f"localhost:{port}/orders"]
     result = run_audit("--backend=process", "--report=out", "--service", service, *databases, "--", *order)
     assert findings(result) == expected

@@ -6,7 +6,6 @@ import secrets
 import shlex
 import signal
 import socket
-import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -47,10 +46,10 @@ class Shop:
         return f"{shlex.join([sys.executable, str(SERVICE)])} {self.port} {self.name} {quirks}"
 
     def audit(self, quirks: str, script: str, **options: Any) -> None:
-        defaults = {"service": (self.service(quirks),), "allow_writes": True, "experiment": ("redeliver",)}
+        defaults = {"service": (self.service(quirks),), "experiment": ("redeliver",)}
         plan = AuditPlan(db=(self.database,), **defaults | options)
         argv = ["sh", "-c", script] if script else []
-        self.auditor = Auditor(plan=plan, argv=argv, folder=Path(), backup_folder=Path())
+        self.auditor = Auditor(plan=plan, argv=argv, folder=Path())
         with closing(self.auditor):
             self.auditor.check()
             self.auditor.run(self.sandbox)
@@ -66,11 +65,6 @@ class Shop:
 def shop(rmq_sandbox: Sandbox, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.chdir(tmp_path)
     return Shop(rmq_sandbox)
-
-
-def balance() -> int:
-    with closing(sqlite3.connect("shop.db")) as database:
-        return int(database.execute("SELECT balance FROM account WHERE id = 1").fetchone()[0])
 
 
 def started() -> list[int]:
@@ -92,14 +86,12 @@ def test_handlers_get_messages_from_a_file_and_share_their_restarts(shop: Shop) 
     assert shop.outcomes("memory1") == shop.outcomes("memory2") == {Outcome.FAILED}
     assert len(started()) == 3
     assert have_ended(started())
-    assert balance() == 80
 
 
 def test_a_timeout_is_also_tested_from_before_the_payment(shop: Shop) -> None:
     shop.audit("timeout", f"{shop.order} && {shop.pay}", only=("timeout-*",))
     assert Outcome.FAILED in shop.outcomes("timeout")
     assert not shop.outcomes("desk")
-    assert balance() == 100
 
 
 def test_a_service_that_does_not_start_gets_one_error_with_its_output(shop: Shop) -> None:
@@ -110,12 +102,12 @@ def test_a_service_that_does_not_start_gets_one_error_with_its_output(shop: Shop
 def test_an_audit_of_the_wrong_database_cannot_pass(shop: Shop, redis_db) -> None:
     shop.database = redis_db.url
     with pytest.raises(UsageError, match="the traffic changed no database"):
-        shop.audit("twice", shop.order, allow_writes=False)
+        shop.audit("twice", shop.order)
 
 
 @pytest.mark.long
 def test_a_handler_that_sends_without_writing_is_named(shop: Shop) -> None:
-    shop.audit("forward twice", shop.order, allow_writes=False)
+    shop.audit("forward twice", shop.order)
     (note,) = [note for note in shop.auditor.notes if "only sent messages" in note]
     assert note.startswith("forward-")
 
@@ -131,7 +123,6 @@ def test_work_after_the_commit_counts_even_if_the_command_fails(shop: Shop) -> N
     with pytest.raises(UsageError, match="the command exited with code 4\n  sold out"):
         shop.audit("later slow_port", "sh traffic.sh")
     assert shop.outcomes("later") == {Outcome.FAILED}
-    assert balance() == 90
 
 
 @pytest.mark.long
@@ -175,7 +166,7 @@ def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.M
 def test_an_audit_cannot_pass_if_a_request_did_nothing_and_a_handler_got_no_message(shop: Shop, rmq_audit) -> None:
     """The order is already paid, as after an earlier audit."""
     traffic = shlex.join(["sh", "-c", f"{shop.order} && {shop.pay}"])
-    options = {"db": DATABASE, "allow_writes": True, "experiment": "redeliver"}
+    options = {"db": DATABASE, "experiment": "redeliver"}
     reason = "INCONCLUSIVE: POST /pay changed nothing, and a handler got no message"
     with pytest.raises(pytest.fail.Exception, match=reason):
         rmq_audit(traffic, service=shop.service("once silent"), **options)
@@ -193,7 +184,6 @@ def test_a_restart_that_fails_keeps_the_earlier_results(shop: Shop) -> None:
     with pytest.raises(UsageError, match="this was a restart"):
         shop.audit("", shop.order, service=(service,), experiment=("redeliver", "restart"), only=("once-*",))
     assert shop.outcomes("once") == {Outcome.SURVIVED, Outcome.NOT_TESTED}
-    assert balance() == 90
 
 
 @pytest.mark.long
@@ -213,20 +203,12 @@ def test_an_interrupted_audit_names_the_handlers_that_it_did_not_reach(
 def test_a_handler_that_subscribes_after_its_message_was_sent_is_tested(shop: Shop) -> None:
     shop.audit("once", f"{shop.order} && curl -fsS -X POST 127.0.0.1:{shop.port}/subscribe")
     assert shop.outcomes("twice") == {Outcome.FAILED}
-    assert balance() == 80
 
 
 @pytest.mark.long
 def test_a_handler_that_subscribes_during_the_experiments_is_tested(shop: Shop) -> None:
     shop.audit("once after_restart", shop.order, experiment=("redeliver", "restart"), only=("once-*", "twice-*"))
     assert Outcome.FAILED in shop.outcomes("twice")
-    assert balance() == 90
-
-
-@pytest.mark.long
-def test_a_service_that_resets_its_data_is_not_blamed_for_working_again(shop: Shop) -> None:
-    shop.audit("once reset", shop.order, experiment=("restart",), allow_writes=False)
-    assert shop.outcomes("once") == {Outcome.NOT_TESTED}
 
 
 @pytest.mark.long
@@ -244,27 +226,26 @@ def test_a_service_that_dies_without_a_disturbance_is_an_error(shop: Shop) -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("quirk", "reason", "left"),
+    ("quirk", "reason"),
     [
-        ("hang", "the handler did not finish a message within 20 s", 90),
-        ("hang_on_a_copy", "the handler did not finish a message within 20 s", 80),
-        ("die_on_a_copy", "the service exited with code 7", 80),
+        ("hang", "the handler did not finish a message within 20 s"),
+        ("hang_on_a_copy", "the handler did not finish a message within 20 s"),
+        ("die_on_a_copy", "the service exited with code 7"),
     ],
 )
-def test_a_handler_that_hangs_or_dies_does_not_stop_the_others(shop: Shop, quirk: str, reason: str, left: int) -> None:
+def test_a_handler_that_hangs_or_dies_does_not_stop_the_others(shop: Shop, quirk: str, reason: str) -> None:
     shop.audit(f"{quirk} twice", shop.order, time_limit_s=20, only=(f"{quirk}-*", "twice-*"))
     assert shop.outcomes(quirk) == {reason}
     assert shop.outcomes("twice") == {Outcome.FAILED}
-    assert balance() == left
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("number", "quirk", "then", "left"),
-    [(signal.SIGINT, "hang_on_a_copy", "true", 90), (signal.SIGKILL, "hang", "sleep 600", 100)],
+    ("number", "quirk", "then"),
+    [(signal.SIGINT, "hang_on_a_copy", "true"), (signal.SIGKILL, "hang", "sleep 600")],
 )
-def test_a_signal_leaves_no_process_behind(shop: Shop, number: int, quirk: str, then: str, left: int) -> None:
-    options = ["--backend", "process", "--db", DATABASE, "--allow-writes", "--only", f"{quirk}-*"]
+def test_a_signal_leaves_no_process_behind(shop: Shop, number: int, quirk: str, then: str) -> None:
+    options = ["--backend", "process", "--db", DATABASE, "--only", f"{quirk}-*"]
     script = f"echo $$ >> starts; {shop.order}; {then}"
     argv = [
         sys.executable,
@@ -285,4 +266,3 @@ def test_a_signal_leaves_no_process_behind(shop: Shop, number: int, quirk: str, 
         finally:
             audit.send_signal(number)
         until(lambda: have_ended(started()), "the service and the command have ended", 8)
-    assert balance() == left

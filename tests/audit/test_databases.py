@@ -68,7 +68,7 @@ def until(condition):
 @contextmanager
 def recorded(db, folder, *statements, pids=list, suspended=nullcontext, **options):
     """Record the statements as one step, and yield the databases with the checkpoint before it."""
-    with Databases([db.url], allow_writes=True, folder=folder) as databases:
+    with Databases([db.url], folder=folder) as databases:
         databases.check_untouched()
         before = databases.snapshot()
         db.run(*statements)
@@ -226,7 +226,7 @@ def test_timestamps_in_the_hour_that_occurs_twice_are_restored(tmp_path, monkeyp
 
 def test_text_that_unicode_cannot_hold_is_an_obstacle(mysql, tmp_path):
     mysql.run("CREATE TABLE common (name TEXT CHARACTER SET gbk)", "CREATE TABLE rare LIKE common")
-    with Databases([mysql.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([mysql.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         mysql.run("INSERT INTO common VALUES ('订单?'), (NULL)", "INSERT INTO rare VALUES (x'AAA1')")
         assert "rows of rare cannot be restored" in databases.obstacle(diff(before, databases.snapshot()))
@@ -234,7 +234,7 @@ def test_text_that_unicode_cannot_hold_is_an_obstacle(mysql, tmp_path):
 
 def test_a_row_that_fits_into_no_statement_is_an_obstacle(mysql, tmp_path):
     mysql.run("CREATE TABLE file (id INT PRIMARY KEY, content LONGBLOB, note TEXT)")
-    with Databases([mysql.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([mysql.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         mysql.run("INSERT INTO file VALUES (1, REPEAT('a', @@max_allowed_packet DIV 3), NULL)")
         assert "max_allowed_packet" in databases.obstacle(diff(before, databases.snapshot()))
@@ -297,7 +297,7 @@ def test_redis_keys_that_cannot_be_told_apart_are_refused(redis_db, tmp_path):
     with redis.from_url(redis_db.url) as client:
         client.mset({b"\xff": 1, rb"\xff": 2})
     with pytest.raises(UnsafeDatabaseError, match="two of its keys"):
-        Databases([redis_db.url], allow_writes=True, folder=tmp_path)
+        Databases([redis_db.url], folder=tmp_path)
 
 
 def test_redis_keys_are_restored_with_the_lifetime_that_they_had_left(redis_db, tmp_path):
@@ -355,7 +355,7 @@ def test_blocks_end_by_themselves_without_rmqkit(number, request, tmp_path):
     code = f"""
 import contextlib, pathlib
 from rmqkit.audit.databases import Databases
-databases = Databases({[db.url for db in accounts.values()]}, allow_writes=True, folder=pathlib.Path("{tmp_path}"))
+databases = Databases({[db.url for db in accounts.values()]}, folder=pathlib.Path("{tmp_path}"))
 databases.check_untouched()
 stack = contextlib.ExitStack()
 stack.enter_context(databases.writing(steps=[], idle=[], pids=list, suspended=contextlib.nullcontext))
@@ -428,7 +428,7 @@ def pooled(kind, db, folder):
     db.run(*(ACCOUNT if kind in SQL else ["SET balance 100"]))
     client = db.connect() if kind in SQL else redis.from_url(db.url)
     charge = partial(client.exec_driver_sql, CHARGE) if kind in SQL else partial(client.decrby, "balance", 10)
-    with client, Databases([db.url], allow_writes=True, folder=folder) as databases:
+    with client, Databases([db.url], folder=folder) as databases:
         databases.check_untouched()
         before = databases.snapshot()
         charge()
@@ -518,7 +518,7 @@ from database_servers import Account
 from rmqkit.audit.databases import Databases, restorer
 restorer._WATCHES_S = [0]
 db = {db!r}
-databases = Databases([db.url], allow_writes=True, folder=pathlib.Path("{tmp_path}"))
+databases = Databases([db.url], folder=pathlib.Path("{tmp_path}"))
 before = databases.snapshot()
 db.run({insert(kind, "own")!r})
 with databases.writing(steps=[(before, databases.snapshot())], idle=[], pids=list, suspended=contextlib.nullcontext):
@@ -708,9 +708,9 @@ def test_a_second_audit_an_early_writer_and_a_trigger_are_noticed(kind, db, tmp_
         request.getfixturevalue("mysql_server").run(f"USE {db.name}", trigger + "SET @a = 1")
     else:
         db.run(trigger + ("BEGIN SELECT 1; END" if kind == "sqlite" else "EXECUTE FUNCTION tsvector_update_trigger()"))
-    with Databases([db.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([db.url], folder=tmp_path) as databases:
         with pytest.raises(UnsafeDatabaseError, match="another audit"):
-            Databases([db.url], allow_writes=True, folder=tmp_path)
+            Databases([db.url], folder=tmp_path)
         before = databases.snapshot()
         db.run(insert(kind, "other"))
         with pytest.raises(UnsafeDatabaseError, match="ledger changed before any service"):
@@ -754,13 +754,13 @@ def test_nothing_cascades_into_a_schema_that_the_account_cannot_read(kind, db, p
 )
 def test_a_bad_address_gets_one_error_without_the_password(url, message, tmp_path):
     with pytest.raises(DatabaseError, match=message) as raised:
-        Databases([url], allow_writes=True, folder=tmp_path)
+        Databases([url], folder=tmp_path)
     assert "cret" not in str(raised.value).replace("/", "")
 
 
 def test_a_full_text_index_is_left_alone(sqlite, tmp_path):
     sqlite.run("CREATE VIRTUAL TABLE search USING fts5(word)")
-    with Databases([sqlite.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([sqlite.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         sqlite.run("INSERT INTO search VALUES ('own')")
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("part of a virtual table")
@@ -768,7 +768,7 @@ def test_a_full_text_index_is_left_alone(sqlite, tmp_path):
 
 def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
     redis_db.run("ACL SETUSER default -restore")
-    with Databases([redis_db.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([redis_db.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         redis_db.run("SET own 1")
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the privilege RESTORE")
@@ -776,7 +776,7 @@ def test_redis_needs_the_right_to_restore(redis_db, tmp_path):
 
 def test_a_column_that_hides_the_rowid_is_an_obstacle(sqlite, tmp_path):
     sqlite.run("CREATE TABLE odd (_rowid_ INT)")
-    with Databases([sqlite.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([sqlite.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         sqlite.run("INSERT INTO odd VALUES (1)")
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("a column named _rowid_")
@@ -785,7 +785,7 @@ def test_a_column_that_hides_the_rowid_is_an_obstacle(sqlite, tmp_path):
 def test_text_that_is_not_utf_8_is_an_error(sqlite, tmp_path):
     sqlite.run("CREATE TABLE odd (name TEXT)", "INSERT INTO odd VALUES (CAST(x'e9' AS TEXT))")
     with pytest.raises(DatabaseError, match="Could not decode"):
-        Databases([sqlite.url], allow_writes=False, folder=tmp_path)
+        Databases([sqlite.url], folder=tmp_path)
 
 
 def test_a_service_may_replace_a_file_with_a_write_ahead_log(tmp_path):
@@ -798,7 +798,7 @@ def test_a_service_may_replace_a_file_with_a_write_ahead_log(tmp_path):
         db.execute("INSERT INTO run VALUES (?)", sys.argv[2:])
         os._exit(0)  # as after a kill, the log stays
     """
-    with Databases([f"sqlite:///{path}"], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([f"sqlite:///{path}"], folder=tmp_path) as databases:
         for number in range(3):
             databases.release_files()
             subprocess.run([sys.executable, "-c", service, path, str(number)], check=True)
@@ -807,7 +807,7 @@ def test_a_service_may_replace_a_file_with_a_write_ahead_log(tmp_path):
 
 def test_a_file_that_the_service_never_creates_is_an_error(sqlite, tmp_path):
     with (
-        Databases([sqlite.url], allow_writes=False, folder=tmp_path) as databases,
+        Databases([sqlite.url], folder=tmp_path) as databases,
         pytest.raises(DatabaseError, match="found no table in sqlite:"),
     ):
         databases.check_tables()
@@ -816,7 +816,7 @@ def test_a_file_that_the_service_never_creates_is_an_error(sqlite, tmp_path):
 def test_the_environment_cannot_redirect_postgresql(postgresql, tmp_path, monkeypatch):
     postgresql.run("CREATE SCHEMA billing", "CREATE TABLE billing.account (n INT)")
     monkeypatch.setenv("PGHOSTADDR", "127.0.0.9")
-    with Databases([postgresql.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([postgresql.url], folder=tmp_path) as databases:
         assert list(databases.snapshot().tables) == ["billing.account"]
 
 
@@ -826,13 +826,13 @@ def test_replicated_and_large_databases_are_refused(redis_db, postgresql, postgr
     try:
         for db in (redis_db, postgresql):
             with pytest.raises(UnsafeDatabaseError, match="replicated"):
-                Databases([db.url], allow_writes=True, folder=tmp_path)
+                Databases([db.url], folder=tmp_path)
     finally:
         postgresql_server.run("SELECT pg_drop_replication_slot('replica')")
     postgresql.run("CREATE TABLE big AS SELECT generate_series(1, 11)")
     monkeypatch.setattr("rmqkit.audit.databases.sql.MAX_ROWS", 10)
     with pytest.raises(UnsafeDatabaseError, match="too large"):
-        Databases([postgresql.url], allow_writes=True, folder=tmp_path)
+        Databases([postgresql.url], folder=tmp_path)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "sqlite", *long("mysql")])
@@ -841,7 +841,7 @@ def test_every_change_of_a_large_table_is_seen_after_the_first(kind, db, tmp_pat
         "CREATE TABLE big (id INT PRIMARY KEY, n INT, padding TEXT)", f"INSERT INTO big VALUES (0, 0, '{'x' * 150}')"
     )
     db.run(*(f"INSERT INTO big SELECT id + {2**power}, n, padding FROM big" for power in range(13)))
-    with Databases([db.url], allow_writes=False, folder=tmp_path) as databases:
+    with Databases([db.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         for count in (1, 2, 3):
             db.run("UPDATE big SET n = n + 1 WHERE id = 7")
@@ -852,14 +852,14 @@ def test_every_change_of_a_large_table_is_seen_after_the_first(kind, db, tmp_pat
 @pytest.mark.parametrize("kind", ["mysql"])
 def test_mysql_needs_privileges_and_a_primary(kind, db, mysql_server, tmp_path):
     mysql_server.run(f"REVOKE DELETE ON {db.name}.* FROM {db.user}")
-    with Databases([db.url], allow_writes=True, folder=tmp_path) as databases:
+    with Databases([db.url], folder=tmp_path) as databases:
         before = databases.snapshot()
         db.run(insert(kind, "own"))
         assert databases.obstacle(diff(before, databases.snapshot())).endswith("lacks the privileges DELETE")
     mysql_server.run("SET GLOBAL read_only = 1")
     try:
         with pytest.raises(UnsafeDatabaseError, match="replicated"):
-            Databases([db.url], allow_writes=True, folder=tmp_path)
+            Databases([db.url], folder=tmp_path)
     finally:
         mysql_server.run("SET GLOBAL read_only = 0")
 
@@ -871,9 +871,9 @@ def test_a_variable_can_hold_the_password(kind, variable, request, monkeypatch, 
     account = request.getfixturevalue(kind)
     url = account.url.replace(f":{account.password}", "")
     with pytest.raises(DatabaseError):
-        Databases([url], allow_writes=False, folder=tmp_path)
+        Databases([url], folder=tmp_path)
     monkeypatch.setenv(variable, account.password)
-    Databases([url], allow_writes=False, folder=tmp_path).close()
+    Databases([url], folder=tmp_path).close()
 
 
 @pytest.mark.parametrize("kind", ["sqlite"])

@@ -151,7 +151,7 @@ def test_an_audit_finds_the_mistakes(sandbox: Sandbox, tmp_path: Path, monkeypat
     monkeypatch.chdir(tmp_path)
     Path("messages.jsonl").write_text('{"topic": "grpc-orders", "body": "order-1"}')
     service = shlex.join(["env", f"HOME={tmp_path}", sys.executable, str(Path(__file__).with_name("grpc_billing.py"))])
-    plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl", allow_writes=True)
+    plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl")
     session = AuditSession(plan, (), folder=tmp_path)
     session.run(nullcontext(sandbox))
     assessment = session.summary().assessment

@@ -80,7 +80,7 @@ def check(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
 @pytest.mark.short
 def test_wrong_handlers_fail_and_a_correct_one_survives(check: Check, mysql: Account) -> None:
     expected = {"lease": "survived", "check_then_act": "FAILED deliver-concurrently", "try_lock": "FAILED crash"}
-    check(mysql, expected, allow_writes=True, experiment=("redeliver", "deliver-concurrently", "failed-write", "crash"))
+    check(mysql, expected, experiment=("redeliver", "deliver-concurrently", "failed-write", "crash"))
 
 
 @pytest.mark.long
@@ -91,12 +91,12 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
     if kind == "sqlite":
         expected = {handler: ON_SQLITE.get(handler, outcome) for handler, outcome in expected.items()}
         expected.pop("compensating", None)  # the lock that fails its work also fails its compensation
-    check(request.getfixturevalue(kind), expected, allow_writes=True)
+    check(request.getfixturevalue(kind), expected)
 
 
 @pytest.mark.long
 def test_a_copy_overtakes_a_delivery_that_waits_for_its_send(check: Check, mysql: Account) -> None:
-    check(mysql, {"marks_after_send": "FAILED overtake"}, allow_writes=True, experiment=("overtake",))
+    check(mysql, {"marks_after_send": "FAILED overtake"}, experiment=("overtake",))
 
 
 @pytest.mark.long
@@ -104,15 +104,10 @@ def test_a_copy_overtakes_a_delivery_that_waits_for_its_send(check: Check, mysql
     "expected", [{"unlocks_at_start": "survived", "try_lock": "FAILED crash"}, {"resets_at_start": "FAILED crash"}]
 )
 def test_a_start_may_repair_a_crash_but_a_reset_is_no_repair(check: Check, mysql: Account, expected: dict) -> None:
-    check(mysql, expected, allow_writes=True, experiment=("crash",))
+    check(mysql, expected, experiment=("crash",))
 
 
 @pytest.mark.long
 def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(check: Check, mysql: Account) -> None:
     expected = {"no_rollback": "review redeliver", "naive": "FAILED redeliver"}
-    check(mysql, expected, allow_writes=True, experiment=("redeliver", "deliver-concurrently"))
-
-
-@pytest.mark.long
-def test_copies_need_no_writes(check: Check, mysql: Account) -> None:
-    check(mysql, SUITES["correct"] | SUITES["doubling"] | {"check_then_act": "survived"})
+    check(mysql, expected, experiment=("redeliver", "deliver-concurrently"))

@@ -84,13 +84,12 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
         plan = AuditPlan(
             service=(service,),
             db=(mysql.url,),
-            allow_writes=True,
             only=names,
             experiment=experiments,
             repair_time_s=repair_time_s,
         )
         argv = ["curl", "-sf", "-d", "item=1", *curl, *(f"http://127.0.0.1:{port}/{name}" for name in names)]
-        with closing(Auditor(plan=plan, argv=argv, folder=tmp_path, backup_folder=tmp_path)) as auditor:
+        with closing(Auditor(plan=plan, argv=argv, folder=tmp_path)) as auditor:
             auditor.check()
             with open_sandbox(rmq_cluster) as sandbox:
                 auditor.run(sandbox)

@@ -80,7 +80,7 @@ def test_the_examples_are_complete_and_have_no_build_output(site: Path) -> None:
         return {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
 
     output = {"target", "rmqkit-runs", "__pycache__", ".pytest_cache", ".ruff_cache", ".venv"}
-    output |= {"shop.db", "shop.db-shm", "shop.db-wal", "rmqkit-backups"}
+    output |= {"shop.db", "shop.db-shm", "shop.db-wal"}
     sources = {path for path in files(ROOT / "examples") if output.isdisjoint(path.parts)}
     assert files(site / "rmqkit" / "data" / "examples") == sources
 

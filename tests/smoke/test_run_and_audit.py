@@ -42,7 +42,7 @@ def test_run_sees_a_java_program_survive_a_busy_broker(rmq_settings) -> None:
     ("options", "groups"),
     [
         pytest.param(["--experiment=redeliver"], ["billing"], marks=pytest.mark.short, id="redeliver"),
-        pytest.param(["--allow-writes"], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
+        pytest.param([], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
     ],
 )
 def test_the_audit_finds_the_mistakes_of_the_sqlite_shop(options, groups, monkeypatch) -> None:

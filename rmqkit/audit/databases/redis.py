@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import urlsplit
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from rmqkit.audit.databases.database import Database, Session, pack
-from rmqkit.audit.state import Change, Key, RedisRow, Table, is_identical
-from rmqkit.errors import RowChangedError
+from rmqkit.audit.databases.database import Database
+from rmqkit.audit.state import Key, RedisRow, State, Table, is_identical
+from rmqkit.errors import DatabaseError
 
 MAX_KEYS: Final = 100_000
 MAX_BYTES: Final = 200_000_000
 _TABLE: Final = ""
 _CLIENT_NAME: Final = "rmqkit-audit"
-_PAUSE_MS: Final = 3000
-"""A pause outlives its connection, so it is short, and renewed."""
+_PAUSE_MS: Final = 600_000
 _READ_COMMANDS: Final = {
     b"string": ("GET",),
     b"hash": ("HGETALL",),
@@ -34,7 +34,6 @@ _READ_COMMANDS: Final = {
     b"stream": ("XRANGE", "-", "+"),
 }
 _BLOCKING_COMMANDS: Final = ("bl", "br", "bz", "xread", "wait")
-_HARMLESS_COMMANDS: Final = ("ping", "info", "client", "hello", "auth", "select", "monitor", "NULL", "get", "scan")
 
 
 class Redis(Database):
@@ -46,7 +45,6 @@ class Redis(Database):
         self._url = urlsplit(url)
         self.label = f"{self._url.scheme}://{self._url.hostname}:{self._url.port or 6379}{self._url.path}"
         self._number = int(self._url.path.strip("/") or 0)
-        self.check_options(parse_qs(self._url.query), {"password", "username"})
         self._client = self._new_client(url)
         self._pauser = self._new_client(url)
         self._rows: dict[Key, RedisRow] = {}
@@ -61,22 +59,10 @@ class Redis(Database):
             client.set_response_callback(str(command), lambda answer, **_: answer)
         return client
 
-    def connect(self, *, allow_writes: bool) -> None:
-        if allow_writes:
-            self.check_local(self._url.hostname or "localhost")
-        info = self._client.info()
-        if info.get("cluster_enabled"):
-            raise self.refusal("it is part of a Redis Cluster")
-        if not allow_writes:
-            return
-        if info["role"] != "master" or info["connected_slaves"]:
-            raise self.refusal("it is replicated")
-        # A pause holds all databases of the server. Two addresses in one audit share a name.
-        name = f"{_CLIENT_NAME}-{os.getpid()}"
-        self._pauser.client_setname(name)
-        for client in self._client.client_list():
-            if client["name"].startswith(_CLIENT_NAME) and client["name"] != name:
-                raise self.refusal("another audit is using its server")
+    def connect(self) -> None:
+        if self._client.info().get("cluster_enabled"):
+            raise DatabaseError(f"{self.label} is part of a Redis Cluster", hint="audit with a single Redis server")
+        self._pauser.ping()
 
     def close(self) -> None:
         self._client.close()
@@ -86,7 +72,7 @@ class Redis(Database):
         info = self._client.info()
         count = info.get(f"db{self._number}", {}).get("keys", 0)
         if count > MAX_KEYS or info["used_memory"] > MAX_BYTES:
-            raise self.refusal(f"it is too large, with more than {MAX_KEYS:,} keys or {MAX_BYTES // 10**6} MB")
+            raise self.too_large(f"{MAX_KEYS:,} keys or {MAX_BYTES // 10**6} MB")
         stamp = (info["rdb_changes_since_last_save"], info["rdb_last_save_time"], count)
         if thorough or stamp != self._stamp:
             self._rows = self._fetch(list(set(self._client.scan_iter(count=5000))))
@@ -105,7 +91,7 @@ class Redis(Database):
             for name, dump, lifetime_ms in zip(batch, answers[::2], answers[1::2], strict=True):
                 key = (_text(name),)
                 if key in rows:  # a byte that is not UTF-8, and its escape sequence
-                    raise self.refusal(f"two of its keys are both shown as {key[0]}")
+                    raise DatabaseError(f"two keys of {self.label} are both shown as {key[0]}")
                 row = self._rows.get(key)
                 if row is None or row.dump != dump or not _is_close(row.expires_at, _deadline(now, lifetime_ms)):
                     row = self._fetch_one(name)
@@ -135,55 +121,31 @@ class Redis(Database):
         row.expires_at = _deadline(now, lifetime_ms)
         return row
 
-    def obstacle(self, table: str) -> str:  # noqa: ARG002
-        """The server checks the right first, and then rejects these arguments."""
-        key = next((row.name for row in self._rows.values()), _CLIENT_NAME)
-        for command, *arguments in (("RESTORE", key, -1, ""), ("CLIENT PAUSE", -1), ("CLIENT KILL", "ID", 0)):
-            try:
-                self._client.execute_command(command, *arguments)
-            except redis.ResponseError as error:
-                if isinstance(error, redis.exceptions.NoPermissionError) or "unknown command" in str(error):
-                    return f"the account lacks the privilege {command}"
-        return ""
-
-    def export(self, tables: dict[str, Table]) -> Iterator[bytes]:
-        rows = [row for row in tables[_TABLE].values() if isinstance(row, RedisRow)]
-        values = [(row["key"], row.dump, row.expires_at) for row in rows]
-        yield pack({"table": self.name, "columns": ["key", "dump", "expires_at"], "rows": values})
-
-    def write(self, changes: Sequence[Change]) -> None:
-        names = [cast("RedisRow", change.before or change.after).name for change in changes]
-        conflict = RowChangedError("a Redis key changed while rmqkit was restoring it")
-        if len(set(names)) < len(names):
-            raise conflict
-        with self._client.pipeline() as pipeline:
-            pipeline.watch(*names)
-            pipeline.multi()
-            for name, change in zip(names, changes, strict=True):
-                if not is_identical(self._fetch_one(name), change.before):
-                    raise conflict
-                if not isinstance(change.after, RedisRow):
-                    pipeline.delete(name)
-                    continue
-                lifetime_ms = 0
-                if change.after.expires_at is not None:
-                    lifetime_ms = max(1, round((change.after.expires_at - time.time()) * 1000))
-                pipeline.restore(name, lifetime_ms, change.after.dump, replace=True)
-            try:
-                pipeline.execute()
-            except redis.WatchError:
-                raise conflict from None
+    def restore(self, checkpoint: State) -> dict[str, Table]:
+        """Each key gets the lifetime that it had left at the checkpoint."""
+        self.read(thorough=False)
+        now = time.time()
+        saved = cast("dict[Key, RedisRow]", checkpoint.tables.get(_TABLE, {}))
+        wanted = {key: _postponed(row, now - checkpoint.taken_at) for key, row in saved.items()}
+        pipeline = self._client.pipeline()
+        for key in self._rows.keys() - wanted.keys():
+            pipeline.delete(self._rows[key].name)
+        for key, row in wanted.items():
+            if row.expires_at is not None:
+                pipeline.restore(row.name, max(1, round((row.expires_at - now) * 1000)), row.dump, replace=True)
+            elif not is_identical(self._rows.get(key), row):
+                pipeline.restore(row.name, 0, row.dump, replace=True)
+        pipeline.execute()
+        self._rows = wanted
+        return {_TABLE: wanted}
 
     @contextmanager
     def blocked(self, table: str) -> Iterator[None]:  # noqa: ARG002
         try:
-            self.renew()
+            self._pauser.client_pause(_PAUSE_MS, all=False)
             yield
         finally:
             self._pauser.client_unpause()
-
-    def renew(self) -> None:
-        self._pauser.client_pause(_PAUSE_MS, all=False)
 
     def advance(self) -> None:
         """PUBLISH queues behind the waiters, so the next pause begins right after their commands."""
@@ -192,37 +154,34 @@ class Redis(Database):
         with ThreadPoolExecutor(1) as pool:
             paused = pool.submit(pipeline.execute)
             while not paused.done():  # the pause ends by itself at the latest
-                if session in self.waiters():
+                if session in self._paused():
                     self._client.client_unpause()
                     break
             paused.result()
 
     def waiters(self) -> list[int]:
+        """A pause holds the whole server, so writes to its other databases are let through."""
+        paused = self._paused()
+        own = [session for session, number in paused.items() if number == self._number]
+        if paused and not own:
+            self.advance()
+        return own
+
+    def _paused(self) -> dict[int, int]:
+        """Return the database number of each session that waits for the end of the pause."""
         blocked = [client for client in self._client.client_list() if "b" in client["flags"]]
-        return [
-            int(client["id"])
-            for client in blocked
-            if int(client["db"]) == self._number and not client["cmd"].startswith(_BLOCKING_COMMANDS)
-        ]
+        return {int(each["id"]): int(each["db"]) for each in blocked if not each["cmd"].startswith(_BLOCKING_COMMANDS)}
 
     def kill(self, session: int) -> None:
         self._client.client_kill_filter(_id=session)
 
-    def sessions(self) -> list[Session]:
-        sessions = []
-        for client in self._client.client_list():
-            port = int(client["addr"].rpartition(":")[2]) or None
-            is_harmless = client["cmd"].partition("|")[0] in _HARMLESS_COMMANDS
-            may_write = int(client["db"]) == self._number and not is_harmless
-            sessions.append(Session(int(client["id"]), port, int(client["idle"]), may_write))
-        return sessions
 
-    def pings(self) -> int:
-        return int(self._client.info("commandstats").get("cmdstat_ping", {}).get("calls", 0))
-
-    def connection_counts(self) -> tuple[int, int]:
-        info = self._client.info()
-        return info["total_connections_received"], info["connected_clients"]
+def _postponed(row: RedisRow, delay_s: float) -> RedisRow:
+    if row.expires_at is None:
+        return row
+    later = copy.copy(row)
+    later.expires_at = row.expires_at + delay_s
+    return later
 
 
 def _deadline(now: float, lifetime_ms: int) -> float | None:

@@ -57,7 +57,6 @@ class Experiment(ABC):
     """Its name for ``--experiment`` and in the file of accepted findings."""
     column: ClassVar[str]
     """Its column in the table of senders and handlers."""
-    needs_writes: ClassVar[bool] = True
 
     step: Step
     usual: BaselineEffect

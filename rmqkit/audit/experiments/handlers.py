@@ -105,8 +105,6 @@ class HandlerExperiment(Experiment):
         """Wait for the copies. Kill the service if they leave a transaction open, which would block later runs."""
         for copy in copies:
             lab.wait_for_end(copy)
-        if not lab.may_write:
-            return None
         tables = {edit.table for edit in self.usual.edits if not edit.is_send and not edit.is_redis}
         for table in filter(lab.databases.can_fail, sorted(tables)):
             try:
@@ -216,15 +214,11 @@ class SameId(HandlerExperiment):
 
     name = "redeliver"
     column = "duplicate"
-    needs_writes = False
     condition = "a message is delivered again"
     keeps_id: ClassVar[bool] = True
 
     def reset(self, lab: Lab) -> None:
-        if lab.may_write:
-            lab.restore(self.checkpoint())
-        else:
-            lab.recover()
+        lab.restore(self.checkpoint())
 
     def checkpoint(self) -> State:
         return self.step.after
@@ -271,7 +265,6 @@ class LateCopy(SameId):
     """Deliver a duplicate without the Redis keys that the handler has set for less than an hour."""
 
     name = "redeliver-late"
-    needs_writes = True
     condition = "a duplicate arrives after its dedup record has expired"
 
     def fits(self) -> bool:
@@ -633,9 +626,7 @@ def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[
         report(Examination(step.party, untested=untested))
         return
 
-    obstacle = lab.why_read_only
-    if lab.may_write:
-        usual, obstacle = _repeated(lab, step, usual)
+    usual, obstacle = _repeated(lab, step, usual)
     tables = [table for table in usual.tables if not table.startswith(SENDS)]
     writes = [Write(table) for table in tables] if obstacle else _writes_of(lab, step, usual, tables)
 
@@ -661,7 +652,7 @@ def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[
 
 def _why_skipped(kind: type[HandlerExperiment], earlier: Sequence[Result], obstacle: str) -> str:
     """Return why an experiment cannot run, or would show nothing new after the earlier results."""
-    if kind.needs_writes and obstacle:
+    if obstacle and not issubclass(kind, SameId):
         return obstacle
     if issubclass(kind, SameId) or kind.column == Race.column:
         return _problem_with_copy(earlier)

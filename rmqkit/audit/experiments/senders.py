@@ -705,7 +705,7 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
 def examine_sender(lab: Lab, step: RequestStep, report: Report) -> Restarting[None]:
     """Find the baseline of a request, and disturb each of its sends in turn."""
     kinds = [kind for kind in SENDER_EXPERIMENTS if lab.plan.includes(kind.name)]
-    untested = _why_untested(lab, step) if kinds else "no experiment on senders was chosen"
+    untested = _why_untested(step) if kinds else "no experiment on senders was chosen"
     baseline = None if untested else _baseline_of(lab, step)
     if baseline is None:
         for party in step.parties:
@@ -743,9 +743,7 @@ def _variants(lab: Lab, experiment: SenderExperiment, report: Report) -> list[Se
         return []
 
 
-def _why_untested(lab: Lab, step: RequestStep) -> str:
-    if not lab.may_write:
-        return lab.why_read_only
+def _why_untested(step: RequestStep) -> str:
     if step.request is not None and not step.request.is_repeatable:
         return "its request goes to another machine, and is never repeated"
     return ""

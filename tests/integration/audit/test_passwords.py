@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-
 from rmqkit.audit.databases.catalog import row_names
+
 from rmqkit.audit.edits import Effect, edits_of
 from rmqkit.audit.programs import Log
 from rmqkit.audit.state import Change

@@ -46,8 +46,6 @@ def test_only_the_client_of_a_container_is_asked_to_stop(command, is_container, 
     services = services_of(AuditPlan(service=(command,)), tmp_path, request)
     services.start()
     wait_until(lambda: Path("started").exists() or Pending("no file"), label="the start", timeout_s=20)
-    with services.suspended() as goes_on:
-        assert goes_on == is_container
     services.kill()
     assert Path("asked").exists() == is_container
 

@@ -120,7 +120,7 @@ def test_an_interrupted_audit_cannot_pass(run_rmqkit, scripted, outcome, saved_c
     assert run_rmqkit("report", "out")[0] == saved_code
 
 
-@pytest.mark.parametrize("line", ['service = "x"', 'db = "redis://localhost"', "allow-writes = true", 'ready = "80"'])
+@pytest.mark.parametrize("line", ['service = "x"', 'db = "redis://localhost"', 'ready = "80"'])
 def test_a_file_chooses_no_code_or_address_and_gives_no_consent(run_rmqkit, line: str) -> None:
     Path("rmqkit.toml").write_text(line)
     code, _, err = run_rmqkit(*AUDIT, "true")
@@ -142,7 +142,7 @@ def test_without_the_extra_there_is_help_and_one_error() -> None:
         main(["audit", "--help"])
         main([*{AUDIT}, "true"])"""
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert "--allow-writes" in done.stdout
+    assert "--db" in done.stdout
     assert "--kube-context" not in done.stdout
     _, hint = done.stderr.splitlines()
     assert hint.startswith("What to do: ")

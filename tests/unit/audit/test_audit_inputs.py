@@ -54,4 +54,4 @@ def test_mistakes_are_found_before_anything_starts(
 ) -> None:
     fields = {"service": ("true",), **options}
     with pytest.raises(UsageError, match=error):
-        Auditor(plan=AuditPlan(**fields), argv=argv, folder=tmp_path, backup_folder=tmp_path).check()
+        Auditor(plan=AuditPlan(**fields), argv=argv, folder=tmp_path).check()

@@ -21,7 +21,6 @@ from rmqkit.audit.experiments.handlers import (
     Race,
     RefusedSend,
     SameId,
-    examine_handler,
 )
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
@@ -109,27 +108,6 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     assert bool(kind(step, usual).run(lab).missed) is is_missed
 
 
-def test_only_copies_are_delivered_if_a_trigger_forbids_the_allowed_writes() -> None:
-    lab = Mock(plan=AuditPlan(allow_writes=True), may_write=False, why_read_only="a trigger", roles=Roles())
-    lab.restore.side_effect = AssertionError("rows were restored")
-    lab.databases.block.side_effect = AssertionError("a table was locked")
-    lab.effect.return_value = GOOD.effect
-    step = DeliveryStep(
-        before=State(),
-        after=State(),
-        effect=Effect([Change("orders", (1,), None, {"id": 1})], 0, 0),
-        handler=Handler("billing", "orders"),
-        message=Message("orders", b""),
-    )
-    examinations: list[Examination] = []
-    assert len(list(examine_handler(lab, step, examinations.append))) == 1  # it waits for one restart
-    results = [result for each in examinations for result in each.results]
-    tested = {each.experiment for each in results if each.outcome is not Outcome.NOT_TESTED}
-    assert tested == {"redeliver", "duplicate-send-new-id", "restart"}
-    skipped = {each.experiment for each in results if each.text == "a trigger"}
-    assert skipped == {"deliver-concurrently", "failed-write", "crash"}
-
-
 def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_restart(monkeypatch, tmp_path) -> None:
     waiting = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
     interrupted = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=waiting.message)
@@ -142,11 +120,11 @@ def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_
         report(Examination(step.party, [first, second]))
 
     monkeypatch.setattr("rmqkit.audit.runner.examine_handler", examine)
-    plan = AuditPlan(allow_writes=True)
+    plan = AuditPlan()
     databases = Mock()
     databases.restore.side_effect = AssertionError("rows were restored")
     lab = Lab(plan=plan, gate=Mock(running=tuple, messages=tuple), databases=databases, services=Mock(), traffic=Mock())
-    auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
+    auditor = Auditor(plan=plan, folder=tmp_path)
     with pytest.raises(KeyboardInterrupt):
         auditor._examine_all(lab, [waiting, interrupted])
     assert [each.outcome for each in auditor.results[0].results] == [Outcome.NOT_TESTED] * 2
@@ -163,7 +141,7 @@ def test_a_finding_outlasts_a_later_error_in_its_step(error: BaseException, monk
     monkeypatch.setattr(senders.RefusedSend, "conduct", fail)
     monkeypatch.setattr(senders.FailedWrite, "variants", Mock(side_effect=error))
     plan = AuditPlan(experiment=("busy", "failed-write"))
-    auditor = Auditor(plan=plan, folder=tmp_path, backup_folder=tmp_path)
+    auditor = Auditor(plan=plan, folder=tmp_path)
     with suppress(KeyboardInterrupt):
         auditor._examine_all(Mock(plan=plan), [RequestStep(request=None, answer=Mock(), before=State(), sent=sent)])
     assert Outcome.FAILED in [result.outcome for each in auditor.results for result in each.results]
@@ -179,7 +157,7 @@ def test_a_finding_outlasts_a_later_error_in_its_step(error: BaseException, monk
     ],
 )
 def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list[CopyState], outcome: Outcome) -> None:
-    lab = Mock(until=lambda condition, _timeout_s: condition(), limit_s=30, may_write=False)
+    lab = Mock(until=lambda condition, _timeout_s: condition(), limit_s=30)
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
     lab.deliver.side_effect = [Copy("billing", Message("orders", b""), "id", state=state) for state in states]
     lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)

@@ -68,10 +68,11 @@ RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq
 RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
     library=librocksdbjni-linux$(uname -m | sed 's/^x86_64$/64/; s/^aarch/-aarch/').so; \
     for jar in /out/rocketmq/lib/*rocksdb*.jar; do [ ! -f "$jar" ] || jar xf "$jar" "$library"; done
-COPY ListenOn.java TcpTimeout.java /rmqkit/
+COPY ListenOn.java TcpTimeout.java YamlCheck.java /rmqkit/
 RUN cd /out/driver; mkdir classes; compiled=yes; \
     javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d classes /rmqkit/ListenOn.java || compiled=no; \
     javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d classes /rmqkit/TcpTimeout.java; \
+    javac -source 8 -target 8 -nowarn -d classes /rmqkit/YamlCheck.java; \
     echo "listen_on=$compiled" >>driver.env
 
 # ---- runtime -------------------------------------------------------------------------------------------------------

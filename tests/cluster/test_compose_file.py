@@ -301,6 +301,8 @@ def check_that_wrong_values_change_nothing(stopped: Project) -> None:
         ("RMQ_RETENTION_HOURS", "7d", "check RMQ_RETENTION_HOURS"),
         ("RMQ_BROKER_JAVA_OPTS", "-XX:+Wrong", "Unrecognized VM option 'Wrong'"),
         ("RMQ_N0_ID", "n7", "the store belongs to broker n0"),
+        ("RMQ_GROUP", "RaftNode01", "the store belongs to group RaftNode00"),
+        ("RMQ_BROKER_MEMORY", "100m", "the memory limit of 100m is too small"),
         ("RMQ_NAMESRV_ADDR", "127.0.0.2:9876", "RMQ_VERSION=4.9.8"),  # would listen on all addresses
     ):
         wrong = replace(stopped, variables={name: value})
@@ -345,7 +347,16 @@ def test_with_the_secure_file_a_broker_requires_an_account_or_does_not_start(
         assert f"does not exist: {accounts}" in running.run("up", "-d", check=False).stderr
         assert "n0" not in running.states()
 
-        accounts.write_text("accounts: [{accessKey: operator, secretKey: top-secret, admin: true}]", encoding="utf-8")
+        accounts.write_text("accounts:\n- secretKey: @top-secret", encoding="utf-8")
+        assert running.run("up", "--wait", "--no-deps", "n0", check=False).returncode != 0
+        (line,) = set(running.run("logs", "--no-log-prefix", "n0").stdout.splitlines())
+        assert "syntax error at or after line 2, column 14" in line
+        assert "top-secret" not in line
+        running.run("stop")
+
+        new = tmp_path / "new"
+        new.write_text("accounts: [{accessKey: operator, secretKey: top-secret, admin: true}]", encoding="utf-8")
+        new.replace(accounts)
         running.up()
         with ChannelPool(security=operator) as pool:
             assert BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).config()["aclEnable"] == "true"

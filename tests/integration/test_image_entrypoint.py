@@ -37,7 +37,7 @@ def rmq(tmp_path: Path) -> Rmq:
 
     def call(*arguments: str, jdk: int = 8, **env: str) -> CompletedProcess[str]:
         (lib / "java-major").write_text(f"{jdk}\n")
-        own = {"ROCKETMQ_HOME": str(home), "RMQ_DATA": str(data), "RMQ_LIB": str(lib)}
+        own = {"ROCKETMQ_HOME": str(home), "RMQ_DATA": str(data), "RMQ_LIB": str(lib), "RMQ_CGROUP": str(tmp_path)}
         return run("sh", str(lib / "rmq"), *arguments, env={"PATH": f"{bin_dir}:{os.environ['PATH']}", **own, **env})
 
     return call
@@ -285,8 +285,9 @@ def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_w
         ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.mode=enforce -Da=b", "tls.server.mode='enforce' is not"),
         ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.keyPath=/etc", "/etc is not a file that"),
         ("RMQ_N0_PORT", "65536", "is not a port"),
-        ("RMQ_N0_HOST", "10.0.0.256", "is not the IP address"),
-        ("RMQ_N0_HOST", "0.0.0.0", "is not the IP address"),
+        ("RMQ_N0_HOST", "10.0.0.256", "is not the IPv4 address"),
+        ("RMQ_N0_HOST", "0.0.0.0", "is not the IPv4 address"),
+        ("RMQ_N0_HOST", "fd00::1", "is not the IPv4 address"),
         ("RMQ_N0_HOST", "10.0.0.1", "mixes loopback with other addresses"),
         ("RMQ_NAMESRV_ADDR", "10.0.0.1:9876,10.0.0.2:9876", "is not a list"),
         ("RMQ_N0_ID", "n1", "has the id n1 twice"),
@@ -297,8 +298,20 @@ def test_a_plausible_mistake_is_refused(rmq: Rmq, name: str, value: str, problem
     assert problem in refusal(rmq("broker", **service_environment("dledger", "n0", **{name: value})))
 
 
+@pytest.mark.parametrize(
+    ("file", "unlimited"), [("memory.max", "max"), ("memory/memory.limit_in_bytes", "9223372036854771712")]
+)
+def test_the_heap_must_fit_into_the_memory_limit(rmq: Rmq, tmp_path: Path, file: str, unlimited: str) -> None:
+    (tmp_path / "memory").mkdir()
+    (tmp_path / file).write_text(f"{2**30}\n")
+    assert "limit of 1024m is too small for a heap of 1g" in refusal(rmq("broker", RMQ_HEAP="1g"))
+    assert rmq("broker", RMQ_HEAP="512m").returncode == 0
+    (tmp_path / file).write_text(f"{unlimited}\n")
+    assert rmq("broker", RMQ_HEAP="1g").returncode == 0
+
+
 def test_unusual_values_are_accepted(rmq: Rmq) -> None:
-    done = rmq("broker", RMQ_HEAP="524288k", RMQ_CONF_brokerIP1="fd00::1", RMQ_CONF_namesrvAddr="[fd00::2]:1;a-b.c:2;")
+    done = rmq("broker", RMQ_HEAP="524288k", RMQ_CONF_brokerIP1="host_1", RMQ_CONF_namesrvAddr="10.0.0.2:1;a-b.c:2;")
     assert "-Xmx512m" in done.stdout.splitlines(), done.stderr
 
 

@@ -10,8 +10,8 @@ function is_size(text) {
     return sub(/m$/, "", text) && between(text, 16, 9999999)
 }
 
+# The servers use only IPv4 (java.net.preferIPv4Stack).
 function is_host(text,   bytes, i) {
-    if (text ~ /:.*:/) return text ~ /^\[?[0-9A-Fa-f:]+\]?$/
     if (text !~ /^[0-9.]*$/) return text ~ /^[A-Za-z0-9][A-Za-z0-9._-]*$/
     if (split(text, bytes, ".") != 4) return 0
     for (i = 1; i <= 4; i++) if (!between(bytes[i], 0, 255)) return 0
@@ -101,7 +101,7 @@ BEGIN {
     check("RMQ_CONF_brokerName", "name", word, "RMQ_GROUP")
     check("RMQ_CONF_dLegerSelfId", "id", "one letter and a number, like n0", "RMQ_*_ID")
     check("RMQ_CONF_listenPort", "port", "a port from 1 to 65535", "RMQ_*_PORT")
-    check("RMQ_CONF_brokerIP1", "host", "the IP address or name of a host", "RMQ_*_HOST")
+    check("RMQ_CONF_brokerIP1", "host", "the IPv4 address or name of a host", "RMQ_*_HOST")
     check("RMQ_CONF_namesrvAddr", "list of address", addresses, "RMQ_NAMESRV_ADDR, or else RMQ_*_HOST and RMQ_*_PORT")
     check("RMQ_CONF_controllerAddr", "list of address", addresses, "RMQ_CONTROLLER_ADDR, or else RMQ_*_CONTROLLER_PORT")
     check("RMQ_CLUSTER_ADDRESSES", "list of host or address", "a list of addresses", "RMQ_NAMESRV_ADDR and RMQ_*_HOST")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from rmqkit.bugs.risks import with_warnings
-from rmqkit.cli.attach import choose_cluster, running_clusters
+from rmqkit.cli.attach import choose_cluster, chosen_name, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_unwrapped
@@ -25,12 +25,14 @@ from rmqkit.client.access import access_of
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine, fetch_and_examine
 from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync, quorum_objections
-from rmqkit.cluster.security import security_for, verify_access_control
+from rmqkit.cluster.security import verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
+from rmqkit.ops.attach import attach
+from rmqkit.ops.deployment import Deployment
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.system.terminal import table_lines
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, host_of, split_addresses
+from rmqkit.transport.connect import ClientSecurity, host_of
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
@@ -138,28 +140,15 @@ def _cluster_status(
     if as_json and watch:
         raise UsageError("--json and --watch cannot be used together", hint="run `rmqkit status --json` repeatedly")
     settings = options.settings()
-    security = access_of(settings)
-    grpc_endpoint = ""
+    name = chosen_name(options, settings)
     with ExitStack() as stack:
-        running = None
-        nameservers: Sequence[str] = split_addresses(settings.namesrv or "")
-        if options.namespace:
-            from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend  # noqa: PLC0415 - rarely needed
-
-            backend = KubernetesBackend(options.namespace, context=options.kube_context, selector=options.selector)
-            stack.enter_context(backend).undo_abandoned()
-            nameservers = backend.nameservers()
-            security = backend.access(settings)
-        if options.namespace or settings.namesrv is not None:
-            pool = stack.enter_context(_open_pool(security))
-            peer_set = _find_peers(pool, nameservers) if watch else PeerSet(())
-        else:
-            running = choose_cluster(options.cluster_name)
-            spec = ClusterSpec.from_json(running.spec_json)
-            pool = stack.enter_context(_open_pool(security_for(spec) if security == NO_SECURITY else security))
-            peer_set = from_spec(spec)
-            grpc_endpoint = spec.grpc_endpoint
-            nameservers = [nameserver.address for nameserver in spec.nameservers]
+        cluster = stack.enter_context(attach(settings, options, name=name, find_peers=False))
+        pool = stack.enter_context(_open_pool(cluster.pool.security))
+        nameservers = cluster.nameservers
+        grpc_endpoint = cluster.spec.grpc_endpoint if cluster.spec else ""
+        peer_set = cluster.peer_set
+        if watch and not peer_set.peers:
+            peer_set = _find_peers(pool, nameservers)
 
         def fetch() -> ClusterStatus:
             return fetch_status(pool, peer_set if peer_set.peers else _find_peers(pool, nameservers), nameservers)
@@ -172,7 +161,7 @@ def _cluster_status(
         if watch:
             return watch_status(_examiner(pool, fetch), wide=wide)
         # Read the build info in parallel: it takes as long as fetching the status.
-        pending_build = stack.enter_context(ThreadPoolExecutor()).submit(running.read_build) if running else None
+        pending_build = stack.enter_context(ThreadPoolExecutor()).submit(_read_build, name) if name else None
         deadline = Deadline.after(wait_s)
         result = poll_until_in_sync(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
         result = with_warnings(result)
@@ -193,6 +182,10 @@ def _cluster_status(
         show(consumption.lines())
     _report_timeout(result, wait_s)
     return EXIT_OK if result.healthy and consumption.healthy and not proxy_error else EXIT_FAILED
+
+
+def _read_build(name: str) -> str:
+    return choose_cluster(name).read_build()
 
 
 def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
@@ -262,12 +255,18 @@ def _deployment_status(
     else:
         _show_headline(result, containers=healthy)
         if found:
-            show_processes(found)
+            show_processes(found, dead_hosts=_dead_host_names(plan.deployment, result))
         show_status(result, wide=wide)
     _report_timeout(result, wait_s)
     if wait_s and healthy:
         return _check_hosts_may_stop(plan.spec)
     return EXIT_OK if healthy else EXIT_FAILED
+
+
+def _dead_host_names(deployment: Deployment, status: ClusterStatus) -> list[str]:
+    """Name the dead hosts of a deployment. If none answers, the cause may be on this machine, so none counts."""
+    dead = [host.name for host in deployment.hosts if host.address in status.dead_hosts]
+    return dead if len(dead) < len(deployment.hosts) else []
 
 
 # ---- --watch ---------------------------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import TYPE_CHECKING
 
 from rmqkit.cli.output import show, table, terminal_width
@@ -32,8 +32,8 @@ def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
     show(view_lines(status))
 
 
-def show_processes(processes: Sequence[Process]) -> None:
-    """Print a row for each process of a deployment, and one error for each host that could not be asked."""
+def show_processes(processes: Sequence[Process], *, dead_hosts: Sequence[str] = ()) -> None:
+    """Print a row for each process of a deployment, and the error of each engine whose host is not dead."""
     rows = [("Host", "Process", "State", "Since", "Image", "Differs from the file")]
     for process in processes:
         if process.error:
@@ -43,14 +43,17 @@ def show_processes(processes: Sequence[Process]) -> None:
         image = container.image_id.removeprefix("sha256:")[:12] if container else "-"
         differences = ", ".join(process.differences) if process.expected else "should not run here"
         rows.append((process.host, process.service, process.state, since, image, differences or "-"))
-    errors = dict.fromkeys(str(process.error) for process in processes if process.error)
+    errors = dict.fromkeys(
+        str(process.error) for process in processes if process.error and process.host not in dead_hosts
+    )
     show([*table(rows), *errors, ""])
 
 
 def table_rows(status: ClusterStatus, *, width: int, wide: bool) -> list[list[str]]:
     """Return the heading and a row for each peer, with as many columns as fit into ``width``."""
+    dead_hosts = status.dead_hosts
     peers = [
-        {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end)}
+        {"Cluster": status.cluster_of(group.name) or "-", **_cells(view, group.end, dead_hosts)}
         for group in status.groups
         for view in group.peers
     ]
@@ -69,7 +72,7 @@ def _rate_and_load(info: RuntimeInfo, rate: str, requests: str) -> str:
     return f"{info.number(rate):.2f}({size:.0f},{wait_ms:.0f}ms)"
 
 
-def _cells(view: PeerStatus, end: int) -> dict[str, str]:
+def _cells(view: PeerStatus, end: int, dead_hosts: Container[str]) -> dict[str, str]:
     """Return one peer's cells by column, as ``mqadmin clusterList`` computes them (ClusterListSubCommand).
 
     ``end`` is the end of the group's log. Columns that the peer did not report are missing.
@@ -80,7 +83,7 @@ def _cells(view: PeerStatus, end: int) -> dict[str, str]:
         "Broker": peer.group,
         "Peer": peer.id,
         "BID": "-" if view.broker_id is None else str(view.broker_id),
-        "Addr": peer.address or "?",
+        "Addr": "-" if view.host in dead_hosts else peer.address or "?",
         "Role": view.role or "-",
         "Leader": view.reported_leader or ("no answer" if view.leadership_error else "none"),
         "Term": "-" if view.term is None else str(view.term),

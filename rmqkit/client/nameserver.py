@@ -185,9 +185,10 @@ def fetch_cluster_infos(
 
 def no_nameserver_error(errors: Mapping[str, RmqkitError]) -> ClusterError:
     """Return the error for a cluster in which no NameServer answers. ``errors`` has the error of each address."""
+    summaries = {address: error_summary(error) for address, error in errors.items()}
     tls_hints = (error.hint for error in errors.values() if isinstance(error, TransportError) and error.tls_related)
     return ClusterError(
-        f"no NameServer answers at {', '.join(errors)}",
-        details=[f"NameServer {address}: {error_summary(error)}" for address, error in errors.items()],
+        "no NameServer answers",
+        details=[text if address in text else f"{address}: {text}" for address, text in summaries.items()],
         hint=next(tls_hints, "is the cluster up, and is this its NameServer's address (stock port 9876)?"),
     )

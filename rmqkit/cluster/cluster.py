@@ -174,6 +174,7 @@ class Cluster:
         timeout_s: float = 90.0,
         security: ClientSecurity = NO_SECURITY,
         read_only_reason: str = "",
+        find_peers: bool = True,
     ) -> Iterator[Cluster]:
         """Attach to a running cluster by the addresses of its NameServers (``host:port;host:port``).
 
@@ -181,7 +182,8 @@ class Cluster:
         With ``backend`` and ``project``, a Compose project such as ``rocketmq-dledger``, the processes of that project
         can be killed, stopped, frozen and started. A fault that measures the failover then writes its probe messages to
         the cluster. ``security`` has the credentials and TLS settings, if the brokers need them. ``read_only_reason``
-        replaces the standard text that explains why a process cannot be acted on.
+        replaces the standard text that explains why a process cannot be acted on. Without ``find_peers``, no server is
+        asked, and the cluster has no peers.
 
         Raises ClusterError if no server answers, and NotFoundError if the project has none of the brokers.
         """
@@ -192,7 +194,7 @@ class Cluster:
             )
         nameservers = split_addresses(namesrv)
         with ChannelPool(security=security) as pool:
-            layout = Project(discover(pool, nameservers), {}, ())
+            layout = Project(discover(pool, nameservers) if find_peers else PeerSet(()), {}, ())
             if backend is not None:
                 layout = find_project(backend.project_containers(project), project, layout.peer_set, nameservers)
             yield cls(

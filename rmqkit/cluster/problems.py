@@ -130,6 +130,8 @@ def _check_registered(pool: Requester, status: ClusterStatus, name: str, address
         kind, cause, remedy = explain_unusable(address, error)
         if kind == "unreachable" and _is_dead_peer(status, name, address):
             return
+        if host_of(address) in status.dead_hosts and kind == "unreachable":
+            cause = f"{'the master' if is_master else 'a broker'} is registered on a host where nothing answers"
         # An account that may not read the configuration may still be allowed to send.
         yield BrokerProblem(name, kind, address, cause, remedy, blocks if kind == "unreachable" else ())
         return

@@ -42,17 +42,21 @@ def attach(
     allow_faults: bool = False,
     read_only_reason: str = "",
     for_logs: bool = False,
+    find_peers: bool = True,
     revert_faults: bool = False,
 ) -> Iterator[Cluster]:
     """Attach to a namespace, a deployment, the rmqkit cluster ``name``, or else to the NameServers of the settings.
 
     A cluster that rmqkit started always accepts faults. ``revert_faults`` first reverts those that a killed run left
     in it, which distort results. Other clusters need ``allow_faults``, and NameServers also need their Compose
-    ``project``. ``read_only_reason`` tells the user which of these is missing.
+    ``project``. ``read_only_reason`` tells the user which of these is missing. Without ``find_peers``, a namespace or
+    NameServers are not searched for brokers, so they may be broken.
     """
     with ExitStack() as stack:
         if kubernetes.namespace:
-            context = kubernetes.attach(allow_faults=allow_faults, for_logs=for_logs, settings=settings)
+            context = kubernetes.attach(
+                allow_faults=allow_faults, for_logs=for_logs, find_peers=find_peers, settings=settings
+            )
         elif deployment is not None:
             context = attach_deployment(
                 deployment,
@@ -70,6 +74,7 @@ def attach(
                 backend=stack.enter_context(docker_backend()) if project else None,
                 project=project or "",
                 read_only_reason="" if project else read_only_reason,
+                find_peers=find_peers,
                 timeout_s=settings.timeout_s,
                 security=access_of(settings),
             )

@@ -72,7 +72,6 @@ class RunningCluster:
 
     name: str
     version: str
-    spec_json: str
     started_from: str
     kept: bool
     read_build: Callable[[], str]

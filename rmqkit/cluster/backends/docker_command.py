@@ -175,7 +175,7 @@ LOCAL: Final = DockerCommand("this machine")
 
 def running_clusters(_settings: Settings) -> Iterator[RunningCluster]:
     """Yield the cluster of each container. Uses the docker command, because importing docker-py takes 0.3 s."""
-    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_SPEC, LABEL_STARTED_FROM, LABEL_KEPT)
+    labels = (LABEL_CLUSTER, LABEL_VERSION, LABEL_STARTED_FROM, LABEL_KEPT)
     template = "\t".join(["{{.ID}}", *(f'{{{{.Label "{name}"}}}}' for name in labels)])
     hint = "is Docker Engine installed and running? Or name a cluster with --namesrv host:port"
     try:
@@ -187,8 +187,8 @@ def running_clusters(_settings: Settings) -> Iterator[RunningCluster]:
     if result.returncode != 0:
         raise EngineError(f"the Docker engine refused: list containers: {result.stderr.strip()}", hint=hint)
     for line in reversed(result.stdout.splitlines()):  # the newest container of a cluster comes last, and counts
-        container, name, version, spec, origin, kept = line.split("\t")
-        yield RunningCluster(name, version, spec, origin, kept == "yes", partial(_container_build, container))
+        container, name, version, origin, kept = line.split("\t")
+        yield RunningCluster(name, version, origin, kept == "yes", partial(_container_build, container))
 
 
 def _container_build(container: str) -> str:

@@ -882,7 +882,7 @@ def running_clusters(settings: Settings) -> Iterator[RunningCluster]:
         if supervisor_answers(folder):
             origin = record.owner.started_from
             build = partial(read_build, record)
-            yield RunningCluster(record.name, record.version, record.spec_json, origin, record.kept, build)
+            yield RunningCluster(record.name, record.version, origin, record.kept, build)
 
 
 def record_build_info(record: ClusterRecord) -> BuildInfo:

@@ -216,7 +216,8 @@ def test_a_silent_nameserver_is_a_cluster_error(run_rmqkit: Callable[..., Result
     code, out, err = run_rmqkit(command, "--namesrv", "127.0.0.1:1")
     assert (code, out) == (EXIT_CLUSTER, "")
     first, seen, *_, hint = err.splitlines()
-    assert first == "rmqkit: no NameServer answers at 127.0.0.1:1"
+    assert first == "rmqkit: no NameServer answers"
+    assert err.count("127.0.0.1:1") == 1
     assert "Connection refused" in seen
     assert hint.startswith("What to do: ")
 
@@ -399,7 +400,7 @@ def test_impossible_requests_are_refused_before_an_engine_is_needed(
 
 
 def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    clusters = [RunningCluster(name, "4.9.8", "", "", True, str) for name in ("ab", "a")]
+    clusters = [RunningCluster(name, "4.9.8", "", True, str) for name in ("ab", "a")]
     monkeypatch.setattr("rmqkit.cli.attach.running_clusters", lambda _settings: clusters)
     assert choose_cluster("a") is clusters[1]
     with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:

@@ -75,7 +75,7 @@ def test_usage_errors_are_reported_before_the_load(
 def test_an_unreachable_nameserver_is_a_cluster_error(run_load: Callable[..., Result]) -> None:
     code, out, err = run_load("produce", "--namesrv", "127.0.0.1:1", "--count", "1")
     assert (code, out) == (EXIT_CLUSTER, "")
-    assert "no NameServer answers at 127.0.0.1:1" in err
+    assert "no NameServer answers" in err
 
 
 # ---- behaviour

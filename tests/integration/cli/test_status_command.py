@@ -26,8 +26,9 @@ from rmqkit.cli.status_table import show_status
 from rmqkit.cluster.backends import docker_command, process
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH
+from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.status import ClusterStatus, fetch_status
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.transport.connect import NO_SECURITY
 
 INFO = {"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", "dledger_version": "0.3.1.2"}
 BUILD = "4.9.8: RocketMQ 4.9.8 from release"
@@ -37,11 +38,12 @@ BUILD = "4.9.8: RocketMQ 4.9.8 from release"
 def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A healthy group, and a fake `docker` that copies the build information out of one broker."""
     group = ScriptedGroup()
-    spec_json = ClusterSpec.local(base_port=20000, name="t").to_json()
-    run = RunningCluster("t", "4.9.8", spec_json, "", True, lambda: docker_command._container_build("the-broker"))
+    cluster = Cluster(peer_set=PEER_SET, nameservers=[NAMESRV], pool=MagicMock(security=NO_SECURITY))
+    run = RunningCluster("t", "4.9.8", "", True, lambda: docker_command._container_build("the-broker"))
+    monkeypatch.setattr("rmqkit.cli.attach.choose_cluster", lambda *_, **__: run)
+    monkeypatch.setattr("rmqkit.ops.attach.attach_cluster", lambda *_, **__: nullcontext(cluster))
     monkeypatch.setattr(command, "choose_cluster", lambda _name: run)
     monkeypatch.setattr(command, "ChannelPool", lambda **_: nullcontext(group.pool))
-    monkeypatch.setattr(command, "from_spec", lambda _spec: PEER_SET)
     monkeypatch.setattr(command, "discover", lambda *_: PEER_SET)
     monkeypatch.setattr(command, "fetch_status", lambda *_: fetch_status(group.pool, PEER_SET, [NAMESRV]))  # type: ignore[arg-type]
     raw = json.dumps(INFO).encode()

@@ -275,6 +275,16 @@ def test_a_dead_host_is_named_once(
     assert found["text"].startswith(headline)
     assert found["kinds"] == expected
     assert [found["text"].count(hosts[number]) for number in dead] == [1] * len(dead)
+    specified = status(group, PeerSet(tuple(peers)), "--namesrv", ";".join(f"{host}:9876" for host in hosts))
+    assert [specified["text"].count(hosts[number]) for number in dead] == [1] * len(dead)
+
+
+def test_the_dead_host_of_a_fixed_master_is_named_once(status: Status) -> None:
+    group = ScriptedGroup()
+    register(group, NAMESRV, {GROUP: "192.0.2.1:10911"})
+    found = status(group, None, "--namesrv", f"{NAMESRV};192.0.2.1:9876")
+    assert found["kinds"] == {"unreachable": BOTH}
+    assert found["text"].count("192.0.2.1") == 1
 
 
 def test_a_broker_that_refuses_the_account(status: Status) -> None:

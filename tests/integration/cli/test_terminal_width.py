@@ -67,6 +67,6 @@ def test_escaped_control_characters_count_towards_the_width(capsys: pytest.Captu
 
 @pytest.mark.usefixtures("terminal")
 def test_the_list_of_clusters_is_wrapped(run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch) -> None:
-    running = RunningCluster("rmqkit-1", "4.9.8", "", "me@host:" + "/folder" * 9, kept=True, read_build=str)
+    running = RunningCluster("rmqkit-1", "4.9.8", "me@host:" + "/folder" * 9, kept=True, read_build=str)
     monkeypatch.setattr(status, "running_clusters", lambda: [running])
     assert widest(run_rmqkit("status", "--list")[1]) <= WIDTH

@@ -72,7 +72,7 @@ def test_attach_explains_why_an_address_is_not_a_nameserver(
 ) -> None:
     with listener(answer) as address, ChannelPool() as pool:
         started = time.monotonic()
-        with pytest.raises(ClusterError, match=f"no NameServer answers at {address}") as caught:
+        with pytest.raises(ClusterError, match=f"(?s)no NameServer answers.*{address}") as caught:
             discover(pool, [address], timeout_s=0.3 if answer is silence else 3.0)
         assert time.monotonic() - started < 5
     assert expected in str(caught.value)

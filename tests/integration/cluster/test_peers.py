@@ -93,9 +93,9 @@ def test_an_empty_nameserver_and_a_silent_one_are_different_errors(pool: Scripte
     nameserver(pool, {})
     with pytest.raises(ClusterError, match=f"no broker is known to {NAMESRV}"):
         discover(pool, [NAMESRV])
-    with pytest.raises(ClusterError, match=f"no NameServer answers at {NAMESRV2}") as caught:
+    with pytest.raises(ClusterError, match=f"(?s)no NameServer answers.*{NAMESRV2}") as caught:
         discover(pool, [NAMESRV2])
-    assert f"NameServer {NAMESRV2}: cannot connect" in caught.value.details[0]
+    assert f"cannot connect to {NAMESRV2}" in caught.value.details[0]
     assert isinstance(caught.value.__cause__, ConnectFailedError)
     assert "9876" in caught.value.hint
 

@@ -175,7 +175,7 @@ def test_a_nameserver_that_does_not_answer_is_named(loopback_broker: LoopbackBro
     with socket.create_server(("127.0.0.1", 0)) as listener:
         dead = f"127.0.0.1:{listener.getsockname()[1]}"
     with ChannelPool() as pool:
-        with pytest.raises(ClusterError, match=f"no NameServer answers at {dead}"):
+        with pytest.raises(ClusterError, match=f"(?s)no NameServer answers.*{dead}"):
             prepare_load(pool, [dead], topic="T", plan=SendPlan())
         queues = prepare_load(pool, [dead, loopback_broker.address], topic="TopicTest", plan=SendPlan())
         assert queues == QUEUES

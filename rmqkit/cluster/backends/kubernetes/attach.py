@@ -32,6 +32,7 @@ def attach_namespace(
     selector: str | None = None,
     allow_faults: bool = False,
     for_logs: bool = False,
+    find_peers: bool = True,
     settings: Settings | None = None,
 ) -> Iterator[Cluster]:
     """Attach to the cluster in a Kubernetes namespace. Faults left by a killed run are undone first.
@@ -39,7 +40,8 @@ def attach_namespace(
     ``context`` names a context of the kubeconfig; without a kubeconfig, a pod uses its service account. ``selector``
     selects pods by label. With ``allow_faults``, the cluster must be labelled as staging; the block begins when it is
     healthy, and ends when it has recovered. ``for_logs`` gives access to the logs of a read-only cluster. ``settings``
-    replaces the ``RMQKIT_*`` variables for the timeout, credentials and TLS.
+    replaces the ``RMQKIT_*`` variables for the timeout, credentials and TLS. Without ``find_peers``, a read-only
+    cluster has no peers, and its brokers need not answer.
 
     Raises MachineError (no client, kubeconfig, connection or permission), NotFoundError, ClusterError,
     ReadOnlyClusterError (not staging), or FaultError (another run is injecting faults).
@@ -56,7 +58,7 @@ def attach_namespace(
             peer_set, stores = _wait_for_servers(pool, nameservers, timeout_s=settings.timeout_s)
             backend.check_consent(stores)
         else:
-            peer_set = discover(pool, nameservers)
+            peer_set = discover(pool, nameservers) if find_peers else PeerSet(())
             stores = {}
         process_ids = {}
 

@@ -278,7 +278,13 @@ def save(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None = Non
         ) from error
 
 
+def ignore_in_git(folder: Path) -> None:
+    """Keep a folder out of commits, as pytest does with its cache. Logs and messages may contain secrets."""
+    (folder / ".gitignore").write_text("*\n", "utf-8")
+
+
 def _save_files(saved: SavedRun, folder: Path, *, verdict: RenderedVerdict | None, beside: Path | None) -> None:
+    ignore_in_git(folder)
     if SERVICE_RESULTS not in saved.summary:
         save_history(saved.history, folder / HISTORY)  # first, in case the process is killed
     if beside is not None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from rmqkit.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
-from rmqkit.artifacts.run_folder import HISTORY, check_target
+from rmqkit.artifacts.run_folder import HISTORY, check_target, ignore_in_git
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name, write_with_fallback
 from rmqkit.checks import VerdictStatus
@@ -219,5 +219,6 @@ def recording_history(folder: Path) -> Iterator[History]:
 
 
 def _save_history(history: History, folder: Path) -> None:
+    ignore_in_git(folder)
     save_history(history, folder / HISTORY)
     logger.warning("history saved to %s", folder / HISTORY)

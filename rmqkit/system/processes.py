@@ -10,18 +10,20 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
-from rmqkit.resources import Closing
+from rmqkit.resources import Closing, temp_prefix
 from rmqkit.system import platforms
 from rmqkit.system.signals import INTERRUPTS, signals_deferred
 
-GUARD: Final = (platforms.PYTHON, "-I", "-S", str(Path(__file__).with_name("guard.py")))
+_BARE_PYTHON: Final = (platforms.PYTHON, "-I", "-S")
 """The options make Python ignore the environment, which is meant for the guarded command."""
+GUARD: Final = (*_BARE_PYTHON, str(Path(__file__).with_name("guard.py")))
 
 logger = logging.getLogger(__name__)
 
@@ -183,3 +185,19 @@ class GuardedProcess(Closing):
         """End all processes, close their streams, and wait."""
         with signals_deferred():
             self._undo.close()
+
+
+def guard_cleanup(argv: Sequence[str]) -> GuardedProcess:
+    """Run a command when the result is closed, or when this process ends, even by kill -9."""
+    return GuardedProcess([*_BARE_PYTHON, "-c", "import os; os.read(0, 1)"], stdin=subprocess.PIPE, cleanup=argv)
+
+
+@contextmanager
+def guarded_folder() -> Iterator[Path]:
+    """Yield a private temporary folder, which is removed even after kill -9."""
+    remove = "import shutil, sys; shutil.rmtree(sys.argv[1], ignore_errors=True)"
+    with (
+        tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder,
+        guard_cleanup([*_BARE_PYTHON, "-c", remove, folder]),
+    ):
+        yield Path(folder)

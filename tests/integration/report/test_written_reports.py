@@ -24,7 +24,7 @@ from rmqkit.report import load_report, prepare_report, render_report, write_repo
 
 SUMMARY = {"format": 1, "command": "drill", "seed": 7, "cluster": {"build": "4.9.8 of a test"}, "options": {"rate": 10}}
 HISTORY = ("history/history.jsonl", "history/sends-000000.parquet", "history/reads-000001.parquet")
-ARTIFACTS = (*HISTORY, "report.json", "summary.json", "verdict.json", "verdict.md", "SHA256SUMS")
+ARTIFACTS = (*HISTORY, "report.json", "summary.json", "verdict.json", "verdict.md", "SHA256SUMS", ".gitignore")
 COMMAND = ("rmqkit", "drill", "--report", "one")
 FIGURES = ("errors", "latency", "latency-cdf", "phases-1", "throughput")
 

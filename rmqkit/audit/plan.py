@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Annotated
@@ -74,7 +75,13 @@ class AuditPlan:
 
     def selects(self, party: Party) -> bool:
         """Return whether ``only`` includes a sender or handler."""
-        return any(fnmatchcase(name, glob) for glob in self.only or ("*",) for name in (party.group, party.topic))
+        globs = map(without_ids, self.only or ("*",))
+        return any(fnmatchcase(name, glob) for glob in globs for name in (party.group, party.topic))
+
+
+def without_ids(name: str) -> str:
+    """Replace a UUID or a time in milliseconds with ``*``, so that a group has the same name after each start."""
+    return re.sub(r"(?i)[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{13,}", "*", name)
 
 
 def _is_port_or_url(text: str) -> bool:

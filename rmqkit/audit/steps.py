@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from rmqkit.audit.edits import SENDS, Effect
+from rmqkit.audit.plan import without_ids
 from rmqkit.audit.requests import Answer, Request
 from rmqkit.audit.state import Change, State
 from rmqkit.checks import Party, Role
@@ -30,11 +31,11 @@ def may_be_queued_work(change: Change) -> bool:
 
 
 def sender_of(message: Message) -> Party:
-    return Party.of(Role.SENDER, message.producer_group, message.topic)
+    return Party(Role.SENDER, without_ids(message.producer_group), without_ids(message.topic))
 
 
 def party_of(handler: Handler) -> Party:
-    return Party.of(Role.HANDLER, handler.group, handler.topic)
+    return Party(Role.HANDLER, without_ids(handler.group), without_ids(handler.topic))
 
 
 @dataclass(eq=False, kw_only=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +14,11 @@ from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.summary import AuditSummary
 from rmqkit.checks import Party, VerdictStatus
-from rmqkit.fields import changed_fields
-from rmqkit.runs.options import option_words
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX, add_accepted, read_accepted
 from rmqkit.services.assessment import Assessment
-from rmqkit.services.sandbox import Sandbox, SandboxPlan
+from rmqkit.services.runner import OUTPUT
+from rmqkit.services.sandbox import Sandbox
 from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
@@ -30,8 +29,7 @@ _ORDER_NOTE: Final = "an audit never changes the order of messages; `rmqkit run 
 class AuditSession:
     """One audit, which writes its logs into ``folder``. ``traffic`` is a command or a function. Raises UsageError.
 
-    The other arguments say how to repeat it: as a command with the options of ``sandbox_plan``, in a project whose
-    rmqkit.toml sets ``from_file``, or as the pytest ``test``.
+    ``test`` is the pytest test that runs it. The result shows no commands or addresses, which may contain secrets.
     """
 
     def __init__(
@@ -40,15 +38,11 @@ class AuditSession:
         traffic: Sequence[str] | Callable[[], object],
         *,
         folder: Path,
-        sandbox_plan: SandboxPlan | None = None,
-        from_file: Mapping[str, object] | None = None,
         test: str = "",
     ) -> None:
         self._plan = plan
         self._argv = () if callable(traffic) else traffic
         self._folder = folder
-        self._sandbox_plan = sandbox_plan or SandboxPlan()
-        self._from_file = from_file
         self._test = test
         self._build = ""
         self._unfinished = ""
@@ -70,6 +64,8 @@ class AuditSession:
         except BaseException as error:
             self._unfinished = unfinished("audit", error).splitlines()[0]
             raise
+        finally:
+            (self._folder / OUTPUT).unlink(missing_ok=True)  # it may have headers, or the answer to a login
         if self._plan.accept:
             self._accept()
 
@@ -82,27 +78,16 @@ class AuditSession:
         """Return the result so far."""
         logs = sorted(self._folder.glob("*.log"))
         return AuditSummary(
-            command=" & ".join(map(self._passwords.hide_in_script, self._plan.service)),
             build=self._build,
-            assessment=self._passwords.hide_in_assessment(self._assess()),
+            assessment=self._assess(),
             logs=[log.name for log in logs],
         )
 
-    def words(self, plan: AuditPlan | None = None) -> list[str]:
-        """Return the command that runs this audit or another plan, without passwords."""
-        if self._test:
-            return ["pytest", self._passwords.hide(self._test)]
-        words = []
-        for options in (self._sandbox_plan.complete(), plan or self._plan):
-            for name, value in changed_fields(options, self._from_file).items():
-                words += option_words(name, value)
-        if self._argv:
-            words += ["--", *self._argv]
-        return ["rmqkit", "audit", *self._passwords.hide_in_command(words)]
-
     def _repeat(self, party: Party, experiment: str) -> str:
-        plan = replace(self._plan, only=(party.group or party.topic,), experiment=(experiment,), accept=False)
-        return join_command(self.words(plan))
+        if self._test:
+            return join_command(["pytest", self._passwords.hide(self._test)])
+        options = join_command(["--only", party.group or party.topic, "--experiment", experiment])
+        return f"rmqkit audit {options} …"
 
     def _assess(self) -> Assessment:
         """An unfinished audit cannot pass, but a failure that it has seen stays a failure."""

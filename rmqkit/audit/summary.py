@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, ClassVar
 
 from rmqkit.services.assessment import Assessment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditSummary:
-    """``command`` has the commands of the services, and ``logs`` the names of the files with their output."""
+    """``logs`` has the names of the files with the output of the services."""
 
-    command: str
+    command: ClassVar[str] = "rmqkit audit"
+    """Without its arguments, which may contain secrets."""
+
     build: str
     assessment: Assessment
     logs: Sequence[str] = ()

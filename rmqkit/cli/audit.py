@@ -6,7 +6,6 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.artifacts.collect import artifact_folder
 from rmqkit.artifacts.run_folder import check_target
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.session import AuditSession
@@ -17,6 +16,7 @@ from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_resul
 from rmqkit.report.trials import save_results
 from rmqkit.services.results import PASSED
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
+from rmqkit.system.processes import guarded_folder
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 _UNUSED: Final = Without(("namespace", "kube_context", "selector", "allow_faults", "mode", "timing", "shortcuts"))
@@ -51,10 +51,10 @@ def audit(
         report = check_target(report)
     with (
         sigterm_as_exception(),
-        artifact_folder() as files,
+        guarded_folder() as folder,
         showing_details("rmqkit.audit", enabled=verbose),
     ):
-        session = AuditSession(plan, command or (), folder=files.folder, sandbox_plan=sandbox_plan, from_file=from_file)
+        session = AuditSession(plan, command or (), folder=folder)
         try:
             with showing_time_left():
                 session.run(start_sandbox(sandbox_plan))
@@ -65,5 +65,5 @@ def audit(
                 if session.has_result:
                     show_results(summary, assessment, as_json=as_json, markdown=markdown)
                 if summary.logs and (report is not None or assessment.status is not PASSED):
-                    draw_page(save_results(summary, assessment, files.folder, preferred=report, argv=session.words()))
+                    draw_page(save_results(summary, assessment, folder, preferred=report, argv=["rmqkit", "audit"]))
     return assessment.status.exit_code

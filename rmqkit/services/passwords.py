@@ -1,4 +1,4 @@
-"""Keep passwords out of the commands that ``run`` and ``audit`` show, and out of all other output of an audit."""
+"""Keep passwords out of the command that ``run`` shows, and out of the logs and errors of an audit."""
 
 from __future__ import annotations
 
@@ -8,12 +8,10 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote
 
 from rmqkit.errors import RmqkitError
-from rmqkit.services.assessment import Assessment, ServiceFinding
 from rmqkit.services.command import is_shell_script
 from rmqkit.spec.security import HIDDEN, SECRET_NAME
 
@@ -56,6 +54,8 @@ _PLACES: Final = [
     )
 ]
 """Where a text has a password. A null character separates the arguments of a command."""
+_TRACED_HEADER: Final = re.compile(r"^[<>] [\w-]+: (?P<secret>.+)")
+"""A header as ``curl -v`` prints it."""
 _DATABASE: Final = re.compile(r"://(?P<user>[^:/@]*)(?::(?P<secret>.+))?@[^/]*/?(?P<name>[^?]*)")
 _VARIABLE: Final = re.compile(r"\$\{?[A-Z_][A-Z0-9_]*\}?")
 _MIN_LENGTH: Final = 4
@@ -78,63 +78,41 @@ class Passwords:
             known.add(match["secret"] or "")
             ordinary.update((match["user"], match["name"]))
         known = {word for word in known - ordinary if len(word) >= _MIN_LENGTH and not _VARIABLE.fullmatch(word)}
-        self._spellings = sorted(known | set(map(unquote, known)), key=len, reverse=True)
-        self._known = list(map(_pattern_of, self._spellings))
+        self._known = list(map(_pattern_of, sorted(known | set(map(unquote, known)), key=len, reverse=True)))
+        self._variables = {
+            line: name
+            for name, value in environ.items()
+            for line in map(str.strip, value.splitlines())
+            if len(line) >= _UNMISTAKABLE_LENGTH
+        }
 
     def hide(self, text: str) -> str:
         for password in self._known:
             text = password.sub(HIDDEN, text)
-        *shortened, rest = text.split("…")
-        text = "…".join([*map(self._hide_at_cut, shortened), rest])
         for place in _PLACES:
             text = place.sub(_without_secret, text)
         return text
 
-    def _hide_at_cut(self, text: str) -> str:
-        """Hide the start of a known password at the end of a shortened text."""
-        for password in self._spellings:
-            for length in range(min(len(password), len(text)), _MIN_LENGTH - 1, -1):
-                if text.endswith(password[:length]):
-                    return text[:-length] + HIDDEN
-        return text
+    def hide_in_output(self, line: str) -> str:
+        """Also replace the value of every variable with its name, because any of them may be a secret."""
+        for value in sorted(self._variables, key=len, reverse=True):
+            line = line.replace(value, f"${{{self._variables[value]}}}")
+        return self.hide(_TRACED_HEADER.sub(_without_secret, line))
 
     def hide_in_command(self, argv: Sequence[str]) -> list[str]:
         shown = _hide_in_arguments(argv)
         for index in range(1, len(argv)):
-            if argv[index - 1] == "--service" or is_shell_script(argv, index):
-                shown[index] = self.hide_in_script(argv[index])
+            if is_shell_script(argv, index):
+                shown[index] = self._hide_in_script(argv[index])
         return self.hide("\0".join(shown)).split("\0")
 
-    def hide_in_script(self, script: str) -> str:
+    def _hide_in_script(self, script: str) -> str:
         parts = _SHELL_WORD.split(script)  # every second part is a word
         words = [re.sub("[\"']", "", part) for part in parts[1::2]]
         for index, shown in enumerate(_hide_in_arguments(words)):
             if shown != words[index]:
                 parts[2 * index + 1] = shlex.quote(shown) if " " in shown else shown
         return self.hide("".join(parts))
-
-    def hide_in_assessment(self, assessment: Assessment) -> Assessment:
-        """Leaves the commands that repeat a finding as they are: only their words can be changed safely."""
-        rows = []
-        for row in assessment.rows:
-            cells = {column: replace(cell, reason=self.hide(cell.reason)) for column, cell in row.cells.items()}
-            rows.append(replace(row, cells=cells))
-        return replace(
-            assessment,
-            reason=self.hide(assessment.reason),
-            findings=list(map(self._hide_in_finding, assessment.findings)),
-            rows=rows,
-            notes=list(map(self.hide, assessment.notes)),
-        )
-
-    def _hide_in_finding(self, finding: ServiceFinding) -> ServiceFinding:
-        return replace(
-            finding,
-            title=self.hide(finding.title),
-            evidence=list(map(self.hide, finding.evidence)),
-            advice=self.hide(finding.advice),
-            tail=list(map(self.hide, finding.tail)),
-        )
 
     @contextmanager
     def hiding(self) -> Iterator[None]:

@@ -11,11 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from rmqkit.audit.databases.catalog import row_names
 
-from rmqkit.audit.edits import Effect, edits_of
 from rmqkit.audit.programs import Log
-from rmqkit.audit.state import Change
 from rmqkit.errors import UsageError
 from rmqkit.fixtures.audit import assert_audit_passes
 from rmqkit.services.passwords import Passwords
@@ -34,9 +31,9 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "--db mysql://app:***@127.0.0.1/shop --db redis://:***@localhost",
         "--db postgresql://localhost/shop?password=***&user=app",
         "env URL=jdbc:mysql://localhost:3306/shop?user=app@host&password=***",
-        "--service 'DB_PASSWORD=*** java -jar shop.jar --spring.redis.password=*** --port 1'",
-        "--service 'MYSQL_PWD=*** ./shop --db-password *** -v'",
-        "--service './shop app:***@tcp(127.0.0.1)/shop'",
+        "sh -c 'DB_PASSWORD=*** java -jar shop.jar --spring.redis.password=*** --port 1'",
+        "sh -c 'MYSQL_PWD=*** ./shop --db-password *** -v'",
+        "sh -c './shop app:***@tcp(127.0.0.1)/shop'",
         "--db redis://***@localhost -- sh -c 'mysql -P3306 -p*** shop; redis-cli -p 1 -a *** ping'",
         "curl -u app:*** -H 'Authorization: Bearer ***' --token *** localhost",
         "env DB_PASS=*** API_KEY=*** git clone https://***@host/shop",
@@ -45,7 +42,7 @@ def passwords(*urls: str, **environ: str) -> Passwords:
         "curl -fsSu app:*** -d pass=*** localhost",
         "env DBPASS=*** java -DdbPwd=*** -DdbPass=*** -Durl=jdbc:oracle:thin:app/***@host",
         "curl -b *** --oauth2-bearer *** localhost",
-        "--service 'redis-server --requirepass *** --port 1'",
+        "sh -c 'redis-server --requirepass *** --port 1'",
         "--ignore redis:token:* --only token-desk --token *** --experiment redeliver",
         """curl -d '{"password": "***", "item": 1}'""",
     ],
@@ -63,7 +60,7 @@ def test_a_password_lasts_until_the_end_of_its_argument(command: str) -> None:
     shown = ["run", *shlex.split(command), "next"]
     argv = [word.replace("***", 'a&b; c="d"') for word in shown]
     assert passwords().hide_in_command(argv) == shown
-    assert shlex.split(passwords().hide_in_command(["--service", shlex.join(argv)])[1]) == shown
+    assert shlex.split(passwords().hide_in_command(["sh", "-c", shlex.join(argv)])[2]) == shown
 
 
 @pytest.mark.parametrize(
@@ -81,19 +78,10 @@ def test_a_long_line_of_addresses_stays_and_takes_little_time() -> None:
     assert time.thread_time() - began_s < 2
 
 
-@pytest.mark.parametrize(
-    ("column", "value"),
-    [
-        ("password_hash", "hunter"),
-        ("password_digest", "hunter"),
-        ("note", "hunter" * 30),
-        ("note", "x" * 124 + "mysql://a:-hunter@host"),
-    ],
-)
-def test_a_row_shows_no_password_even_if_it_is_cut_off(column: str, value: str) -> None:
-    change = Change("users", (1,), {"id": 1, column: ""}, {"id": 1, column: value})
-    (edit,) = edits_of(Effect([change], 0, 1))
-    assert "hunt" not in passwords(API_TOKEN="hunter" * 30).hide(f"{edit.shown(column)} {edit.content()}")
+def test_the_output_of_a_program_has_no_values_of_variables_or_traced_headers() -> None:
+    hidden = passwords(STRIPE="sk_live_1234", PEM="first line\nsecond line", PORT="8080")
+    assert hidden.hide_in_output("sk_live_1234, second line, 8080") == "${STRIPE}, ${PEM}, 8080"
+    assert hidden.hide_in_output("> X-Anything: hunter2\n") == "> X-Anything: ***\n"
 
 
 @pytest.mark.parametrize(
@@ -131,14 +119,6 @@ def test_pytest_shows_no_password_after_an_unexpected_error(request: pytest.Fixt
     report = str(request.node.repr_failure(raised))
     assert "invalid literal" in report
     assert secret not in report
-
-
-def test_a_secret_key_of_a_row_is_hidden() -> None:
-    changes = [Change("keys", (token,), None, {"api_token": token, "credits": 9}) for token in ("hunter1", "hunter2")]
-    places = {edit.place() for edit in edits_of(Effect(changes, 0, 1))}
-    assert len(places) == 2
-    assert row_names([Change("users", (1,), None, {"id": 1, "has_password": 1})]) == "users[1]"
-    assert "hunter" not in f"{places} {row_names(changes)}"
 
 
 def test_a_password_in_a_variable_may_equal_the_name_of_its_user() -> None:

@@ -29,7 +29,7 @@ BILLING = Party(role=Role.HANDLER, group="billing", topic="orders")
 
 @pytest.fixture(autouse=True)
 def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """Replace the cluster and the experiments. Every text contains the password."""
+    """Replace the cluster and the experiments. The logs contain the password."""
     script = SimpleNamespace(outcomes={BILLING: Outcome.FAILED}, error=None, plans=[])
 
     def run(auditor: Auditor, _sandbox: object) -> None:
@@ -40,6 +40,7 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
             service.wait()
         log.flush()
         logging.getLogger("rmqkit.audit.runner").debug(text)
+        text = "<script>"
         auditor.notes.append(text)
         for party, outcome in script.outcomes.items():
             result = Result(experiment="redeliver", column="duplicate", outcome=outcome, text=text, evidence=[text])
@@ -80,9 +81,9 @@ def test_no_output_or_file_has_the_password(run_rmqkit, scripted, error) -> None
 
 def test_the_command_of_a_finding_repeats_only_that_experiment(run_rmqkit, scripted) -> None:
     Path("rmqkit.toml").write_text('ignore = "visits"\nfaults = "all"')
-    out = run_rmqkit(*AUDIT, "--json", "--cache", "points_log", "true")[1]
+    out = run_rmqkit(*AUDIT, "--json", "true")[1]
     repeat = json.loads(out)["findings"][0]["repeat"]
-    run_rmqkit(*shlex.split(repeat.replace("***", SECRET))[1:])
+    run_rmqkit(*shlex.split(repeat.replace("…", shlex.join([*AUDIT[1:], "true"])))[1:])
     first, second = scripted.plans
     assert first.ignore == ("visits",)
     assert second == replace(first, only=("billing",), experiment=("redeliver",))

@@ -51,6 +51,7 @@ nav:
   - Guides:
       - Test a service:
           - audit.md
+          - audit-containers.md
           - run.md
           - service-fixtures.md
           - serve.md

@@ -20,6 +20,8 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
+from rmqkit.audit import waits
+from rmqkit.audit.containers import Containers
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
@@ -34,13 +36,17 @@ logger = logging.getLogger(__name__)
 
 _LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|\[::1\]):(\d{2,5})\b")
 _CONTAINER_CLIENT: Final = re.compile(r"(docker|podman|nerdctl)(-compose|-remote)?(\.\w+)?")
-_POLL_S: Final = 0.25
-_LAST_LINES_S: Final = 2.0
-_FUNCTION_GRACE_S: Final = 5.0
 _BUSY_SHARE: Final = 0.15
 """A service that uses more of one processor is probably still starting."""
-_GUESS_S: Final = 20.0
-"""How long a mere guess can keep a service from being ready."""
+_UNKNOWN_CONTAINER: Final = (
+    "rmqkit cannot kill its container; run the service as a process, or in the foreground of `docker run` or "
+    "`docker compose up`, without sudo or --context"
+)
+_NAME_SERVICE: Final = "to leave out other containers, name the service, as in `docker compose up app`"
+_ADDRESS_HINT: Final = (
+    "check that the service reads the NameServer's address from NAMESRV_ADDR, or use --namesrv-env or "
+    "--namesrv-port; a container needs the variable passed on, and --advertise (docs/audit-containers.md)"
+)
 
 
 def named_ports(argv: Sequence[str]) -> list[str]:
@@ -49,20 +55,25 @@ def named_ports(argv: Sequence[str]) -> list[str]:
 
 
 def answers(address: str) -> bool:
-    """Return whether a port of this machine accepts connections, or a URL answers without an error."""
+    """Return whether a server listens on a port of this machine, or a URL answers without an error."""
     try:
         if address.isdecimal():
-            socket.create_connection(("localhost", int(address)), timeout=2).close()
-        else:
-            url = urllib.parse.quote(address, safe=string.punctuation)
-            urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=5).close()
+            return _keeps_connection(int(address))
+        url = urllib.parse.quote(address, safe=string.punctuation)
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=waits.GIVE_UP_S).close()
     except (OSError, http.client.HTTPException):
         return False
     return True
 
 
-def _runs_container(process: GuardedProcess) -> bool:
-    return any(map(_CONTAINER_CLIENT.fullmatch, process.names()))
+def _keeps_connection(port: int) -> bool:
+    """Docker accepts each connection to a published port, and closes it if nothing listens in the container."""
+    with socket.create_connection(("localhost", port), timeout=waits.CLIENT_TIMEOUT_S) as connection:
+        connection.settimeout(waits.QUIET_S)
+        try:
+            return bool(connection.recv(1))
+        except TimeoutError:
+            return True
 
 
 class Log:
@@ -72,10 +83,12 @@ class Log:
         self.path = path
         self._passwords = passwords
         self._copier: threading.Thread | None = None
+        self._offset = 0
 
     def start(self, argv: Sequence[str], env: Mapping[str, str]) -> GuardedProcess:
         """Start a program that appends to this log. Raises UsageError."""
         self.path.touch()
+        self._offset = self.path.stat().st_size
         reader, writer = os.pipe()
         with os.fdopen(writer, "wb") as output:
             self._copier = threading.Thread(target=self._copy, args=[reader], name="rmqkit-log", daemon=True)
@@ -88,16 +101,52 @@ class Log:
             for line in lines:
                 # The program must go on if the disk is full.
                 with suppress(OSError), self.path.open("a", encoding="utf-8", errors="surrogateescape") as file:
-                    file.write(self._passwords.hide(line))
+                    file.write(self._passwords.hide_in_output(line))
 
     def flush(self) -> None:
         """Wait for the last lines of a program that has ended."""
         if self._copier:
-            self._copier.join(_LAST_LINES_S)
+            self._copier.join(waits.MIN_WAIT_S)
 
     def tail(self) -> list[str]:
+        """Return the last lines since the latest start."""
         self.flush()
-        return read_tail(self.path) if self._copier else []
+        return read_tail(self.path, offset=self._offset) if self._copier else []
+
+
+class _Service:
+    """One running command, with the containers that it starts."""
+
+    def __init__(self, command: str, env: Mapping[str, str], *, log: Log, containers: Containers) -> None:
+        self.log = log
+        self.containers = containers
+        self.process = log.start(shell_command(command), {**env, **containers.environment})
+
+    @property
+    def has_container_client(self) -> bool:
+        return any(map(_CONTAINER_CLIENT.fullmatch, self.process.names()))
+
+    def can_be_killed(self) -> bool:
+        """A container in the background, or behind a client that bypasses the relay, may be the service."""
+        if self.containers.foreground():
+            return True
+        return not self.has_container_client and not self.containers.running()
+
+    def count_ports(self) -> int:
+        return len(self.process.listening_ports()) + sum(map(answers, self.containers.published_ports()))
+
+    def kill(self) -> None:
+        """Raises ServiceError if a container survives. The client of an unknown one is left to stop it."""
+        if self.can_be_killed():
+            self.process.kill()
+            self.containers.kill()
+
+    def stop(self) -> None:
+        if self.containers.foreign:  # Compose would stop them
+            self.process.kill()
+        with self.process, suppress(ServiceError):  # closing the containers tries again
+            self.containers.kill()
+        self.log.flush()
 
 
 @dataclass(kw_only=True)
@@ -112,7 +161,12 @@ class Services:
     expected_ports: Sequence[str] = ()
 
     def __post_init__(self) -> None:
-        self._processes: list[GuardedProcess] = []
+        self.kill_problem = ""
+        """Why ``kill`` is no real crash, and what to do about it. Empty if it is one."""
+        self._running: list[_Service] = []
+        self._resources = ExitStack()
+        self._containers = [self._resources.enter_context(Containers()) for _ in self.plan.service]
+        self._resources.callback(self._stop)
         numbers = range(1, len(self.plan.service) + 1)
         self._logs = [Log(self.folder / f"service-{number}.log", self.passwords) for number in numbers]
         self._port_count: int | None = None
@@ -122,21 +176,22 @@ class Services:
         """Start the services, and wait until they are ready. Raises UsageError if they exit or take too long."""
         if self._port_count is None:
             self._check_no_other_instance()
-        for command, log in zip(self.plan.service, self._logs, strict=True):
-            self._processes.append(log.start(shell_command(command), self.env))
+        for command, log, containers in zip(self.plan.service, self._logs, self._containers, strict=True):
+            self._running.append(_Service(command, self.env, log=log, containers=containers))
         try:
             self._wait_ready()
         except ServiceError as error:
-            hint = (
-                "check that its command works in a shell, stays in the foreground, and gets the NameServer's address "
-                "(--namesrv-port, --namesrv-env)"
-            )
+            hint = "see its output, and check that its command works in a shell and stays in the foreground"
+            if not self.gate.has_seen_client():
+                hint += f"; {_ADDRESS_HINT}"
             if any("already in use" in line for line in error.details):
                 hint = "stop the program that has its port, or give the service another port"
             elif self._port_count is not None:
                 hint = "this was a restart: check that it can start with its tables and rows already there"
             raise UsageError(f"{error.what} before it was ready", hint=hint, details=error.details) from error
-        self._port_count = len(self._ports())
+        if self._port_count is None:
+            self._check_can_be_killed()
+        self._port_count = self._count_ports()
         self.expected_ports = list(filter(answers, self.expected_ports))
 
     def _check_no_other_instance(self) -> None:
@@ -149,6 +204,23 @@ class Services:
                 )
         for port in filter(answers, sorted(set(self.expected_ports))):
             logger.warning("port %s answers before the service was started; if that is another instance, stop it", port)
+
+    def _check_can_be_killed(self) -> None:
+        for service in self._running:
+            names = sorted(service.containers.foreground())
+            if len(names) > 1:
+                logger.warning("each restart will kill all of %s; %s", ", ".join(names), _NAME_SERVICE)
+            if not service.can_be_killed():
+                self.kill_problem = _UNKNOWN_CONTAINER
+
+    def _check_no_foreign_container(self) -> None:
+        for containers in self._containers:
+            if containers.foreign:
+                names = ", ".join(sorted(containers.foreign))
+                raise UsageError(
+                    f"the service's command attached to containers that were already running: {names}",
+                    hint=f"if one of them is the service, stop it first; {_NAME_SERVICE}",
+                )
 
     def expect_port(self, port: str) -> None:
         """Wait for a port that a script turns out to use, now and after each restart."""
@@ -166,30 +238,32 @@ class Services:
         changed_at = began
         active_at = began
         missing: list[str] = []
-        report = throttled(lambda: logger.info("waiting for %s", ", ".join(missing) or "the service"), interval_s=15)
+        report = throttled(
+            lambda: logger.info("waiting for %s", ", ".join(missing) or "the service"), interval_s=waits.JOB_S
+        )
         while True:
             if self._is_busy():
                 active_at = time.monotonic()
+            self._check_no_foreign_container()
             self.check()
             previous = counts
-            counts = (len(self._ports()), len(self.gate.handlers()))
+            counts = (self._count_ports(), len(self.gate.handlers()))
             now = time.monotonic()
             if counts != previous:
                 changed_at = now
                 active_at = now
             missing = self._missing()
-            if now - active_at < _GUESS_S:
+            if now - active_at < waits.LONG_WAIT_S:  # a mere guess does not hold up an idle service for ever
                 missing += self._probably_missing(*counts)
-            start_s = changed_at - began
+            start_s = min(changed_at - began, waits.LONG_WAIT_S)
             is_idle = now - active_at > self._longest_pause_s(start_s)
-            stays_busy = now - changed_at > min(start_s, _GUESS_S) + 1
+            stays_busy = now - changed_at > waits.FAST_JOB_S + start_s
             if not missing and (is_idle or stays_busy or deadline.passed):
                 return
             if deadline.passed:
                 raise UsageError(
                     f"the service was not ready after {now - began:.0f} s; rmqkit waited for {', '.join(missing)}",
-                    hint="check that it gets the NameServer's address (--namesrv-port, --namesrv-env); see also "
-                    "--ready and --time-limit",
+                    hint=f"see --ready and --time-limit, and {_ADDRESS_HINT}",
                     details=[line for log in self._logs for line in log.tail()],
                 )
             report()
@@ -198,7 +272,7 @@ class Services:
         """Return how long a service may be idle during its start. After a restart, it is known what to wait for."""
         if self._port_count is not None:
             return 0.0
-        return min(0.5 + start_s / 10, 3.0)
+        return waits.with_margin(waits.REACTION_S) + start_s / 10
 
     def _missing(self) -> list[str]:
         missing = [f"an answer from {address}" for address in self.plan.ready if not answers(address)]
@@ -218,43 +292,51 @@ class Services:
             return ["its listening ports"]
         return [f"port {port}" for port in self.expected_ports if not answers(port)]
 
-    def _ports(self) -> set[int]:
-        return {port for process in self._processes for port in process.listening_ports()}
+    def _count_ports(self) -> int:
+        return sum(service.count_ports() for service in self._running)
 
     def _is_busy(self) -> bool:
-        """Wait for a moment, and return whether the services have used much CPU time."""
-        before_s = sum(process.cpu_s() for process in self._processes)
-        time.sleep(_POLL_S)
-        return sum(process.cpu_s() for process in self._processes) - before_s > _BUSY_SHARE * _POLL_S
+        """Wait for a moment, and return whether the services have used much CPU time. A container may have."""
+        before_s = sum(service.process.cpu_s() for service in self._running)
+        time.sleep(waits.REACTION_S)
+        used_s = sum(service.process.cpu_s() for service in self._running) - before_s
+        return used_s > _BUSY_SHARE * waits.REACTION_S or any(each.has_container_client for each in self._running)
 
     def check(self) -> None:
         """Raise ServiceError unless all services run."""
-        if len(self._processes) < len(self.plan.service):
+        if len(self._running) < len(self.plan.service):
             raise ServiceError("the service was stopped")
-        for index, process in enumerate(self._processes):
-            if process.has_exited:
-                name = "the service" if len(self._processes) == 1 else f"service {index + 1}"
-                what = f"{name} exited with code {process.wait()}"
-                log = self._logs[index]
-                raise ServiceError(what, hint=f"see {log.path.name}", details=log.tail())
+        for number, service in enumerate(self._running, 1):
+            if service.process.has_exited:
+                name = "the service" if len(self._running) == 1 else f"service {number}"
+                what = f"{name} exited with code {service.process.wait()}"
+                raise ServiceError(what, hint=f"see {service.log.path.name}", details=service.log.tail())
+
+    def check_connected(self) -> None:
+        """Raise UsageError if the services seem to use another RocketMQ."""
+        if not self.gate.has_seen_client():
+            raise UsageError("no client connected to the RocketMQ that rmqkit started", hint=_ADDRESS_HINT)
 
     def pids(self) -> set[int]:
-        return {pid for process in self._processes for pid in process.pids()}
+        return {pid for service in self._running for pid in service.process.pids()}
 
     def kill(self) -> None:
-        """Kill the services. A container would outlive its killed client, so it is asked to stop instead."""
-        for process in self._processes:
-            if not _runs_container(process):
-                process.kill()
-        self.stop()
+        """End the services without a warning, unless ``kill_problem`` says otherwise afterwards."""
+        for service in self._running:
+            try:
+                service.kill()
+            except ServiceError as error:
+                self.kill_problem = f"{error.what}; check the Docker engine"
+        self._stop()
 
-    def stop(self) -> None:
-        """Ask the services to stop, and kill those that take too long."""
+    def _stop(self) -> None:
         with ExitStack() as stack:
-            for process, log in zip(self._processes, self._logs, strict=False):
-                stack.callback(log.flush)
-                stack.callback(process.close)
-            self._processes = []
+            while self._running:
+                stack.callback(self._running.pop().stop)
+
+    def close(self) -> None:
+        """Stop the services, and all containers that they have started."""
+        self._resources.close()
 
 
 @dataclass(kw_only=True)
@@ -337,7 +419,7 @@ class Traffic:
 
     def stop(self) -> None:
         """End the command, or give the function a moment to return."""
-        if wait(self._calls, _FUNCTION_GRACE_S).not_done:
+        if wait(self._calls, waits.GIVE_UP_S).not_done:
             logger.warning("the traffic function still runs, and may change the data")
         if self._process:
             self._process.close()

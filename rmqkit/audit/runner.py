@@ -105,7 +105,7 @@ class Auditor:
                 passwords=self.passwords,
                 expected_ports=named_ports(self.argv),
             )
-            stack.callback(services.stop)
+            stack.callback(services.close)
             traffic = Traffic(
                 argv=self.argv, function=self.traffic, env=env, log=Log(self.folder / OUTPUT, self.passwords)
             )
@@ -149,6 +149,7 @@ class Auditor:
             self.notes.append(f"ignored, because they change without traffic: {listed(sorted(lab.background), 20)}")
         recorder.record(self._messages)
         if not recorder.failure:
+            lab.services.check_connected()
             self._databases.check_tables()
             self._check_changes(recorder)
         if recorder.failure and recorder.steps:
@@ -193,15 +194,17 @@ class Auditor:
                 logger.info("auditing %d of %d: %s", number, len(chosen), step)
                 _advance(self._examine(lab, step), paused)
                 unexamined.popleft()
-            while paused:
+            while paused and not lab.services.kill_problem:
                 before = steps[-1].after
                 lab.restart(before)
                 lab.resets_data = _undoes_work(lab.effect(before), steps)
+                if lab.services.kill_problem:
+                    break
                 for _ in range(len(paused)):
                     _advance(paused.popleft(), paused)
         finally:
             for task in paused:
-                _cut_short(lab, task, refusal)
+                _cut_short(lab, task, lab.services.kill_problem or refusal)
             for step in unexamined:
                 parties = filter(self.plan.selects, step.parties)
                 self.results += [Examination(party, untested="the audit ended early") for party in parties]

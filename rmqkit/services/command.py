@@ -22,6 +22,8 @@ GRACE_S: Final = 10.0
 """How long the command may take to clean up, for example to stop its containers."""
 TAIL_LINES: Final = 20
 _MAX_TEXT: Final = 300
+_GO_PANIC: Final = re.compile(r"(\S+ +\| )?(panic|fatal error): ")
+"""Compose puts the name of the container before each line."""
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 
 
@@ -46,10 +48,19 @@ def start_command(
         ) from error
 
 
-def read_tail(log: Path) -> list[str]:
-    """Return the last lines of a log, without the frames of Java's stack traces."""
+def read_tail(log: Path, *, offset: int = 0) -> list[str]:
+    """Return the last lines after ``offset``, without Java's stack frames, but with the first line of a Go panic."""
+    lines: deque[str] = deque(maxlen=TAIL_LINES)
+    panic = ""
     with log.open(encoding="utf-8", errors="replace") as output:
-        lines = deque((line for line in output if line.strip() and not line.startswith("\tat ")), maxlen=TAIL_LINES)
+        output.seek(offset)
+        for line in output:
+            if _GO_PANIC.match(line):
+                panic = line
+            if line.strip() and not line.startswith("\tat "):
+                lines.append(line)
+    if panic and panic not in lines:
+        lines[0] = panic
     return [_shortened(_COLOUR.sub("", line).rstrip()) for line in lines]
 
 

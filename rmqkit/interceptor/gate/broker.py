@@ -41,6 +41,7 @@ class StandInBroker:
         self.shared = groups.shared
         self.records = Records(self.shared)
         self.sends = Sends(self.shared, self.records)
+        self.has_seen_client = False
         self._groups = groups
         self._readers: dict[tuple[str, str, type], Reader] = {}
         self._answers: dict[int, Callable[[Exchange], None]] = {
@@ -69,6 +70,7 @@ class StandInBroker:
 
     def take(self, connection: Connection, request: Frame) -> bool:
         """Handle a request, or return False if it is for the cluster."""
+        self.has_seen_client = True
         code = request.command.code
         exchange = Exchange(self.shared, connection, request)
         if code in _SENDS:

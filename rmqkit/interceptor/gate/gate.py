@@ -51,6 +51,10 @@ class Gate:
         """Return the message ids that clients have seen: those of producers, and those made of a position."""
         return self._call(lambda: frozenset(self._broker.records.ids))
 
+    def has_seen_client(self) -> bool:
+        """Return whether any client has made a request."""
+        return self._broker.has_seen_client
+
     # -- Consumers
 
     def handlers(self) -> list[Handler]:

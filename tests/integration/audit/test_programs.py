@@ -21,7 +21,7 @@ def services_of(plan: AuditPlan, folder: Path, request: pytest.FixtureRequest) -
     gate = MagicMock(handlers=lambda: ["billing"], unready=list)
     passwords = Passwords(urls=[], commands=[], environ={})
     services = Services(plan=plan, gate=gate, env=os.environ, folder=folder, passwords=passwords)
-    request.addfinalizer(services.stop)
+    request.addfinalizer(services.close)
     return services
 
 
@@ -37,7 +37,9 @@ def test_a_port_that_already_answers_is_refused_unless_it_is_a_guess(tmp_path, r
 
 
 @pytest.mark.parametrize(("command", "is_container"), [("sh start", True), ("./shop --profile=docker -v", False)])
-def test_only_the_client_of_a_container_is_asked_to_stop(command, is_container, tmp_path, request, monkeypatch) -> None:
+def test_the_client_of_an_unknown_container_is_asked_to_stop(
+    command, is_container, tmp_path, request, monkeypatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     Path("start").write_text("./docker compose up")
     for program in (Path("docker"), Path("shop")):
@@ -46,8 +48,16 @@ def test_only_the_client_of_a_container_is_asked_to_stop(command, is_container, 
     services = services_of(AuditPlan(service=(command,)), tmp_path, request)
     services.start()
     wait_until(lambda: Path("started").exists() or Pending("no file"), label="the start", timeout_s=20)
+    assert bool(services.kill_problem) == is_container
     services.kill()
     assert Path("asked").exists() == is_container
+
+
+def test_the_error_of_a_start_has_the_first_line_of_a_go_panic(tmp_path, request) -> None:
+    command = "echo 'panic: no config'; yes 'main.main()' | head -50; exit 2"
+    with pytest.raises(UsageError, match="exited with code 2") as raised:
+        services_of(AuditPlan(service=(command,), ready=("1",)), tmp_path, request).start()
+    assert raised.value.details[0] == "panic: no config"
 
 
 def test_no_rows_are_restored_while_a_traffic_function_runs() -> None:

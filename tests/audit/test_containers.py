@@ -1,0 +1,175 @@
+"""Services in real containers. The image is empty, and gets the programs of this machine as read-only mounts."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shlex
+import socket
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.programs import Services
+from rmqkit.audit.session import AuditSession
+from rmqkit.checks import VerdictStatus
+from rmqkit.errors import UsageError
+from rmqkit.services.passwords import Passwords
+from rmqkit.waiting import Pending, wait_until
+
+ROOT = Path(__file__).parents[2]
+FOLDERS = {"/bin", "/lib", "/lib64", "/usr", sys.base_prefix, sys.prefix, str(ROOT)}
+MOUNTS = [f"{folder}:{folder}:ro" for folder in FOLDERS if Path(folder).exists()]
+SLEEP = {"command": "sleep 600"}
+"""As the first process of a container, it ignores SIGTERM."""
+
+
+def docker(*arguments: str, stdin: str = "") -> list[str]:
+    done = subprocess.run(["docker", *arguments], input=stdin, stdout=subprocess.PIPE, text=True, check=True)
+    return done.stdout.split()
+
+
+class Project:
+    """A Compose project in the current folder. Its name is also that of its image, and of a label."""
+
+    def __init__(self) -> None:
+        self.name = f"rmqkit-test-{secrets.token_hex(4)}"
+        self.run = shlex.join(["docker", "run", "--rm", *(f"--volume={mount}" for mount in MOUNTS)])
+
+    def write(self, **services: dict[str, object]) -> None:
+        shared = {"image": self.name, "volumes": MOUNTS, "network_mode": "bridge", "stop_grace_period": "10m"}
+        content = {"name": self.name, "services": {name: shared | own for name, own in services.items()}}
+        Path("compose.yaml").write_text(json.dumps(content))
+
+    def running(self) -> set[str]:
+        names = docker("ps", f"--filter=label={self.name}", "--format={{.Names}}")
+        return {name.removeprefix(f"{self.name}-").removesuffix("-1") for name in names}
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.chdir(tmp_path)
+    project = Project()
+    docker("import", f"--change=LABEL {project.name}=1", "-", project.name, stdin="\0" * 1024)
+    yield project
+    for container in docker("ps", "--all", "--quiet", f"--filter=label={project.name}"):
+        subprocess.run(["docker", "rm", "--force", container], check=False)  # --rm may be faster
+    docker("rmi", "--force", project.name)
+
+
+def services_of(command: str, port: int) -> closing[Services]:
+    plan = AuditPlan(service=(command,), ready=(str(port),))
+    gate = MagicMock(handlers=list, unready=list)
+    passwords = Passwords(urls=[], commands=[], environ={})
+    return closing(Services(plan=plan, gate=gate, env=os.environ, folder=Path(), passwords=passwords))
+
+
+@pytest.fixture
+def port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+def web_server(port: int, *, delay_s: int = 0) -> dict[str, object]:
+    script = f"sleep {delay_s}; {sys.executable} -m http.server --directory /mnt 80"
+    return {"command": ["sh", "-c", script], "tmpfs": "/mnt", "ports": [f"127.0.0.1:{port}:80"]}
+
+
+def test_a_slow_service_is_awaited_and_killed_alone_and_nothing_stays(project: Project, port: int) -> None:
+    app = web_server(port, delay_s=4) | {"depends_on": ["db", "mail"], "restart": "always"}
+    project.write(app=app, db=SLEEP, mail=SLEEP | {"stop_signal": "SIGKILL"})
+    docker("compose", "up", "--detach", "db")
+    with services_of("docker compose up app", port) as services:
+        services.start()
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{port}").close()
+        services.kill()
+        assert (services.kill_problem, project.running()) == ("", {"db", "mail"})
+    assert project.running() == {"db"}
+
+
+def test_a_container_that_was_already_running_is_never_stopped(project: Project, port: int) -> None:
+    project.write(app=web_server(port), db=SLEEP | {"stop_signal": "SIGKILL"})
+    docker("compose", "up", "--detach", "db")
+    with services_of("docker compose up", port) as services, pytest.raises(UsageError, match=r"already running.*-db-1"):
+        services.start()
+    assert project.running() == {"db"}
+
+
+@pytest.mark.long
+def test_a_script_can_start_a_container_with_the_same_name_again(project: Project, port: int) -> None:
+    options = f"--name {project.name}-app --publish 127.0.0.1:{port}:80 --workdir /mnt"
+    Path("start").write_text(f"{project.run} {options} {project.name} {sys.executable} -m http.server 80")
+    with services_of("sh start", port) as services:
+        services.start()
+        services.kill()
+        assert project.running() == set()
+        services.start()
+        assert project.running() == {"app"}
+    assert project.running() == set()
+
+
+def test_no_container_stays_after_rmqkit_was_killed(project: Project) -> None:
+    command = f"{project.run} --detach --stop-signal SIGKILL {project.name} sleep 600 && kill -9 $PPID"
+    owner = f"""if True:
+        import os, subprocess
+        from rmqkit.audit.containers import Containers
+        containers = Containers()
+        print(containers.environment["DOCKER_HOST"], flush=True)
+        subprocess.run({command!r}, shell=True, env=os.environ | containers.environment)"""
+    done = subprocess.run([sys.executable, "-c", owner], stdout=subprocess.PIPE, text=True, check=False)
+    assert done.returncode == -9
+    folder = Path(done.stdout.split()[0].removeprefix("unix://")).parent
+    wait_until(lambda: not folder.exists() or Pending("its folder exists"), label="the clean-up", timeout_s=60)
+    assert project.running() == set()
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    ("command", "status", "text"),
+    [
+        ("docker compose up app", VerdictStatus.FAILED, "after a restart"),
+        pytest.param(
+            "docker compose up -d app && docker compose logs -f",
+            VerdictStatus.INCONCLUSIVE,
+            "cannot kill its container",
+            marks=pytest.mark.long,
+        ),
+    ],
+    ids=["foreground", "background"],
+)
+def test_dedup_records_in_the_memory_of_a_container_never_pass(project, rmq_sandbox, command, status, text) -> None:
+    app = {
+        "command": [sys.executable, str(ROOT / "tests/audit/awkward_service.py"), "0", project.name, "memory1"],
+        "environment": ["NAMESRV_ADDR"],
+        "network_mode": "host",
+        "user": str(os.getuid()),
+        "volumes": [*MOUNTS, ".:/data"],
+        "working_dir": "/data",
+    }
+    project.write(app=app)
+    Path("messages").write_text(json.dumps({"topic": project.name, "body": "order 1"}))
+    plan = AuditPlan(service=(command,), db=("sqlite:///shop.db",), messages="messages", experiment=("restart",))
+    session = AuditSession(plan, (), folder=Path())
+    session.run(nullcontext(rmq_sandbox))
+    assessment = session.summary().assessment
+    assert assessment.status is status, assessment
+    assert text in str(assessment)
+    assert project.running() == set()
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+def test_a_service_that_uses_another_rocketmq_gets_advice(project: Project, rmq_sandbox, port: int) -> None:
+    project.write(app=web_server(port))
+    session = AuditSession(AuditPlan(service=("docker compose up",)), ["curl", f"127.0.0.1:{port}"], folder=Path())
+    with pytest.raises(UsageError, match="no client connected") as raised:
+        session.run(nullcontext(rmq_sandbox))
+    assert "--advertise" in raised.value.hint

@@ -1,65 +1,85 @@
-"""Decide what the experiments say about a service: the verdict, the findings, the table and the notes."""
+"""Decide what the results say about a service: the verdict, the findings, the gaps, the table and the notes."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
-from rmqkit.audit.results import Examination, Mistake, Result
-from rmqkit.checks import Party, VerdictStatus
+from rmqkit.audit.results import Result
+from rmqkit.checks import Party, Role, VerdictStatus
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 
 Repeat = Callable[[Party, str], str]
 """Returns the command that repeats an experiment with a party."""
+Accepted = Mapping[str, Collection[str]]
+"""The accepted names for each experiment or kind of gap."""
+
+OUTSIDE_CALLS: Final = "outside calls, such as HTTP requests and mail, were not watched: they may be doubled or lost"
+_DOES_NOT_APPLY: Final = "this experiment does not apply to it"
+_OTHER_WAY: Final = "Remove this obstacle and run the audit again, or test this case in another way."
 
 
 def assess(
-    examinations: Sequence[Examination],
+    results: Sequence[Result],
     *,
-    accepted: Mapping[str, Collection[str]] | None = None,
+    accepted: Accepted | None = None,
     repeat: Repeat | None = None,
     notes: Sequence[str] = (),
 ) -> Assessment:
-    """Judge an audit. ``accepted`` maps experiments to names: ``GROUP TOPIC``, or ``GROUP TOPIC (review)``."""
-    results: dict[Party, list[Result]] = {}
-    for examination in sorted(examinations, key=lambda each: each.party):
-        own = results.setdefault(examination.party, [])
-        for result in examination.results:
-            if result.is_finding and _is_accepted(examination.party, result, accepted or {}):
-                own.append(replace(result, outcome=Outcome.ACCEPTED))
-            else:
-                own.append(result)
-
-    findings = [finding for party in results for finding in _findings(party, results[party], repeat)]
-    findings.sort(key=lambda finding: finding.outcome.rank)
-    untested = {each.party: each.untested for each in examinations if each.untested}
-    rows = [_row(party, results, untested.get(party, "")) for party in results]
-    status = _status(findings, rows)
-    reason = _reason(findings, rows)
-    own_notes = [*_party_notes(rows, results, untested), *_ignored_notes(examinations)]
-    return Assessment(status=status, reason=reason, findings=findings, rows=rows, notes=[*own_notes, *notes])
-
-
-def unaccepted(examinations: Sequence[Examination], accepted: Mapping[str, Collection[str]]) -> list[tuple[str, str]]:
-    """Return the pairs of an experiment and a name that would accept the remaining findings."""
-    pairs = set()
-    for examination in examinations:
-        for result in examination.results:
-            if result.is_finding and not _is_accepted(examination.party, result, accepted):
-                pairs.add((result.experiment, _accepted_name(examination.party, result.outcome)))
-    return sorted(pairs)
+    """Judge an audit. It passes only if it tested something, and all its findings and gaps are accepted."""
+    remaining = unaccepted(results, accepted or {})
+    findings = [*_findings(remaining, repeat), *_gaps(open_gaps(remaining))]
+    findings.sort(key=lambda finding: (finding.outcome.rank, finding.parties))
+    shown = [
+        replace(each, outcome=Outcome.ACCEPTED) if each.is_finding and each not in remaining else each
+        for each in results
+    ]
+    rows = [_row(party, shown) for party in sorted({each.party for each in results if each.party})]
+    accepted_gaps = [each for each in results if each.outcome is Outcome.NOT_TESTED and each not in remaining]
+    all_notes = [
+        OUTSIDE_CALLS,
+        *(f"accepted, but not tested: {_label(each)}: {each.text}" for each in accepted_gaps),
+        *(f"note: {each.party} {note}" for each in results for note in each.notes),
+        *_ignored_notes(results),
+        *notes,
+    ]
+    return Assessment(
+        status=_status(findings, rows),
+        reason=_reason(findings, rows, has_accepted=any(each.outcome is not Outcome.SURVIVED for each in results)),
+        findings=findings,
+        rows=rows,
+        notes=list(dict.fromkeys(all_notes)),
+    )
 
 
-def _is_accepted(party: Party, result: Result, accepted: Mapping[str, Collection[str]]) -> bool:
-    names = accepted.get(result.experiment, ())
-    return any(_accepted_name(party, outcome) in names for outcome in (result.outcome, Outcome.FAILED))
+def unaccepted(results: Sequence[Result], accepted: Accepted) -> list[Result]:
+    """Return the findings and gaps that are not accepted. An accepted failure also covers a milder result."""
+    remaining = []
+    for result in results:
+        names = {accepted_name(result), accepted_name(replace(result, outcome=Outcome.FAILED))}
+        if result.outcome is not Outcome.SURVIVED and names.isdisjoint(accepted.get(result.experiment, ())):
+            remaining.append(result)
+    return remaining
 
 
-def _accepted_name(party: Party, outcome: Outcome) -> str:
-    name = f"{party.group} {party.topic}".strip()
-    return f"{name} (review)" if outcome is Outcome.REVIEW else name
+def accepted_name(result: Result) -> str:
+    """Return ``GROUP TOPIC``, ``GROUP TOPIC (review)`` or ``GROUP TOPIC SUBJECT (not tested)``."""
+    words = [result.party.group, result.party.topic] if result.party else []
+    if result.outcome is Outcome.NOT_TESTED:
+        words += result.subject.split()
+    if result.outcome is not Outcome.FAILED:
+        words.append(f"({result.outcome})")
+    return " ".join(filter(None, words))
+
+
+def open_gaps(results: Sequence[Result]) -> list[Result]:
+    """Return the gaps to list. Until a failure is fixed, its party's untested experiments are only in the table."""
+    failed = {each.party for each in results if each.outcome is Outcome.FAILED}
+    gaps = [each for each in results if each.outcome is Outcome.NOT_TESTED]
+    return [each for each in gaps if not each.column or each.party not in failed]
 
 
 def _status(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> VerdictStatus:
@@ -70,92 +90,82 @@ def _status(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> VerdictS
     return VerdictStatus.PASSED
 
 
-def _reason(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> str:
+def _reason(findings: Sequence[ServiceFinding], rows: Sequence[Row], *, has_accepted: bool) -> str:
     if not rows:
-        return "no sender or handler was seen"
-    tested = sum(row.was_tested for row in rows)
-    coverage = f"{tested} of {len(rows)} senders and handlers were tested"
-    return f"{_count(findings, rows)}; {coverage}" if tested else coverage
+        return "no sender or handler was tested"
+    counts = Counter(finding.outcome for finding in findings)
+    nouns = {Outcome.FAILED: "finding", Outcome.REVIEW: "question", Outcome.NOT_TESTED: "gap"}
+    found = ", ".join(plural(counts[outcome], noun) for outcome, noun in nouns.items() if counts[outcome])
+    if not found:
+        found = "only accepted findings or gaps" if has_accepted else "no findings"
+    return f"{found}; {sum(row.was_tested for row in rows)} of {len(rows)} senders and handlers were tested"
 
 
-def _count(findings: Sequence[ServiceFinding], rows: Sequence[Row]) -> str:
-    failures = sum(finding.outcome is Outcome.FAILED for finding in findings)
-    reviews = len(findings) - failures
-    if failures and reviews:
-        return f"{plural(failures, 'finding')}, and {reviews} to review"
-    if failures:
-        return plural(failures, "finding")
-    if reviews:
-        return f"{plural(reviews, 'finding')} to review"
-    if any(cell.outcome is Outcome.ACCEPTED for row in rows for cell in row.cells.values()):
-        return "only accepted findings"
-    return "no findings"
+def _label(result: Result) -> str:
+    if result.party and result.subject:
+        return f"{result.party} ({result.subject})"
+    return str(result.party or result.subject)
 
 
-def _findings(party: Party, results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
-    """Yield one finding for each mistake. The first of its worst results describes it."""
-    mistakes: dict[Mistake | str, list[Result]] = defaultdict(list)
-    for result in sorted(results, key=lambda each: each.outcome.rank):
-        if result.is_finding:
-            mistakes[result.mistake or result.experiment].append(result)
-    for sightings in mistakes.values():
+def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
+    """Yield one finding for each mistake in each request or tag. Its first result describes it."""
+    mistakes: dict[tuple[Party, Hashable], list[Result]] = defaultdict(list)
+    for each in results:
+        if each.is_finding and each.party:
+            mistakes[each.party, (each.subject, each.outcome, each.mistake or each.experiment)].append(each)
+    for (party, _), sightings in mistakes.items():
         first = sightings[0]
+        tag = [f"tag: {first.subject}"] if first.subject and party.role is Role.HANDLER else []
+        others = dict.fromkeys(f"it also {each.text}" for each in sightings if each.text != first.text)
         yield ServiceFinding(
             outcome=first.outcome,
             title=f"{party.group or 'a producer'} {first.text}",
             parties=[party],
             faults=list(dict.fromkeys(each.experiment for each in sightings)),
-            failures=[_accepted_name(party, first.outcome)],
-            evidence=first.evidence,
+            failures=[accepted_name(first)],
+            evidence=[*tag, *first.evidence, *others],
             advice=first.advice,
-            repeat=repeat(party, first.experiment) if repeat else "",
+            repeat=repeat(party, first.experiment) if repeat and first.column else "",
         )
 
 
-def _row(party: Party, results: Mapping[Party, Sequence[Result]], untested: str) -> Row:
-    columns = [result.column for other in results if other.role is party.role for result in results[other]]
-    if results[party] or not untested:
-        untested = "this experiment does not apply to its writes and sends"
+def _gaps(gaps: Sequence[Result]) -> Iterator[ServiceFinding]:
+    """Yield one entry for each subject and reason."""
+    titles: dict[str, list[Result]] = defaultdict(list)
+    for each in gaps:
+        titles[f"{_label(each)}: {each.text}"].append(each)
+    for title, same in titles.items():
+        first = same[0]
+        yield ServiceFinding(
+            outcome=Outcome.NOT_TESTED,
+            title=title,
+            parties=[first.party] if first.party else [],
+            faults=list(dict.fromkeys(each.experiment for each in same if each.column)),
+            failures=[accepted_name(first)],
+            advice=first.advice or _OTHER_WAY,
+        )
+
+
+def _row(party: Party, results: Sequence[Result]) -> Row:
+    own = [each for each in results if each.party == party]
+    columns = [each.column for each in results if each.column and each.party and each.party.role is party.role]
+    general = [] if any(each.column for each in own) else own
     cells = {}
     for column in dict.fromkeys(columns or ["any experiment"]):
-        own = [result for result in results[party] if result.column == column]
-        worst = min(own, key=lambda result: result.outcome.rank, default=None)
+        candidates = [each for each in own if each.column == column] or general
+        # A cell says "survived" only if all its experiments ran.
+        worst = min(candidates, key=lambda each: (each.outcome is Outcome.SURVIVED, each.outcome.rank), default=None)
         if worst is None:
-            cells[column] = Cell(Outcome.NOT_TESTED, untested)
-        elif worst.outcome is Outcome.NOT_TESTED:
-            cells[column] = Cell(Outcome.NOT_TESTED, worst.text)
+            cells[column] = Cell(Outcome.NOT_TESTED, _DOES_NOT_APPLY)
         else:
-            cells[column] = Cell(worst.outcome)
+            cells[column] = Cell(worst.outcome, worst.text if worst.outcome is Outcome.NOT_TESTED else "")
     return Row(party, cells)
 
 
-def _party_notes(
-    rows: Sequence[Row], results: Mapping[Party, Sequence[Result]], untested: Mapping[Party, str]
-) -> Iterator[str]:
-    for row in rows:
-        party = row.party
-        if not row.was_tested:
-            first_cell = next(iter(row.cells.values()))
-            yield f"not tested: {party}: {untested.get(party, first_cell.reason)}"
-        elif party in untested:
-            yield f"not tested for one kind of message: {party}: {untested[party]}"
-        yield from dict.fromkeys(_hidden_gaps(row, results[party]))
-        for note in dict.fromkeys(note for result in results[party] for note in result.notes):
-            yield f"note: {party} {note}"
-
-
-def _hidden_gaps(row: Row, results: Sequence[Result]) -> Iterator[str]:
-    """Name the experiments that proved nothing, although their cell says "survived" because of another one."""
-    for result in results:
-        if result.outcome is Outcome.NOT_TESTED and row.cells[result.column].outcome is Outcome.SURVIVED:
-            yield f"not fully tested with {result.experiment}: {row.party}: {result.text}"
-
-
-def _ignored_notes(examinations: Sequence[Examination]) -> Iterator[str]:
+def _ignored_notes(results: Sequence[Result]) -> Iterator[str]:
     places: dict[str, set[str]] = defaultdict(set)
-    for examination in examinations:
-        for result in examination.results:
-            for place, reason in result.ignored.items():
-                places[reason].add(place)
+    for result in results:
+        for place, reason in result.ignored.items():
+            places[reason].add(place)
     for reason in sorted(places):
         yield f"ignored ({reason}): {', '.join(sorted(places[reason]))}"

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable
 from concurrent.futures import Future
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from rmqkit.audit.databases import Block, Databases
@@ -16,9 +15,10 @@ from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services, Traffic
 from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
+from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Key, Row, State, diff
-from rmqkit.audit.steps import DeliveryStep, Step, may_be_queued_work
+from rmqkit.audit.steps import DeliveryStep, Step, form_of
 from rmqkit.errors import ServiceError, SilentConsumerError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
 from rmqkit.system.signals import signals_deferred
@@ -65,23 +65,26 @@ class Lab:
 
     def __post_init__(self) -> None:
         self.roles = Roles(self.plan.ignore, self.plan.cache, self.plan.outbox)
-        self.resets_data = False
-        """Whether a restart has changed the finished work of the traffic."""
+        self.final_state = State()
+        """The data as the traffic left it."""
+        self.written_rows: set[tuple[str, Key]] = set()
+        """The rows that the traffic changed."""
+        self._resets_data: bool | None = None
+        """Whether a start changes those rows, if that is known."""
         self.background: set[str] = set()
         """The places (:func:`~rmqkit.audit.edits.places_of`) that change without traffic. Effects leave them out."""
-        self.watched_background: set[str] = set()
-        """The places that change without traffic, but count because of ``--watch``."""
+        self.periodic: set[Hashable] = set()
+        """The forms (:func:`~rmqkit.audit.steps.form_of`) of the messages that are sent without traffic."""
         self.limit_s = self.plan.time_limit_s
         """How long a handler or a request may take."""
         self.slowest_deliveries: dict[Handler, DeliveryStep] = {}
         """The recorded step of each handler that went on longest after its commit."""
-        self._changed_at: dict[str, float] = {}
-        """When a wait for quiet last saw each table change, on the monotonic clock."""
+        self.changed_at = 0.0
+        """When a wait for quiet last saw a change, on the monotonic clock."""
         self._answers: list[Future[Answer]] = []
         self._checkpoint = State()
         self._restored = self._checkpoint
         """The data after the checkpoint was restored. Deadlines in Redis move."""
-        self._refusal = ""
         self._first_message = 0
         self._began_at = time.time()
 
@@ -101,12 +104,12 @@ class Lab:
         return state.with_tables(sends)
 
     def sent(self) -> tuple[Message, ...]:
-        """Return the messages that were stored since the last ``restore``."""
-        return self.gate.messages()[self._first_message :]
+        """Return the messages that were stored since the last ``restore``, except periodic ones."""
+        return tuple(filter(self.is_caused, self.gate.messages()[self._first_message :]))
 
     def is_caused(self, message: Message) -> bool:
         """Return whether the traffic caused a message, as opposed to a job that also sends without traffic."""
-        return SENDS + message.topic not in self.background
+        return not self.periodic or form_of(message) not in self.periodic
 
     def effect(self, before: State, after: State | None = None) -> Effect:
         """Return the changes from ``before`` to ``after``, or until now."""
@@ -121,6 +124,12 @@ class Lab:
         """Restore the rows, forget later sends, and return the state. No handler or request runs meanwhile."""
         self.recover()
         return self._put_back(checkpoint)
+
+    def rewind(self, step: Step) -> State:
+        """Go back to before a step, and return the state. A service that remembers the step is restarted."""
+        if step.is_remembered:
+            self.restart(step.before)
+        return self.restore(step.before)
 
     def _put_back(self, checkpoint: State) -> State:
         self.traffic.wait_for_function(self.limit_s)
@@ -204,32 +213,31 @@ class Lab:
         self.services.start()
         self.wait_quiet(_STARTED_S)
 
+    def restart_after_traffic(self) -> None:
+        """Restart the services with all work done, and note whether their start resets that work."""
+        self.restart(self.final_state)
+        changes = self.effect(self.final_state).changes
+        self._resets_data = any((change.table, change.key) in self.written_rows for change in changes)
+
     def resume_from(self, crashed: State, *, with_restart: bool) -> None:
         """Go on from half-done data, as another instance would, or with a start that may repair it."""
-        if with_restart and not self.resets_data:
+        if with_restart:
+            if self._resets_data is None:
+                self.restart_after_traffic()
+            if self.services.kill_problem:
+                raise UntestableError(self.services.kill_problem)
             self.restart(crashed)
-        else:
+        if not with_restart or self._resets_data:
             self.restore(crashed)
 
     def recover(self) -> None:
         """Wait until no handler or request runs. Restart the services if that takes too long, or if one has exited."""
-        if self._refusal:
-            raise ServiceError(self._refusal)
         try:
             is_idle = self.until(self._is_idle, self.limit_s)
         except ServiceError:
             is_idle = False
         if not is_idle:
             self.restart()
-
-    @contextmanager
-    def refusing(self, reason: str) -> Iterator[None]:
-        """During the block, no run can begin: ``recover`` and ``restore`` raise ServiceError with this reason."""
-        self._refusal = reason
-        try:
-            yield
-        finally:
-            self._refusal = ""
 
     def _is_idle(self) -> bool:
         self._answers = [answer for answer in self._answers if not answer.done()]
@@ -257,36 +265,18 @@ class Lab:
         return self.wait_quiet(quiet_s, expect=expect, patience_s=patience_s)
 
     def settle_undisturbed(self, step: Step) -> State:
-        """Wait for the recorded work of a step that was just repeated, and update its delays.
-
-        A slow scheduler may have written during any run, so only the tables that all runs change count.
-        """
+        """Wait for the recorded work of a step that was just repeated, and note how late it came."""
         ended_at = time.monotonic()
-        changes = [change for change in step.effect.changes if change.table in step.delays_s]
-        recorded = BaselineEffect([replace(step.effect, changes=changes)], self.roles)
-        patience = Deadline.after(step.late_s + PATIENCE_S)
+        recorded = BaselineEffect([step.effect], self.roles)
 
         def has_ended(state: State) -> bool:
-            effect = self.effect(step.before, state)
-            missing = recorded.compare(effect).of(Kind.MISSING)
-            if not missing:
-                return True
-            if not effect.changes or any(each.edit.is_send for each in missing):
-                return False
-            # Without a sign of a job, a long wait would only catch a scheduler's next run.
-            is_queued = not step.sent and any(map(may_be_queued_work, effect.changes))
-            return patience.passed and not is_queued
+            return not recorded.compare(self.effect(step.before, state)).of(Kind.MISSING)
 
-        may_have_job = step.late_s or step.sent
-        patience_s = JOB_S if may_have_job else 2 * PATIENCE_S
+        patience_s = JOB_S if step.late_s or step.sent else PATIENCE_S
         state = self.wait_quiet(QUIET_S + min(step.late_s, PATIENCE_S), expect=has_ended, patience_s=patience_s)
-        seen = self.delays_of(self.effect(step.before, state), ended_at)
-        step.delays_s = {table: max(seen[table], step.delays_s[table]) for table in seen if table in step.delays_s}
+        if has_ended(state):
+            step.late_s = max(step.late_s, self.changed_at - ended_at)
         return state
-
-    def delays_of(self, effect: Effect, since: float) -> dict[str, float]:
-        """Return the seconds from a monotonic time until a wait for quiet last saw each table of an effect change."""
-        return {change.table: max(self._changed_at.get(change.table, since) - since, 0.0) for change in effect.changes}
 
     def wait_quiet(
         self,
@@ -317,7 +307,7 @@ class Lab:
             changes = self.effect(previous, state).changes
             if changes:
                 since = time.monotonic()
-                self._changed_at.update((change.table, since) for change in changes)
+                self.changed_at = since
             elif silent_s >= quiet_s:
                 is_complete = not is_undecided and (expect is None or expect(state))
                 if is_complete or patience.passed:

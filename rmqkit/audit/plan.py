@@ -75,11 +75,11 @@ class AuditPlan:
 
     def selects(self, party: Party) -> bool:
         """Return whether ``only`` includes a sender or handler."""
-        globs = map(without_ids, self.only or ("*",))
+        globs = map(party_name, self.only or ("*",))
         return any(fnmatchcase(name, glob) for glob in globs for name in (party.group, party.topic))
 
 
-def without_ids(name: str) -> str:
+def party_name(name: str) -> str:
     """Replace a UUID or a time in milliseconds with ``*``, so that a group has the same name after each start."""
     return re.sub(r"(?i)[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{13,}", "*", name)
 

@@ -1,75 +1,109 @@
-"""Run the traffic once, undisturbed and one step at a time, with a checkpoint around each step."""
+"""Run the traffic undisturbed and one step at a time, and find the step to which each write and send belongs."""
 
 from __future__ import annotations
 
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
-from rmqkit.audit.edits import SENDS, places_of
-from rmqkit.audit.lab import JOB_S, QUIET_MARGIN, QUIET_S, Lab
+from rmqkit.audit import waits
+from rmqkit.audit.edits import SENDS, Effect, edits_of, places_of
+from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.lab import Lab
 from rmqkit.audit.programs import named_ports
 from rmqkit.audit.requests import Answer, Call, Relay, open_relay
-from rmqkit.audit.state import Change, Key, State, diff
-from rmqkit.audit.steps import DeliveryStep, RequestStep, Step, may_be_queued_work, party_of, sender_of
-from rmqkit.checks import Party
+from rmqkit.audit.results import Result, gap
+from rmqkit.audit.roles import DataRole
+from rmqkit.audit.state import Key, State, diff
+from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, form_of, party_of, sender_of
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Handler, Message
+from rmqkit.services.findings import listed
 from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
-_FIRST_QUIET_S: Final = 1.1
-"""The silence that ends a new kind of step. Many background jobs run once a second."""
-IDLE_S: Final = JOB_S
-"""How long the idle service is watched. A slower scheduler cannot write during every wait for a job."""
-_IDLE_ROUND_S: Final = 2.2
-_STALLED_S: Final = 5.0
-"""A request or command that still runs this long after its last send may be waiting for a handler."""
 _MAX_STALLED_WAITS: Final = 5
-_READ_ANSWER_S: Final = 0.3
-"""The time that the command gets to read an answer before it is suspended."""
-_MEASURED_STEPS: Final = 2
-"""The first steps of each kind get a long wait, which shows how long the later ones need."""
-_MAX_LATE_SENDS: Final = 3
 _MAX_CYCLES: Final = 3
-"""How often one kind of delivery may occur in a chain of handlers."""
+"""How often one handler may get one form of message in a chain of handlers."""
 _MAX_CHAIN: Final = 30
 _MAX_DELIVERIES: Final = 100
-"""The most deliveries of one kind."""
+"""The most deliveries to one handler."""
+_COINCIDENCES: Final = 6
+"""If a job's data changes in this many runs of a step, the step writes to it, too."""
 
 
-def _after_job(state: State, job: Sequence[Change]) -> State:
-    """Return a checkpoint in which a job has processed the rows that were waiting for it."""
-    for change in job:
-        rows = dict(state.tables.get(change.table, {}))
-        if change.before is not None and rows.get(change.key) == change.before:
-            del rows[change.key]
-            if change.after is not None:
-                rows[change.key] = change.after
-            state = state.with_tables({change.table: rows})
-    return state
+def record(lab: Lab, messages: Sequence[Message], *, check: Callable[[Recorder], None]) -> Recorder:
+    """Record the traffic. ``check`` runs before anything is repeated, and may raise an error.
+
+    Most services need only short waits. If those leave a change unexplained, the recording begins again: without the
+    work of slow schedulers if there are any, and else with a wait for background work after each step.
+    """
+    recorder = Recorder(lab)
+    watch_idle(lab, 0)
+    start = lab.state(thorough=True)
+    recorder.record(messages)
+    check(recorder)
+    recorder.verify()
+    for is_last in (False, True):
+        if not recorder.unexplained or recorder.is_patient or recorder.has_remote_request or recorder.failure:
+            break
+        logger.info("recording again, to find out what changed %s", listed(sorted(recorder.unexplained)))
+        again = Recorder(lab)
+        lab.restart(start)
+        again.is_patient = is_last or not watch_idle(lab, waits.JOB_S)
+        again.record(messages)
+        if again.failure:
+            logger.warning("keeping the first recording, because %s", again.failure.what)
+            break
+        again.verify()
+        recorder = again
+    recorder.record_early_timeouts()
+    return recorder
 
 
-def _disown(step: Step, job: Sequence[Change]) -> None:
-    """Take the changes and sends of a job out of a step."""
-    rows = {(change.table, change.key) for change in job}
-    changes = [change for change in step.effect.changes if (change.table, change.key) not in rows]
-    step.effect = replace(step.effect, changes=changes)
-    for change in job:
-        oldest = next((message for message in step.sent if SENDS + message.topic == change.table), None)
-        step.sent = [message for message in step.sent if message is not oldest]
+def watch_idle(lab: Lab, least_s: float) -> bool:
+    """Tell the lab what the service keeps changing and sending without traffic. Return whether there is any such."""
+    logger.info("watching the idle service")
+    places: Counter[str] = Counter()
+    forms: Counter[Hashable] = Counter()
+    inserted: set[tuple[str, Key]] = set()
+    state = lab.state(thorough=True)
+    seen = len(lab.sent())
+    least = Deadline.after(least_s)
+    most = Deadline.after(2 * waits.JOB_S)
+    while not most.passed:
+        lab.until(lambda: False, 2 * waits.FAST_JOB_S)
+        previous = state
+        state = lab.state()
+        changes = [each for each in lab.effect(previous, state).changes if not each.table.startswith(SENDS)]
+        places.update(places_of(changes))
+        for change in changes:
+            if change.before is None:
+                inserted.add((change.table, change.key))
+            elif (change.table, change.key) in inserted:  # an upsert, whose first run made the row
+                places.update(places_of([change]))
+        sent = lab.sent()[seen:]
+        seen += len(sent)
+        forms.update(set(map(form_of, sent)))
+        awaits_repetition = 1 in (*places.values(), *forms.values())
+        if least.passed and not awaits_repetition:
+            break
+    background = {place for place, count in places.items() if count > 1}
+    periodic = {form for form, count in forms.items() if count > 1}
+    lab.background = lab.background | background
+    lab.periodic |= periodic
+    return bool(background or periodic)
 
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """A message that awaits its delivery. The handlers of the ``chain`` led to it."""
+    """A message that awaits its delivery. The deliveries of the ``chain`` led to it."""
 
     message: Message
     sent_in: State
@@ -77,67 +111,43 @@ class _Held:
 
 
 class Recorder:
-    """Records the ``steps``. Raises ServiceError if a service exits."""
+    """Records the ``steps``, and all that belongs to none of them. Raises ServiceError if a service exits."""
 
     def __init__(self, lab: Lab) -> None:
-        self.steps: list[RequestStep | DeliveryStep] = []
-        self.obstacles: dict[Party, str] = {}
-        """Why a sender or handler has no step."""
-        self.cut_short: set[Party] = set()
-        """The handlers that did not get all messages, because there was no end to them."""
+        self.steps: list[AnyStep] = []
+        self.gaps: list[Result] = []
+        self.unexplained: set[str] = set()
+        """The tables, keys and topics with changes that belong to no step."""
         self.failure: UsageError | None = None
         """What went wrong with the command."""
-        self.requests_without_effect: set[str] = set()
-        """The requests that should write, such as ``POST /orders``, but have changed and sent nothing."""
+        self.has_remote_request = False
+        self.is_patient = False
+        """Whether each kind of step waits until all background jobs have run."""
         self._lab = lab
         self._held: deque[_Held] = deque()
         self._delayed: deque[_Held] = deque()
-        self._collected = 0
-        """How many of the gate's messages have been queued or skipped."""
-        self._has_remote_request = False
-        self._counts: Counter[Hashable] = Counter()
-        """The number of steps of each kind."""
-        self._periodic: set[tuple[str, str]] = set()
-        """The topics and tags that are sent without traffic. Only the first message of each is delivered."""
-        self._late_s: dict[Hashable, float] = {}
-        self._plain_tables: set[str] = set()
-        """Tables that look like queues, but that no job has worked on."""
-        self._ended_at: dict[Step, float] = {}
-        self._without_effect: dict[Hashable, tuple[Handler, _Held]] = {}
-        self._stuck: set[Handler] = set()
         self._delivered: list[_Held] = []
-
-    def watch_idle(self) -> set[str]:
-        """Let the work of the start end, and return the unwatched places that keep changing without traffic."""
-        lab = self._lab
-        changed: Counter[str] = Counter()
-        watched: set[str] = set()
-        inserted: set[tuple[str, Key]] = set()
-        state = lab.state(thorough=True)
-        first_watch = Deadline.after(IDLE_S)
-        second_watch = Deadline.after(2 * IDLE_S)
-        while not second_watch.passed:
-            lab.until(lambda: False, _IDLE_ROUND_S)
-            previous = state
-            state = lab.state()
-            changes = diff(previous, state)
-            changed.update(places_of(changes))
-            for change in changes:
-                if change.before is None:
-                    inserted.add((change.table, change.key))
-                elif (change.table, change.key) in inserted:  # an upsert, whose first run made the row
-                    changed.update(places_of([change]))
-            awaits_repetition = 1 in changed.values()
-            if first_watch.passed and not awaits_repetition:
-                break
-        places = {place for place, count in changed.items() if count > 1}
-        lab.watched_background = places & watched
-        return places - watched
+        self._too_early: list[tuple[Handler, _Held]] = []
+        self._collected = len(lab.gate.messages())
+        """How many of the gate's messages have been queued or skipped."""
+        self._accounted: State | None = None
+        """The state until which all changes are accounted for. Those before the first step are set-up."""
+        self._quiet_since = 0.0
+        self._stray_forms: set[Hashable] = set()
+        self._deliveries_left: dict[Handler, int] = {}
+        self._prompt_kinds: set[Hashable] = set()
+        """The kinds of step that did all their work before the answer or the commit."""
+        self._outboxes: set[str] = set()
+        """The tables from which a job has sent."""
+        self._late: dict[AnyStep, set[str]] = {}
+        """What changed after a step's answer or commit, and may be the work of an earlier step."""
+        self._shared: dict[AnyStep, set[str]] = {}
+        """What changed during a step, but also changes without traffic."""
 
     def record(self, messages: Sequence[Message]) -> None:
-        """Run the command, then deliver ``messages``, and finally the delayed messages."""
+        """Run the command, deliver ``messages`` and then the delayed messages, and wait for late work."""
         lab = self._lab
-        self._collect(lab.state())
+        self._account()
         self._deliver_held()
         if lab.traffic.exists:
             with open_relay() as relay:
@@ -145,16 +155,19 @@ class Recorder:
         for message in messages:
             self._held.append(_Held(message, lab.state()))
             self._deliver_held()
+        self._deliver_all()
         if not self.failure:
-            self._wait_for_stragglers()
-        self.record_late_handlers()
-        self._deliver_delayed()
+            logger.info("watching for late work")
+            lab.until(lambda: False, max(self._quiet_since + waits.JOB_S - time.monotonic(), 0))
+            self._account()
+            self._deliver_all()
+        lab.final_state = lab.state()
 
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def _follow_command(self, relay: Relay) -> None:
         lab = self._lab
-        before = lab.state()
+        before = self._account()
         began = time.monotonic()
         earlier_steps = len(self.steps)
         ended = lab.traffic.start(relay.environment())
@@ -162,58 +175,51 @@ class Recorder:
         while left_s > 0:
             round_began = time.monotonic()
             lab.until(lambda: ended.done() or not relay.calls.empty() or self._has_new_sends(), left_s)
+            left_s -= time.monotonic() - round_began + waits.QUIET_S
             if self._has_new_sends() and len(self.steps) == earlier_steps:
                 self._record_command(ended, before, began)
             elif self._has_new_sends():
-                self._add_late_work()
+                self._account()
             elif call := relay.next_call():
                 self._record_request(call)
             else:
                 break
-            left_s -= time.monotonic() - round_began
             if self._held:
-                lab.until(lambda: ended.done() or not relay.calls.empty(), _READ_ANSWER_S)
+                lab.until(lambda: ended.done() or not relay.calls.empty(), waits.REACTION_S)
                 with lab.traffic.suspended():
                     self._deliver_held()
         self.failure = lab.traffic.failure()
         lab.traffic.stop()
         if len(self.steps) == earlier_steps and not self.failure:
             self._record_command(ended, before, began)
-            self._deliver_held()
 
     def _record_command(self, ended: Future[Answer], before: State, began: float) -> None:
         """Record a command that does not use the relay as one request."""
         if not self._ends_alone(ended):
-            self._give_up_senders("the command waits for a handler, and its requests do not use http_proxy")
-            return
-        if self._has_remote_request:
-            self._give_up_senders("the command also calls another machine, so it is never repeated")
-            return
-        step = RequestStep(request=None, answer=ended.result(), before=before)
-        self._wait_for_work(step, began, kind=None)
-        self._add(step)
+            self._give_up_senders("the command waits for a handler", "Use an HTTP client that obeys http_proxy.")
+        elif self.has_remote_request:
+            reason = "the command also calls another machine, so it is never repeated"
+            self._give_up_senders(reason, "Let the command call only this machine.")
+        else:
+            self._complete(RequestStep(request=None, answer=ended.result(), before=before), began)
 
     def _record_request(self, call: Call) -> None:
         lab = self._lab
         request = call.request
-        self._has_remote_request |= not request.is_repeatable
-        if not self._counts[str(request)]:
-            logger.info("recording %s", request)
+        self.has_remote_request |= not request.is_repeatable
         for port in named_ports([urlsplit(request.url).netloc]):
             lab.services.expect_port(port)
-        before = lab.state()
+        before = self._account()
         began = time.monotonic()
         answer = lab.start(request)
-        if not self._ends_alone(answer):
-            self._give_up_senders("its request waits for a handler, so it cannot be repeated alone")
+        if self._ends_alone(answer):
+            self._complete(RequestStep(request=request, answer=answer.result(), before=before), began)
+        else:
+            reason = "its request waits for a handler, so it cannot be repeated alone"
+            self._give_up_senders(reason, "Test it with `rmqkit run`.")
             self._deliver_held()
-            call.answer.set_result(lab.answer(answer))
-            return
-        step = RequestStep(request=request, answer=answer.result(), before=before)
-        self._wait_for_work(step, began, kind=str(request))
-        with lab.traffic.suspended():  # what it does next is no part of this step
-            call.answer.set_result(step.answer)
-            self._add(step)
+            self._accounted = None
+        call.answer.set_result(lab.answer(answer))
 
     def _ends_alone(self, answer: Future[Answer]) -> bool:
         """Return whether an answer comes although no message is delivered."""
@@ -221,16 +227,23 @@ class Recorder:
         if not lab.until(lambda: answer.done() or self._has_new_sends(), lab.limit_s):
             raise ServiceError(f"a request got no answer within {lab.limit_s:.0f} s", hint="see --time-limit")
         for _ in range(_MAX_STALLED_WAITS):
-            count = len(lab.gate.messages())
-            if lab.until(answer.done, _STALLED_S) or count == len(lab.gate.messages()):
+            count = len(lab.sent())
+            if lab.until(answer.done, waits.GIVE_UP_S) or count == len(lab.sent()):
                 break
         return answer.done()
 
-    def _give_up_senders(self, reason: str) -> None:
+    def _give_up_senders(self, reason: str, remedy: str) -> None:
+        self._accounted = None
         for message in self._collect(self._lab.state()):
-            self.obstacles[sender_of(message)] = reason
+            self.gaps.append(gap("no-baseline", reason, remedy, party=sender_of(message)))
 
     # ---- deliveries --------------------------------------------------------------------------------------------------
+
+    def _deliver_all(self) -> None:
+        self._deliver_held()
+        while self._delayed:
+            self._held.append(self._delayed.popleft())
+            self._deliver_held()
 
     def _deliver_held(self) -> None:
         """Deliver the queued messages. A handler that fails may need another's work, so it is retried at the end."""
@@ -245,190 +258,185 @@ class Recorder:
             self._delivered.append(held)
             for handler in self._lab.gate.handlers_of(held.message):
                 step = self._record_delivery(handler, held)
-                if step and step.failed:
+                if step and step.may_be_too_early:
+                    self._too_early.append((handler, held))
+                elif step and step.failed:
                     failed.append((step, held))
 
-    def _deliver_delayed(self) -> None:
-        lab = self._lab
-        while self._delayed:
-            held = self._delayed.popleft()
-            self._delivered.append(held)
-            for handler in lab.gate.handlers_of(held.message):
-                step = self._record_delivery(handler, held)
-                if step and all(change.before is None for change in step.effect.changes):  # such as a dedup record
-                    self._without_effect.setdefault((handler, held.message.tag), (handler, held))
-            self._deliver_held()
-
-    def record_late_handlers(self) -> list[RequestStep | DeliveryStep]:
-        """Give the earlier messages to handlers that have subscribed since, and return the new steps.
-
-        Each begins with the data as it was after its send.
-        """
-        lab = self._lab
+    def record_late_handlers(self) -> list[AnyStep]:
+        """Give the earlier messages to handlers that have subscribed since, and return the new steps."""
         first = len(self.steps)
-        reached = {party for step in self.steps for party in step.parties} | set(self.obstacles)
+        reached = set(map(party_of, self._deliveries_left))
         for held in list(self._delivered):
-            for handler in lab.gate.handlers_of(held.message):
-                if party_of(handler) in reached:
-                    continue
-                lab.restore(held.sent_in)
-                self._collected = len(lab.gate.messages())  # those of experiments are not followed
-                self._record_delivery(handler, held)
-                self._deliver_held()
+            for handler in self._lab.gate.handlers_of(held.message):
+                if party_of(handler) not in reached:
+                    self._record_from(held.sent_in, handler, held)
         return self.steps[first:]
 
     def record_early_timeouts(self) -> None:
-        """Deliver each delayed message that had no effect again, with the data as it was right after its send.
+        """Deliver each delayed message that did not act again, with the data as it was right after its send.
 
         For example, "cancel after 30 minutes" does nothing once the traffic has paid the order.
         """
-        for handler, held in self._without_effect.values():
-            self._lab.restore(held.sent_in)
-            self._record_delivery(handler, held)
-            self._deliver_held()
+        for handler, held in list(self._too_early):
+            self._record_from(held.sent_in, handler, held)
+
+    def _record_from(self, checkpoint: State, handler: Handler, held: _Held) -> None:
+        self._accounted = self._lab.restore(checkpoint)
+        self._collected = len(self._lab.gate.messages())  # those of repeated steps are not followed
+        self._record_delivery(handler, held)
+        self._deliver_all()
 
     def _record_delivery(self, handler: Handler, held: _Held) -> DeliveryStep | None:
         lab = self._lab
-        kind = (handler, held.message.tag)
-        if handler in self._stuck:
+        link = (handler, form_of(held.message))
+        left = self._deliveries_left.get(handler, _MAX_DELIVERIES)
+        if not left or held.chain.count(link) >= _MAX_CYCLES:
             return None
-        is_endless = held.chain.count(kind) >= _MAX_CYCLES or len(held.chain) >= _MAX_CHAIN
-        if is_endless or self._counts[kind] >= _MAX_DELIVERIES:
-            self.cut_short.add(party_of(handler))
+        step = DeliveryStep(handler=handler, message=held.message, before=self._account())
+        self._deliveries_left[handler] = left - 1
+        if left == 1 or len(held.chain) >= _MAX_CHAIN:
+            reason = "it got only its first messages, because more kept coming"
+            self.gaps += step.gaps("too-many", reason, "Let the traffic send fewer messages.")
             return None
-        if not self._counts[kind]:
-            logger.info("recording %s", party_of(handler))
-        before = lab.state()
-        step = DeliveryStep(handler=handler, message=held.message, before=before)
         began = time.monotonic()
         try:
             step.failed = not lab.finish(lab.deliver(step, held.message.id))
         except ServiceError as error:
             lab.services.check()
-            self._stuck.add(handler)
-            self.obstacles[party_of(handler)] = error.what
+            self._deliveries_left[handler] = 0
+            self.gaps += step.gaps("no-baseline", error.what, "See the service's log, or raise --time-limit.")
             lab.restart()
+            self._accounted = None
             return None
-        self._wait_for_work(step, began, kind=kind)
-        if not step.effect.changes and self._counts[kind] == 1:
-            self._wait_for_change(step, 2 * _FIRST_QUIET_S)
-        self._add(step, (*held.chain, kind))
+        self._complete(step, began, (*held.chain, link))
         return step
 
-    # ---- the end of a step -------------------------------------------------------------------------------------------
+    # ---- what belongs to a step --------------------------------------------------------------------------------------
 
-    def _wait_for_work(self, step: Step, began: float, *, kind: Hashable) -> None:
-        """Wait for the work that follows the answer or the commit."""
-        self._ended_at[step] = time.monotonic()
-        step.took_s = self._ended_at[step] - began
-        self._counts[kind] += 1
-        quiet_s = _FIRST_QUIET_S if self._counts[kind] <= _MEASURED_STEPS else QUIET_S
-        self._extend(step, quiet_s=max(quiet_s, QUIET_MARGIN * self._late_s.get(kind, 0.0)))
-        if self._counts[kind] <= _MEASURED_STEPS:
-            self._late_s[kind] = max(step.late_s, self._late_s.get(kind, 0.0))
+    def _account(self) -> State:
+        """Note what has happened since the last step, and return the state."""
+        state = self._lab.state(thorough=True)
+        if self._accounted is not None:
+            self.unexplained |= self._work_in(self._lab.effect(self._accounted, state))
+            self._accounted = state
+        self._collect(state, is_stray=True)
+        return state
 
-    def _extend(self, step: Step, *, quiet_s: float = _FIRST_QUIET_S, last_seen: State | None = None) -> None:
-        self._lab.wait_quiet(quiet_s, last_seen=last_seen)
-        step.after = self._lab.state(thorough=True)
-        step.effect = replace(self._lab.effect(step.before, step.after), began_at=step.before.taken_at)
-        step.delays_s = self._lab.delays_of(step.effect, self._ended_at[step])
-
-    def _add(self, step: RequestStep | DeliveryStep, chain: tuple[Hashable, ...] = ()) -> None:
-        self._wait_for_jobs(step)
+    def _complete(self, step: AnyStep, began: float, chain: tuple[Hashable, ...] = ()) -> None:
+        """Wait for the work that follows the answer or the commit, and add the step."""
+        lab = self._lab
+        ended_at = time.monotonic()
+        step.took_s = ended_at - began
+        answered = lab.state()
+        prompt = step.effect = lab.effect(step.before, answered)
+        kind = step.kind
+        if kind in self._prompt_kinds:
+            lab.wait_quiet(waits.QUIET_S, last_seen=answered)
+        else:
+            logger.info("recording %s", step if isinstance(step, DeliveryStep) else step.subject)
+            state = lab.wait_quiet(waits.JOB_S if self.is_patient else waits.FAST_JOB_S, last_seen=answered)
+            if not self.is_patient and self._awaits_relay(step) and lab.until(self._has_new_sends, waits.JOB_S):
+                lab.wait_quiet(waits.FAST_JOB_S, last_seen=state)
+        step.late_s = max(lab.changed_at - ended_at, 0.0)
+        step.after = lab.state(thorough=True)
+        step.effect = replace(lab.effect(step.before, step.after), began_at=step.before.taken_at)
         step.sent = self._collect(step.after, chain)
+        self._quiet_since = ended_at + step.late_s
+
+        late = lab.effect(answered, step.after)
+        own_rows = {(change.table, change.key) for change in prompt.changes}
+        served = {change.table for change in late.changes if (change.table, change.key) in own_rows}
+        if step.sent:
+            self._outboxes |= served
+        if not late.changes:
+            self._prompt_kinds.add(kind)
+        elif self.steps and not served and not self.is_patient:
+            self._late[step] = self._work_in(late)
+        self._shared[step] = self._background_in(step.before, answered)
         if step.effect.changes or isinstance(step, DeliveryStep):
             self.steps.append(step)
-        elif step.request and step.request.method in ("POST", "PUT", "PATCH", "DELETE"):
-            self.requests_without_effect.add(str(step.request))
+        if self.steps:
+            self._accounted = step.after
 
-    def _wait_for_jobs(self, step: Step) -> None:
-        """Wait for the jobs behind an inbox and an outbox. Otherwise, they would run again from later checkpoints."""
-        served: set[str] = set()
-        while not self._has_new_sends():
-            tables = {change.table for change in step.effect.changes if may_be_queued_work(change)}
-            tables -= self._plain_tables | served
-            if not tables:
-                return
-            logger.info("waiting for a background job to pick up the new row in %s", ", ".join(sorted(tables)))
-            served |= tables
-            if not self._wait_for_change(step, JOB_S):
-                self._plain_tables |= tables
-
-    def _wait_for_change(self, step: Step, timeout_s: float) -> bool:
-        """Add the next changes to a step, and return whether there were any."""
-        lab = self._lab
-        if not lab.until(lambda: lab.effect(step.after).changes, timeout_s):
+    def _awaits_relay(self, step: AnyStep) -> bool:
+        """Return whether a job may send for a step: for any request that stores data, or for a known outbox."""
+        if self._has_new_sends():
             return False
-        self._extend(step, last_seen=step.after)
-        return True
+        edits = [edit for edit in edits_of(step.effect) if edit.lifetime_s is None]
+        if any(edit.table in self._outboxes or self._lab.roles.of(edit) is DataRole.OUTBOX for edit in edits):
+            return True
+        return isinstance(step, RequestStep) and not all(map(self._lab.roles.of, edits))
 
-    def _wait_for_stragglers(self) -> None:
-        """If a handler has received nothing yet, wait for a slow job that may still send to it."""
-        gate = self._lab.gate
-        for _ in range(_MAX_LATE_SENDS):
-            reached = {step.handler for step in self.steps if isinstance(step, DeliveryStep)}
-            reached.update(handler for message in gate.messages() for handler in gate.handlers_of(message))
-            timeout_s = 0.0
-            if not reached and not gate.messages():
-                timeout_s = JOB_S
-            elif reached != set(gate.handlers()):
-                timeout_s = JOB_S / 2
-            if not self._lab.until(self._has_new_sends, timeout_s):
-                return
-            self._add_late_work()
-            self._deliver_held()
+    def verify(self) -> None:
+        """Repeat the steps during which something changed that may not be their work."""
+        for step, names in self._late.items():
+            # After the first run, a job that is too slow for the recording has just run, and misses the second.
+            if names and not (self._repeats(step, names) and self._repeats(step, names)):
+                self.unexplained |= names
+        for step, names in self._shared.items():
+            for _ in range(_COINCIDENCES):
+                if names and (start := self._repeat(step)):
+                    names.intersection_update(self._background_in(start, self._lab.state()))
+                    self._lab.settle(step)
+            reason = "it changes without traffic, so what the traffic writes there is not checked"
+            remedy = "Turn off the job that changes it. If this data does not matter, declare it with --ignore."
+            self.gaps += [gap("shared-with-job", reason, remedy, subject=name) for name in sorted(names)]
 
-    def _add_late_work(self) -> None:
-        """Add the sends between two steps to the earlier step. If no request was recorded, only queue them."""
+    def _repeats(self, step: AnyStep, names: set[str]) -> bool:
+        """Return whether a step changes these places again, as soon as in a quick recording."""
         lab = self._lab
-        with lab.traffic.suspended():
-            if any(isinstance(step, RequestStep) for step in self.steps):
-                step = self.steps[-1]
-                self._extend(step, last_seen=step.after)
-                step.sent = (*step.sent, *self._collect(step.after))
+        start = self._repeat(step)
+        if start is None:
+            return False
+        expected = names & self._work_in(step.effect)
+        has_repeated = lab.until(lambda: expected <= self._work_in(lab.effect(start)), waits.MIN_WAIT_S)
+        lab.wait_quiet(waits.QUIET_S)
+        return has_repeated
+
+    def _repeat(self, step: AnyStep) -> State | None:
+        """Repeat a step until its answer or commit. Return the state before it, or None if that is not possible."""
+        lab = self._lab
+        start = lab.restore(step.before)
+        try:
+            if isinstance(step, DeliveryStep):
+                lab.finish(lab.deliver(step))
+            elif step.request is None or step.request.is_repeatable:
+                lab.answer(lab.start(step.request))
             else:
-                self._collect(lab.wait_quiet(_FIRST_QUIET_S))
+                return None
+        except ServiceError:
+            lab.kill()
+            return None
+        return start
 
-    def reassign_late_sends(self) -> None:
-        """Find the sends that a job made during one step for the row of an earlier one, by putting that row back."""
-        lab = self._lab
-        origins: dict[tuple[str, Key], int] = {}
-        for index, step in enumerate(self.steps):
-            for change in step.effect.changes:
-                first = origins.setdefault((change.table, change.key), index)
-                origin = self.steps[first]
-                if origin.sent or not step.sent or not step.late_s or change.table in self._plain_tables:
-                    continue
-                logger.info("checking whether a background job sends the rows of %s", change.table)
-                start = lab.restore(origin.after)
-                self._ended_at[origin] = time.monotonic()
-                if not lab.until(partial(self._has_changed, change, since=start), JOB_S):
-                    self._plain_tables.add(change.table)
-                    continue
-                self._extend(origin, last_seen=start)
-                origin.sent = list(filter(lab.is_caused, lab.sent()))
-                job = lab.effect(start, origin.after).changes
-                for later in self.steps[first + 1 : index + 1]:
-                    later.before = _after_job(later.before, job)
-                    later.after = _after_job(later.after, job)
-                _disown(step, job)
-        self._collected = len(lab.gate.messages())
+    def _work_in(self, effect: Effect) -> set[str]:
+        return {edit.name for edit in BaselineEffect([effect], self._lab.roles).work}
 
-    def _has_changed(self, row: Change, *, since: State) -> bool:
-        return any((each.table, each.key) == (row.table, row.key) for each in self._lab.effect(since).changes)
+    def _background_in(self, before: State, after: State) -> set[str]:
+        """Return the changed work that effects leave out, because it also changes without traffic."""
+        background = self._lab.background
+        changes = [each for each in diff(before, after) if background and background & places_of([each])]
+        return self._work_in(Effect(changes, before.taken_at, time.time()))
 
     def _has_new_sends(self) -> bool:
         return any(map(self._lab.is_caused, self._lab.gate.messages()[self._collected :]))
 
-    def _collect(self, state: State, chain: tuple[Hashable, ...] = ()) -> list[Message]:
-        """Queue the new messages for delivery, and return them, except those of a periodic sender."""
+    def _collect(self, state: State, chain: tuple[Hashable, ...] = (), *, is_stray: bool = False) -> list[Message]:
+        """Queue the new messages, and return those of the present step. A periodic one is queued only once."""
         messages = self._lab.gate.messages()[self._collected :]
         self._collected += len(messages)
+        own = []
         for message in messages:
-            if not self._lab.is_caused(message):
-                if (message.topic, message.tag) in self._periodic:
-                    continue
-                self._periodic.add((message.topic, message.tag))
+            if not is_stray and self._lab.is_caused(message):
+                own.append(message)
+            elif form_of(message) in self._stray_forms and not self._lab.is_caused(message):
+                continue
+            else:
+                self._stray_forms.add(form_of(message))
+                reason = "it sent a message that no request or delivery caused, as a scheduled job does"
+                remedy = "Let a request trigger this send, or turn the job off."
+                self.gaps.append(gap("no-request", reason, remedy, party=sender_of(message)))
             queue = self._delayed if message.is_delayed else self._held
             queue.append(_Held(message, state, chain))
-        return list(filter(self._lab.is_caused, messages))
+        return own

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from rmqkit.audit.roles import Declaration
 from rmqkit.checks import Party
+from rmqkit.errors import RmqkitError
 from rmqkit.services.assessment import Outcome
 
 
@@ -29,10 +30,18 @@ class Mistake(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """The judgement of one experiment: FAILED, REVIEW, SURVIVED or NOT_TESTED. ``assess`` may make it ACCEPTED."""
+    """The judgement of one experiment: FAILED, REVIEW, SURVIVED or NOT_TESTED. ``assess`` may make it ACCEPTED.
+
+    A result that is NOT_TESTED is a *gap*. Its ``text`` is the reason, and its ``advice`` the remedy.
+    """
 
     experiment: str
-    column: str
+    """The name of the experiment, or of the kind of gap."""
+    column: str = ""
+    """Empty if the result is about all experiments."""
+    party: Party | None = None
+    subject: str = ""
+    """The request, tag or table that it is about. It is the same in each audit."""
     outcome: Outcome
     text: str = ""
     """The title of a finding without the group, as in "does its work twice if …", or why nothing was tested."""
@@ -56,14 +65,10 @@ class Result:
         return self.outcome in (Outcome.FAILED, Outcome.REVIEW)
 
 
-@dataclass(frozen=True, slots=True)
-class Examination:
-    """Some results for one kind of request or message. ``untested`` says why there are none."""
-
-    party: Party
-    results: Sequence[Result] = ()
-    untested: str = ""
+def gap(kind: str, reason: str, remedy: str, *, party: Party | None = None, subject: str = "") -> Result:
+    """Return the result for something that was seen, but got no experiment."""
+    return Result(experiment=kind, party=party, subject=subject, outcome=Outcome.NOT_TESTED, text=reason, advice=remedy)
 
 
-Report = Callable[[Examination], None]
-"""Takes each result as soon as it is known, so that no later error can lose it."""
+class UntestableError(RmqkitError):
+    """A step or an experiment cannot be tested. This is a gap, and the hint is its remedy."""

@@ -5,28 +5,33 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from rmqkit.audit import waits
+from rmqkit.audit.coverage import Coverage, idle_handlers, unexplained_writes
 from rmqkit.audit.databases import Databases
-from rmqkit.audit.edits import SENDS, Effect
-from rmqkit.audit.effects import shape_of
-from rmqkit.audit.experiments.experiment import Restarting
-from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, examine_handler
-from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, examine_sender
+from rmqkit.audit.edits import SENDS
+from rmqkit.audit.experiments.experiment import RESTART, Experiment
+from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, plan_handler
+from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, plan_sender
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Log, Services, Traffic, named_ports
-from rmqkit.audit.recording import Recorder
-from rmqkit.audit.results import Examination
-from rmqkit.audit.steps import DeliveryStep, RequestStep, Step, party_of, sender_of
+from rmqkit.audit.questions import with_question
+from rmqkit.audit.recording import Recorder, record
+from rmqkit.audit.results import Result, UntestableError, gap
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Step, party_of
+from rmqkit.checks import Party
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
+from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed
 from rmqkit.services.passwords import Passwords
 from rmqkit.services.runner import OUTPUT
@@ -34,12 +39,10 @@ from rmqkit.services.sandbox import Sandbox
 
 logger = logging.getLogger(__name__)
 
-_MAX_KINDS: Final = 12
-"""The most steps to examine for one party. A tag that holds an id would make each step a new kind."""
-_LEAST_LIMIT_S: Final = 30
-_SLOWDOWN: Final = 5
-"""In experiments, a handler or request gets ``_LEAST_LIMIT_S`` plus this multiple of the slowest recorded step."""
-_NO_MESSAGE: Final = "it got no message"
+_LAST_COLUMNS: Final = (RESTART, "crash")
+"""These experiments wait for the restart that all steps share."""
+_ENDED_EARLY: Final = "the audit ended early"
+_RUN_AGAIN: Final = "Run the audit to its end."
 
 
 @dataclass(kw_only=True)
@@ -56,10 +59,9 @@ class Auditor:
     folder: Path
 
     def __post_init__(self) -> None:
-        self.results: list[Examination] = []
+        self.results: list[Result] = []
         self.notes: list[str] = []
-        self.doubt = ""
-        """Why the audit cannot pass, even if it has no finding."""
+        self._earlier: dict[tuple[Step, Party], list[Result]] = defaultdict(list)
         self.passwords = Passwords(urls=self.plan.db, commands=[*self.plan.service, *self.argv], environ=os.environ)
         self._messages: list[Message] = []
         self._resources = ExitStack()
@@ -115,162 +117,113 @@ class Auditor:
             self._databases.release_files()
             services.start()
             recorder = self._record(lab)
-            if recorder.steps:
-                stack.callback(lab.kill)
-                recorder.reassign_late_sends()
-                recorder.record_early_timeouts()
-            recorded_sends = gate.messages()
+            stack.callback(lab.kill)
             try:
-                self._examine_all(lab, recorder.steps)
-                if recorder.steps:
-                    self._examine_all(lab, recorder.record_late_handlers())
+                self._examine(lab, self._choose(lab, recorder.steps))
+                self._examine(lab, self._choose(lab, recorder.record_late_handlers()))
             finally:
-                untested = _without_step(lab, recorder, recorded_sends)
-                self.results += [each for each in untested if plan.selects(each.party)]
+                seen = {party for step in recorder.steps for party in step.parties}
+                seen.update(each.party for each in recorder.gaps if each.party)
+                self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained)])
+                self._report(idle_handlers(gate.handlers(), seen))
+            seen.update(map(party_of, gate.handlers()))
         if recorder.failure:
             raise recorder.failure
-        seen = {party for step in recorder.steps for party in step.parties} | {each.party for each in untested}
         if seen and not any(map(plan.selects, seen)):
             hint = f"name a group or a topic of these: {listed(sorted(map(str, seen)), 20)}"
             raise UsageError(f"--only {' '.join(plan.only)} matches no sender or handler", hint=hint)
-        if recorder.requests_without_effect and any(each.untested == _NO_MESSAGE for each in self.results):
-            requests = listed(sorted(recorder.requests_without_effect))
-            self.doubt = f"{requests} changed nothing, and a handler got no message"
-            self.notes.append(
-                f"{self.doubt}: reset the data of earlier audits, or use new ids; "
-                "if the request only reads, choose the senders and handlers with --only"
-            )
 
     def _record(self, lab: Lab) -> Recorder:
-        recorder = Recorder(lab)
-        logger.info("watching the idle service")
-        lab.background = recorder.watch_idle()
+        recorder = record(lab, self._messages, check=partial(self._check_setup, lab))
         if lab.background:
             self.notes.append(f"ignored, because they change without traffic: {listed(sorted(lab.background), 20)}")
-        recorder.record(self._messages)
-        if not recorder.failure:
-            lab.services.check_connected()
-            self._databases.check_tables()
-            self._check_changes(recorder)
         if recorder.failure and recorder.steps:
             logger.warning("%s; auditing what it did until then", recorder.failure.what)
-        for party in sorted(recorder.cut_short, key=str):
-            self.notes.append(f"{party} got only its first messages, because more kept coming")
-        for topic in sorted({message.topic for message in self._messages if not lab.gate.handlers_of(message)}):
-            self.notes.append(
-                f"{self.plan.messages}: no handler subscribes to the topic {topic} with the message's tag"
-            )
         for step in sorted(recorder.steps, key=lambda step: step.late_s):
+            lab.written_rows.update((change.table, change.key) for change in step.effect.changes)
             if isinstance(step, DeliveryStep):
                 lab.slowest_deliveries[step.handler] = step
+        for topic in sorted({message.topic for message in self._messages if not lab.gate.handlers_of(message)}):
+            remedy = "Check the topic and the tag in the file of --messages."
+            self.results.append(gap("no-handler", "no handler subscribes to a message", remedy, subject=topic))
         slowest_s = max((step.took_s for step in recorder.steps), default=0.0)
-        lab.limit_s = min(lab.limit_s, _LEAST_LIMIT_S + _SLOWDOWN * slowest_s)
+        lab.limit_s = min(lab.limit_s, waits.LONG_WAIT_S + waits.with_margin(slowest_s))
         return recorder
 
-    def _check_changes(self, recorder: Recorder) -> None:
-        """Check that the traffic changed data. With a wrong database or old data, a faulty service would pass."""
-        if not self.plan.db or not recorder.steps:
+    def _check_setup(self, lab: Lab, recorder: Recorder) -> None:
+        """Check that the traffic changed data. With a wrong database, a faulty service would pass."""
+        if recorder.failure:
             return
-        writing = [step for step in recorder.steps if _changes_data(step)]
-        if not writing:
-            recorder.failure = UsageError(
+        lab.services.check_connected()
+        self._databases.check_tables()
+        steps = recorder.steps
+        if recorder.unexplained or any(isinstance(step, DeliveryStep) and step.failed for step in steps):
+            return
+        tables = {change.table for step in steps for change in step.effect.changes}
+        if self.plan.db and steps and all(table.startswith(SENDS) for table in tables):
+            raise UsageError(
                 "the traffic changed no database",
-                hint="check that --db names the service's database, and reset the data of earlier audits; "
-                "if the service only sends messages, leave --db out",
+                hint="check that --db names the service's database; if the service only sends messages, leave --db out",
             )
-            return
-        forwarders = {step.party for step in recorder.steps if isinstance(step, DeliveryStep) and step.sent}
-        forwarders -= {party for step in writing for party in step.parties}
-        for party in sorted(filter(self.plan.selects, forwarders)):
-            self.notes.append(f"{party} only sent messages; if it should also write, reset the data or check --db")
 
-    def _examine_all(self, lab: Lab, steps: Sequence[RequestStep | DeliveryStep]) -> None:
-        chosen = self._choose(steps)
-        paused: deque[Restarting[None]] = deque()
-        refusal = "the service was not started again"
-        unexamined = deque(chosen)
+    def _choose(self, lab: Lab, steps: Sequence[AnyStep]) -> list[AnyStep]:
+        coverage = Coverage(steps, lab.roles)
+        self._report(each for each in coverage.results if each.party or not self.plan.only)
+        return [step for step in coverage.chosen if any(map(self.plan.selects, step.parties))]
+
+    def _examine(self, lab: Lab, steps: Sequence[AnyStep]) -> None:
+        """Conduct the experiments of the steps. Whatever ends this, each step and experiment gets a result."""
+        unplanned = deque(steps)
+        pending: list[Experiment] = []
         try:
-            for number, step in enumerate(chosen, 1):
-                logger.info("auditing %d of %d: %s", number, len(chosen), step)
-                _advance(self._examine(lab, step), paused)
-                unexamined.popleft()
-            while paused and not lab.services.kill_problem:
-                before = steps[-1].after
-                lab.restart(before)
-                lab.resets_data = _undoes_work(lab.effect(before), steps)
-                if lab.services.kill_problem:
-                    break
-                for _ in range(len(paused)):
-                    _advance(paused.popleft(), paused)
+            for number, step in enumerate(steps, 1):
+                logger.info("auditing %d of %d: %s", number, len(steps), step)
+                pending += self._plan(lab, step)
+                unplanned.popleft()
+                self._conduct(lab, pending, lambda column: column not in _LAST_COLUMNS)
+            if any(each.column == RESTART and not self._why_skipped(lab, each) for each in pending):
+                lab.restart_after_traffic()
+            self._conduct(lab, pending, lambda column: column == RESTART)
+            self._conduct(lab, pending, lambda _: True)
         finally:
-            for task in paused:
-                _cut_short(lab, task, lab.services.kill_problem or refusal)
-            for step in unexamined:
-                parties = filter(self.plan.selects, step.parties)
-                self.results += [Examination(party, untested="the audit ended early") for party in parties]
+            self.results += [each.result(Outcome.NOT_TESTED, _ENDED_EARLY, advice=_RUN_AGAIN) for each in pending]
+            for step in unplanned:
+                self._report(step.gaps("unfinished", _ENDED_EARLY, _RUN_AGAIN))
 
-    def _choose(self, steps: Sequence[RequestStep | DeliveryStep]) -> list[RequestStep | DeliveryStep]:
-        """Return the first step of each kind."""
-        chosen: dict[Hashable, RequestStep | DeliveryStep] = {}
-        counts: Counter[Hashable] = Counter()
-        for step in steps:
-            parties = tuple(step.parties)
-            kind = (parties, step.subject, shape_of(step.effect))
-            if kind in chosen or not any(map(self.plan.selects, parties)):
-                continue
-            counts[parties] += 1
-            if counts[parties] <= _MAX_KINDS:
-                chosen[kind] = step
-            elif counts[parties] == _MAX_KINDS + 1:
-                self.notes.append(f"{parties[0]} was tested with only its first {_MAX_KINDS} kinds of message")
-        return list(chosen.values())
-
-    def _examine(self, lab: Lab, step: RequestStep | DeliveryStep) -> Restarting[None]:
+    def _plan(self, lab: Lab, step: AnyStep) -> list[Experiment]:
+        """Return the experiments for a step, or report why there are none."""
+        experiments: list[Experiment] = []
         try:
-            lab.recover()
             if isinstance(step, DeliveryStep):
-                yield from examine_handler(lab, step, self._report)
+                experiments += plan_handler(lab, step)
             else:
-                yield from examine_sender(lab, step, self._report)
-        except ServiceError as error:
-            lab.kill()
-            for party in step.parties:
-                self._report(Examination(party, untested=error.what))
+                experiments += plan_sender(lab, step)
+        except (UntestableError, ServiceError) as error:
+            self._report(step.gaps("no-baseline", error.what, error.hint))
+            if isinstance(error, ServiceError):
+                lab.kill()
+        self._report(unexplained_writes(step.unrepeated))
+        return experiments
 
-    def _report(self, examination: Examination) -> None:
-        if self.plan.selects(examination.party):
-            self.results.append(examination)
+    def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool]) -> None:
+        """Conduct the pending experiments whose columns are due, and take them off the list."""
+        for experiment in [each for each in pending if is_due(each.column)]:
+            earlier = self._earlier[experiment.step, experiment.party]
+            failed = {(each.experiment, each.column) for each in earlier if each.outcome is Outcome.FAILED}
+            if (experiment.name, experiment.column) not in failed:  # another variant would repeat the finding
+                if reason := self._why_skipped(lab, experiment):
+                    result = experiment.result(Outcome.NOT_TESTED, reason)
+                else:
+                    result = with_question(experiment.conduct(lab))
+                logger.debug("%s: %s: %s %s", experiment.step, experiment.name, result.outcome, result.text)
+                earlier.append(result)
+                self.results.append(result)
+            pending[:] = [each for each in pending if each is not experiment]
 
+    def _why_skipped(self, lab: Lab, experiment: Experiment) -> str:
+        if experiment.column == RESTART and lab.services.kill_problem:
+            return lab.services.kill_problem
+        return experiment.why_skipped(self._earlier[experiment.step, experiment.party])
 
-def _advance(task: Restarting[None], paused: deque[Restarting[None]]) -> None:
-    """Continue a task until it ends, or joins those that wait for a restart."""
-    with suppress(StopIteration):
-        next(task)
-        paused.append(task)
-
-
-def _changes_data(step: Step) -> bool:
-    return any(not change.table.startswith(SENDS) for change in step.effect.changes)
-
-
-def _undoes_work(effect: Effect, steps: Sequence[Step]) -> bool:
-    rows = {(change.table, change.key) for step in steps for change in step.effect.changes}
-    return any((change.table, change.key) in rows for change in effect.changes)
-
-
-def _cut_short(lab: Lab, task: Restarting[None], reason: str) -> None:
-    """End a task that waits for a restart. It keeps its results, and its remaining experiments are not tested."""
-    with lab.refusing(reason), suppress(StopIteration):
-        while True:
-            task.throw(ServiceError(reason))
-
-
-def _without_step(lab: Lab, recorder: Recorder, sent: Sequence[Message]) -> Iterator[Examination]:
-    """Name the parties that cannot be examined. What a handler sends is examined with that handler."""
-    reasons = {party_of(handler): handler.obstacle or _NO_MESSAGE for handler in lab.gate.handlers()}
-    reasons |= dict.fromkeys(map(sender_of, sent), "no request of the command made it send")
-    for step in recorder.steps:
-        for party in (*step.parties, *map(sender_of, step.sent)):
-            reasons.pop(party, None)
-    for party, reason in (reasons | recorder.obstacles).items():
-        yield Examination(party, untested=reason)
+    def _report(self, results: Iterable[Result]) -> None:
+        self.results += [each for each in results if each.party is None or self.plan.selects(each.party)]

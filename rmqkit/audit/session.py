@@ -9,14 +9,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from rmqkit.audit.judgement import assess, unaccepted
+from rmqkit.audit.judgement import accepted_name, assess, open_gaps, unaccepted
 from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.questions import toml_answers
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.summary import AuditSummary
 from rmqkit.checks import Party, VerdictStatus
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX, add_accepted, read_accepted
-from rmqkit.services.assessment import Assessment
+from rmqkit.services.assessment import Assessment, Outcome
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.system.platforms import join_command
@@ -94,15 +95,25 @@ class AuditSession:
         notes = [*self._auditor.notes, _ORDER_NOTE, f"build: {self._build}"]
         assessment = assess(self._auditor.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
         if not self._unfinished:
-            if assessment.status is VerdictStatus.PASSED and self._auditor.doubt:
-                return replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._auditor.doubt)
-            return assessment
+            return replace(assessment, answers=self._answers())
         if assessment.status is VerdictStatus.FAILED:
             return replace(assessment, reason=f"{assessment.reason}; {self._unfinished}")
         return replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._unfinished)
 
+    def _answers(self) -> dict[str, list[str]]:
+        """Return the lines that settle all questions and gaps, by the name of their file."""
+        remaining = unaccepted(self._auditor.results, self._accepted)
+        questions = [each for each in remaining if each.outcome is Outcome.REVIEW]
+        undeclarable = [each for each in questions if not each.declarations and not each.repair_time_s]
+        lines = {
+            f"{AUDIT_PREFIX}{each.experiment} {accepted_name(each)}" for each in undeclarable + open_gaps(remaining)
+        }
+        answers = {"rmqkit.toml": toml_answers(questions, self._plan), str(self._accepted_file): sorted(lines)}
+        return {file: lines for file, lines in answers.items() if lines}
+
     def _accept(self) -> None:
-        pairs = unaccepted(self._auditor.results, self._accepted)
+        remaining = unaccepted(self._auditor.results, self._accepted)
+        pairs = sorted({(each.experiment, accepted_name(each)) for each in remaining})
         for experiment, name in pairs:
             self._accepted.setdefault(experiment, set()).add(name)
         add_accepted([(AUDIT_PREFIX + experiment, name) for experiment, name in pairs], self._accepted_file)

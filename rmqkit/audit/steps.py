@@ -3,43 +3,36 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TypeAlias
 
-from rmqkit.audit.edits import SENDS, Effect
-from rmqkit.audit.plan import without_ids
+from rmqkit.audit.edits import Action, Effect, edits_of, without_ids, without_times
+from rmqkit.audit.plan import party_name
 from rmqkit.audit.requests import Answer, Request
-from rmqkit.audit.state import Change, State
+from rmqkit.audit.results import Result, gap
+from rmqkit.audit.state import State
 from rmqkit.checks import Party, Role
+from rmqkit.checks.activity import stable_name
 from rmqkit.interceptor.gate import Handler, Message
-
-_QUEUE_TABLE: Final = re.compile(r"box|message|msg|event|task|job|queue|pending", re.IGNORECASE)
-_QUEUE_COLUMN: Final = re.compile(r"stat(e|us)|sent|published|payload|body|content", re.IGNORECASE)
-_DONE: Final = re.compile(r"done|sent|success|succeeded|consumed|processed|completed?|committed", re.IGNORECASE)
-
-
-def may_be_queued_work(change: Change) -> bool:
-    """Guess whether a change adds a row to an outbox or an inbox. A wrong "yes" costs only time."""
-    if change.before is not None or change.after is None or change.table.startswith(SENDS):
-        return False
-    if any(_DONE.fullmatch(str(value)) for value in change.after.values()):
-        return False
-    if "outbox" in change.table.lower() or "payload" in change.after or {"topic", "body"} <= change.after.keys():
-        return True
-    return bool(_QUEUE_TABLE.search(change.table)) and any(map(_QUEUE_COLUMN.search, change.after))
 
 
 def sender_of(message: Message) -> Party:
-    return Party(Role.SENDER, without_ids(message.producer_group), without_ids(message.topic))
+    return Party(Role.SENDER, party_name(message.producer_group), party_name(message.topic))
 
 
 def party_of(handler: Handler) -> Party:
-    return Party(Role.HANDLER, without_ids(handler.group), without_ids(handler.topic))
+    return Party(Role.HANDLER, party_name(handler.group), party_name(handler.topic))
+
+
+def form_of(message: Message) -> Hashable:
+    """Return what stays the same when one line of code sends again: all but the ids and numbers."""
+    return sender_of(message), without_ids(message.tag), without_ids(message.body.decode(errors="replace"))
 
 
 @dataclass(eq=False, kw_only=True)
-class Step:
+class Step(ABC):
     """What the undisturbed service did after one request or delivery."""
 
     before: State
@@ -48,13 +41,43 @@ class Step:
     sent: Sequence[Message] = ()
     took_s: float = 0.0
     """The time until the answer or the commit."""
-    delays_s: dict[str, float] = field(default_factory=dict)
-    """For each table that all undisturbed runs change, the longest time from the answer or commit to a change."""
+    late_s: float = 0.0
+    """How long the work goes on after that."""
+    is_remembered: bool = False
+    """Whether the service must be restarted to repeat it, because it keeps state in memory."""
+    unrepeated: Collection[str] = ()
+    """The tables and keys that changed during its recording, but not when it was repeated."""
 
     @property
-    def late_s(self) -> float:
-        """How long the work goes on after the answer or the commit."""
-        return max(self.delays_s.values(), default=0.0)
+    @abstractmethod
+    def parties(self) -> list[Party]:
+        """Its handler, or its senders."""
+
+    @property
+    @abstractmethod
+    def subject(self) -> str:
+        """Its request or its tag, without ids."""
+
+    @property
+    @abstractmethod
+    def content(self) -> str:
+        """What the service got. It can hold credentials."""
+
+    @property
+    def kind(self) -> Hashable:
+        """What it shares with steps that run the same code: the words of its input, and the shape of its changes."""
+        shape: set[Hashable] = {without_ids(message.tag) for message in self.sent}
+        for edit in edits_of(self.effect):
+            shape.add((edit.action, edit.name))
+            if edit.action is Action.UPDATE:
+                for column, value in edit.new.items():
+                    if without_times(value) == value:  # an update within the same second leaves a time as it is
+                        shape.add((edit.name, without_ids(column), (edit.increase(column) or 0) < 0))
+        return tuple(self.parties), self.subject, without_ids(self.content), frozenset(shape)
+
+    def gaps(self, kind: str, reason: str, remedy: str) -> list[Result]:
+        """Return a gap for each of its parties."""
+        return [gap(kind, reason, remedy, party=party, subject=self.subject) for party in self.parties]
 
 
 @dataclass(eq=False, kw_only=True)
@@ -65,16 +88,19 @@ class RequestStep(Step):
     answer: Answer
 
     def __str__(self) -> str:
-        return f"{', '.join(map(str, self.parties))} ({self.request or 'the whole command'})"
+        return f"{', '.join(map(str, self.parties))} ({self.subject})"
 
     @property
     def parties(self) -> list[Party]:
         return list(dict.fromkeys(map(sender_of, self.sent)))
 
     @property
-    def subject(self) -> Hashable:
-        """What distinguishes it from other steps of its parties: the path without numbers, and the tags."""
-        return re.sub(r"/\d+", "/*", str(self.request)), frozenset(message.tag for message in self.sent)
+    def subject(self) -> str:
+        return re.sub(r"/\d+", "/*", str(self.request or "the whole command"))
+
+    @property
+    def content(self) -> str:
+        return f"{self.request.url} {self.request.body.decode(errors='replace')}" if self.request else ""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -87,7 +113,7 @@ class DeliveryStep(Step):
     """Whether the handler still failed after its retries."""
 
     def __str__(self) -> str:
-        return f"{self.party} {self.message.tag}".rstrip()
+        return f"{self.party} {self.subject}".rstrip()
 
     @property
     def group(self) -> str:
@@ -102,6 +128,17 @@ class DeliveryStep(Step):
         return [self.party]
 
     @property
-    def subject(self) -> Hashable:
-        """What distinguishes it from other steps of its party."""
-        return self.message.tag
+    def subject(self) -> str:
+        return stable_name(self.message.tag)
+
+    @property
+    def content(self) -> str:
+        return self.message.body.decode(errors="replace")
+
+    @property
+    def may_be_too_early(self) -> bool:
+        """Whether a delayed message changed no existing data. A new row may be only a dedup record or a log."""
+        return self.message.is_delayed and (self.failed or all(each.before is None for each in self.effect.changes))
+
+
+AnyStep: TypeAlias = RequestStep | DeliveryStep

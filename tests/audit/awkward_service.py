@@ -17,12 +17,11 @@ from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
 
 PORT, NAME, *QUIRKS = sys.argv[1:]
 NAMESERVERS = os.environ["NAMESRV_ADDR"].split(";")
-OUTBOX = "letters" if "letters" in QUIRKS else "outbox"
-SCHEMA = f"""
+SCHEMA = """
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS account (id INTEGER PRIMARY KEY, balance INTEGER);
     CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, status TEXT);
-    CREATE TABLE IF NOT EXISTS {OUTBOX} (id INTEGER PRIMARY KEY);
+    CREATE TABLE IF NOT EXISTS letters (id INTEGER PRIMARY KEY);
     INSERT OR IGNORE INTO account VALUES (1, 100), (2, 0);
 """
 CHARGE = "UPDATE account SET balance = balance - 10 WHERE id = 1"
@@ -81,8 +80,6 @@ HANDLERS: dict[str, Callable[[], object]] = {
     "memory2": lambda: charge_unless_remembered("2"),
     "timeout": lambda: execute(f"{CHARGE} AND EXISTS (SELECT 1 FROM orders WHERE status = 'new')"),
     "echo": send,
-    "silent": charge_once,
-    "forward": lambda: send(f"next-{NAME}"),
     "hang": hang,
     "hang_on_a_copy": hang_on_a_copy,
     "die": lambda: os._exit(7),
@@ -101,18 +98,17 @@ def consume(quirk: str, consumer: GroupConsumer) -> None:
 
 
 def subscribe(quirk: str) -> None:
-    tags = "never-sent" if quirk == "silent" else "*"
-    consumer = GroupConsumer(NAMESERVERS, f"{quirk}-{NAME}", topics={NAME: tags}).__enter__()
+    consumer = GroupConsumer(NAMESERVERS, f"{quirk}-{NAME}", topics={NAME: "*"}).__enter__()
     threading.Thread(target=consume, args=[quirk, consumer]).start()
 
 
 def relay_outbox() -> None:
     while True:
         time.sleep(0.1)
-        if execute(f"SELECT 1 FROM {OUTBOX}"):
+        if execute("SELECT 1 FROM letters"):
             time.sleep(2)
             if send():
-                execute(f"DELETE FROM {OUTBOX}")
+                execute("DELETE FROM letters")
 
 
 def tick() -> None:
@@ -136,7 +132,7 @@ class Desk(BaseHTTPRequestHandler):
         elif self.path == "/pay":
             execute("UPDATE orders SET status = 'paid'")
         elif "outbox" in QUIRKS:
-            execute(order, f"INSERT INTO {OUTBOX} VALUES (1)")
+            execute(order, "INSERT INTO letters VALUES (1)")
         else:
             execute(order)
             send(delay_level=16 if "timeout" in QUIRKS else 0)

@@ -48,6 +48,7 @@ def redis_db() -> Iterator[Account]:
 
 
 @pytest.fixture(autouse=True)
-def short_idle_watch(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Few of these services have a slow scheduler."""
-    monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", 2.0)
+def fast_jobs(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few of these services have a slow job, and the quick tests have none."""
+    if not request.node.get_closest_marker("long"):
+        monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)

@@ -16,7 +16,6 @@ from typing import Any
 import psutil
 import pytest
 
-from rmqkit.audit.lab import JOB_S
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.errors import ServiceError, UsageError
@@ -56,9 +55,8 @@ class Shop:
 
     def outcomes(self, group: str) -> set[Outcome | str]:
         """Return the outcomes of a group's experiments, and the reasons why it had none."""
-        own = [each for each in self.auditor.results if each.party.group == f"{group}-{self.name}"]
-        outcomes = {result.outcome for each in own for result in each.results}
-        return outcomes | {each.untested for each in own if each.untested}
+        own = [each for each in self.auditor.results if each.party and each.party.group == f"{group}-{self.name}"]
+        return {each.outcome if each.column else each.text for each in own}
 
 
 @pytest.fixture
@@ -79,12 +77,11 @@ def until(condition: Callable[[], bool], label: str, timeout_s: float) -> None:
     wait_until(lambda: condition() or Pending("not yet"), label=label, timeout_s=timeout_s)
 
 
-def test_handlers_get_messages_from_a_file_and_share_their_restarts(shop: Shop) -> None:
+def test_handlers_get_messages_from_a_file_and_a_restart_exposes_their_memory(shop: Shop) -> None:
     shop.port = 0
     Path("messages.jsonl").write_text(f'{{"topic": "{shop.name}", "body": "order 1"}}\n')
     shop.audit("memory1 memory2", "", messages="messages.jsonl", experiment=("restart",))
     assert shop.outcomes("memory1") == shop.outcomes("memory2") == {Outcome.FAILED}
-    assert len(started()) == 3
     assert have_ended(started())
 
 
@@ -105,13 +102,6 @@ def test_an_audit_of_the_wrong_database_cannot_pass(shop: Shop, redis_db) -> Non
         shop.audit("twice", shop.order)
 
 
-@pytest.mark.long
-def test_a_handler_that_sends_without_writing_is_named(shop: Shop) -> None:
-    shop.audit("forward twice", shop.order)
-    (note,) = [note for note in shop.auditor.notes if "only sent messages" in note]
-    assert note.startswith("forward-")
-
-
 def test_a_service_that_is_never_ready_is_told_what_is_missing(shop: Shop) -> None:
     with pytest.raises(UsageError, match=f"waited for port {shop.port}"):
         shop.audit("", shop.order, service=("sleep 60",), time_limit_s=1)
@@ -126,12 +116,11 @@ def test_work_after_the_commit_counts_even_if_the_command_fails(shop: Shop) -> N
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("table", ["outbox", "letters"])
 def test_the_late_send_of_an_outbox_belongs_to_the_request_that_wrote_the_row(
-    shop: Shop, table: str, caplog: pytest.LogCaptureFixture
+    shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "rmqkit.audit")
-    shop.audit(f"outbox {table}", f"{shop.order} && {shop.pay}", experiment=("busy",))
+    shop.audit("outbox", f"{shop.order} && {shop.pay}", experiment=("busy",))
     assert f"auditing 1 of 1: desk-{shop.name} → {shop.name} (POST /orders)" in caplog.messages
     assert shop.outcomes("desk") == {Outcome.SURVIVED}
 
@@ -149,27 +138,15 @@ def test_endless_chains_and_schedulers_end_and_are_named(shop: Shop) -> None:
     assert Outcome.SURVIVED in shop.outcomes("once")
     assert Outcome.FAILED not in shop.outcomes("once")
     notes = "\n".join(shop.auditor.notes)
-    assert f"without traffic: account[2].balance, send:ticks-{shop.name}" in notes
-    assert f"echo-{shop.name} ← {shop.name} got only its first messages" in notes
+    assert "without traffic: account[2].balance" in notes
 
 
 @pytest.mark.long
-def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", JOB_S)
+def test_a_slow_scheduler_is_no_part_of_a_step(shop: Shop) -> None:
     shop.audit("once later beat", shop.order)
     assert shop.outcomes("once") == {Outcome.SURVIVED}
     assert shop.outcomes("later") == {Outcome.FAILED}
     assert "ignored, because they change without traffic: account[2].balance" in shop.auditor.notes
-
-
-@pytest.mark.long
-def test_an_audit_cannot_pass_if_a_request_did_nothing_and_a_handler_got_no_message(shop: Shop, rmq_audit) -> None:
-    """The order is already paid, as after an earlier audit."""
-    traffic = shlex.join(["sh", "-c", f"{shop.order} && {shop.pay}"])
-    options = {"db": DATABASE, "experiment": "redeliver"}
-    reason = "INCONCLUSIVE: POST /pay changed nothing, and a handler got no message"
-    with pytest.raises(pytest.fail.Exception, match=reason):
-        rmq_audit(traffic, service=shop.service("once silent"), **options)
 
 
 @pytest.mark.long
@@ -184,19 +161,6 @@ def test_a_restart_that_fails_keeps_the_earlier_results(shop: Shop) -> None:
     with pytest.raises(UsageError, match="this was a restart"):
         shop.audit("", shop.order, service=(service,), experiment=("redeliver", "restart"), only=("once-*",))
     assert shop.outcomes("once") == {Outcome.SURVIVED, Outcome.NOT_TESTED}
-
-
-@pytest.mark.long
-def test_an_interrupted_audit_names_the_handlers_that_it_did_not_reach(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interrupt(*_: object) -> None:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr("rmqkit.audit.runner.examine_handler", interrupt)
-    with pytest.raises(KeyboardInterrupt):
-        shop.audit("once twice", shop.order)
-    assert shop.outcomes("once") == shop.outcomes("twice") == {"the audit ended early"}
 
 
 @pytest.mark.long

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self
 
-from rmqkit.audit.edits import Effect, places_of
+from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab
-from rmqkit.audit.results import Mistake, Result
+from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.steps import Step
+from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError, SilentConsumerError
 from rmqkit.services.assessment import Outcome
 
@@ -25,11 +26,9 @@ SQLITE_BUSY_S: Final = 6.0
 """How long SQLite stays locked to fail a write. Most drivers wait for 5 s."""
 MARGIN: Final = 2
 """A wait allows for this multiple of the time that an undisturbed run needed."""
+RESTART: Final = "restart"
+"""The column of the experiments that need a new process. Their first runs share one restart."""
 _MAX_RUNS: Final = 3
-
-T = TypeVar("T")
-Restarting = Generator[None, None, T]
-"""Work that yields when it needs the services killed and started again. One restart serves all waiting steps."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,6 +64,11 @@ class Experiment(ABC):
     breakdowns: list[str] = field(default_factory=list, init=False)
     """What happened in each run in which the service exited or hung."""
 
+    @property
+    @abstractmethod
+    def party(self) -> Party:
+        """The sender or handler that is tested."""
+
     def fits(self) -> bool:
         """Return whether this experiment applies to the step."""
         return True
@@ -73,9 +77,9 @@ class Experiment(ABC):
         """Return the experiments to conduct: none, this one, or one for each write that it can disturb."""
         return [self] if self.fits() else []
 
-    def needs_restart(self) -> bool:
-        """Return whether the services must be killed and started again before the next run."""
-        return False
+    def why_skipped(self, earlier: Sequence[Result]) -> str:  # noqa: ARG002
+        """Return why it would show nothing new after the earlier results for its step and party, else ""."""
+        return ""
 
     @abstractmethod
     def reset(self, lab: Lab) -> None:
@@ -89,20 +93,14 @@ class Experiment(ABC):
     def judge(self, observations: Sequence[Observation]) -> Result:
         """Judge one or two runs whose disturbance reached the service. Only what all of them show counts. No I/O."""
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
-        """Get the services and their data ready for the next run."""
-        if self.needs_restart():
-            yield
-        self.reset(lab)
-
-    def conduct(self, lab: Lab) -> Restarting[Result]:
+    def conduct(self, lab: Lab) -> Result:
         """Run and judge the experiment. A failure needs a second run that shows the same."""
         observations: list[Observation] = []
         missed = ""
         for _ in range(_MAX_RUNS):
             try:
-                observation = yield from self._complete_run(lab)
-            except LockBusyError as error:
+                observation = self._complete_run(lab)
+            except (LockBusyError, UntestableError) as error:
                 return self._give_up(error.what, observations)
             except ServiceError as error:
                 lab.kill()
@@ -118,7 +116,7 @@ class Experiment(ABC):
                 for earlier in observations:
                     confirmed = self.judge([earlier, observation])
                     if confirmed.is_finding:
-                        return self._allow_for_jobs(lab, confirmed, observation)
+                        return confirmed
                 observations.append(observation)
                 self.suspicion = result.outcome
             elif not observations or observation.had_last_chance:
@@ -126,9 +124,11 @@ class Experiment(ABC):
                 return replace(result, notes=[*result.notes, *notes])
         return self._give_up(RUNS_DISAGREE, observations)
 
-    def _complete_run(self, lab: Lab) -> Restarting[Observation]:
+    def _complete_run(self, lab: Lab) -> Observation:
         """Prepare and make a run. The first exit or hang in an experiment gets another try."""
-        yield from self.prepare(lab)
+        if self.column == RESTART and self.suspicion:
+            lab.restart(lab.final_state)
+        self.reset(lab)
         try:
             return self.run(lab)
         except SilentConsumerError:
@@ -138,16 +138,7 @@ class Experiment(ABC):
             if len(self.breakdowns) > 1:
                 raise
         lab.kill()
-        return (yield from self._complete_run(lab))
-
-    def _allow_for_jobs(self, lab: Lab, finding: Result, observation: Observation) -> Result:
-        """Downgrade a finding to a review if a job may have written some of its rows."""
-        changes = [*self.step.effect.changes, *observation.effect.changes]
-        places = sorted(place for place in places_of(changes) if place in lab.watched_background)
-        if not places:
-            return finding
-        remark = f"watched, but also changed without traffic: {', '.join(places)}"
-        return replace(finding, outcome=Outcome.REVIEW, evidence=[*finding.evidence, remark])
+        return self._complete_run(lab)
 
     def _give_up(self, reason: str, unconfirmed: Sequence[Observation]) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.
@@ -172,5 +163,13 @@ class Experiment(ABC):
         return self.result(Outcome.NOT_TESTED, reason, notes=notes)
 
     def result(self, outcome: Outcome, text: str = "", **fields: Any) -> Result:
-        """Return a result with this experiment's name and column."""
-        return Result(experiment=self.name, column=self.column, outcome=outcome, text=text, **fields)
+        """Return a result of this experiment."""
+        return Result(
+            experiment=self.name,
+            column=self.column,
+            party=self.party,
+            subject=self.step.subject,
+            outcome=outcome,
+            text=text,
+            **fields,
+        )

@@ -9,28 +9,28 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self
 
-from rmqkit.audit import vocabulary
 from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
-from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, is_valuable
+from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind
 from rmqkit.audit.exactly_once import Ending, can_be_resumed, counted_per_delivery, ending_of, traces_in
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
     MARGIN,
     NO_SEND,
+    RESTART,
     RUNS_DISAGREE,
     SEND_HOLD_S,
     SQLITE_BUSY_S,
     Experiment,
     Observation,
-    Restarting,
 )
 from rmqkit.audit.lab import JOB_S, QUIET_S, Lab
-from rmqkit.audit.results import Examination, Mistake, Report, Result
+from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep
+from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
@@ -64,7 +64,7 @@ _TWO_STORES: Final = (
 )
 _NO_WRITE: Final = "no write waited at rmqkit's lock"
 _NO_SECOND_COPY: Final = "its client did not fetch the duplicate while the first delivery waited"
-_NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored; it may keep state in memory"
+_NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +97,20 @@ class HandlerExperiment(Experiment):
     """The write that is disturbed, if any."""
     writes: Sequence[Write] = ()
     """All writes of the handler that can be disturbed."""
+
+    @property
+    def party(self) -> Party:
+        return self.step.party
+
+    def why_skipped(self, earlier: Sequence[Result]) -> str:
+        if self.column in (FailedWrite.column, Crash.column):
+            return ""
+        for result in earlier:
+            if result.experiment == SameId.name and result.outcome is Outcome.FAILED:
+                return "it is not idempotent even for a plain redelivery"
+            if result.experiment == SameId.name and result.mistake is Mistake.OPEN_TRANSACTION:
+                return "a plain redelivery already leaves a transaction open"
+        return ""
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         return self.usual.compare(*effects)
@@ -283,12 +297,9 @@ class AfterRestart(SameId):
     """Kill the service, start it again, and deliver a duplicate."""
 
     name = "restart"
-    column = "restart"
+    column = RESTART
     condition = "a message is delivered again after a restart"
     if_doubled = "Remember handled messages in the database, not in memory."
-
-    def needs_restart(self) -> bool:
-        return True
 
 
 def _short_marks(effect: Effect) -> list[Change]:
@@ -322,7 +333,13 @@ class Disturbance(HandlerExperiment):
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
     def reset(self, lab: Lab) -> None:
-        self.start = lab.restore(self.step.before)
+        self.start = lab.rewind(self.step)
+
+    def conduct(self, lab: Lab) -> Result:
+        if self.usual.is_repeatable:
+            return super().conduct(lab)
+        remedy = "Check that --db names all its databases, and that its message does not expire."
+        return self.result(Outcome.NOT_TESTED, _NOT_REPEATABLE, advice=remedy)
 
     def observe(self, lab: Lab, *copies: Copy, missed: str = "") -> Observation:
         """Retry the copies as a broker would, and wait for the end of their work."""
@@ -382,7 +399,8 @@ class Disturbance(HandlerExperiment):
 
     def _still_works(self, lab: Lab, message_id: str) -> bool:
         """Return whether an undisturbed delivery still does the work. The message may be known or too old by now."""
-        effect = _undisturbed(lab, self.step, message_id)
+        # The imitated crash let the first delivery end, so a store that rmqkit does not watch may know its id.
+        effect = _undisturbed(lab, self.step, message_id if isinstance(self, Crash) else None)
         return not self.usual.compare(effect).of(Kind.MISSING)
 
     def is_own(self, send: Send) -> bool:
@@ -414,7 +432,7 @@ class WriteDisturbance(Disturbance):
         """
         if not lab.until(lambda: copy.was_fetched, _SECOND_COPY_S):
             return False
-        time_s = min(_REACTION_S + MARGIN * self.step.took_s, _SECOND_COPY_S)
+        time_s = _REACTION_S + self.step.took_s + min(self.step.took_s, _REACTION_S)
         lab.until(lambda: copy.has_ended or (block is not None and block.waiters() > 1), time_s)
         return True
 
@@ -441,20 +459,30 @@ class Race(WriteDisturbance):
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
             first = lab.deliver(self.step)
-            missed = "" if self.reach_write(lab, block, first) else _NO_WRITE
+            is_held = self.hold(lab, block, first)
             second = lab.deliver(self.step, first.id, lane=1)
-            if not self.let_run(lab, second, block):
-                missed = _NO_SECOND_COPY
-            elif first.state is CopyState.RETRY:
-                missed = "its write timed out before the duplicate had made its checks"
+            missed = self.race(lab, block, first, second) if is_held else _NO_WRITE
         return self.observe(lab, first, second, missed=missed)
 
+    def hold(self, lab: Lab, block: Block, first: Copy) -> bool:
+        """Wait until the first delivery is blocked. In SQLite, both start together, because a write soon times out."""
+        if lab.databases.can_fail(self.write.table):
+            return self.reach_write(lab, block, first)
+        return lab.until(lambda: first.was_fetched, _arrival_s(self.step))
 
-class Batch(WriteDisturbance):
+    def race(self, lab: Lab, block: Block, first: Copy, second: Copy) -> str:
+        """Let the duplicate catch up. Return why the race did not happen, else ""."""
+        if not self.let_run(lab, second, block):
+            return _NO_SECOND_COPY
+        if first.state is CopyState.RETRY and not block.waiters():
+            return "its write timed out before the duplicate had made its checks"
+        return ""
+
+
+class Batch(Race):
     """Deliver a message twice in one pull. A handler with one thread may check all its messages before it works."""
 
     name = "batch"
-    column = "race"
     condition = "a message is delivered twice in one batch"
 
     def fits(self) -> bool:
@@ -463,9 +491,8 @@ class Batch(WriteDisturbance):
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
             first, second = lab.gate.deliver_batch(self.step.group, self.step.message, [new_id()] * 2)
-            self.reach_write(lab, block, first)
-            self.let_run(lab, second, block)
-        return self.observe(lab, first, second)
+            missed = self.race(lab, block, first, second) if self.hold(lab, block, first) else _NO_WRITE
+        return self.observe(lab, first, second, missed=missed)
 
 
 class Overtake(Disturbance):
@@ -486,6 +513,8 @@ class Overtake(Disturbance):
             second = lab.deliver(self.step, first.id, lane=1)
             lab.until(lambda: second.has_ended, SEND_HOLD_S)
             missed = "" if second.was_fetched else _NO_SECOND_COPY
+            if not second.has_ended and self.step.took_s > SEND_HOLD_S:
+                missed = "it takes longer than a send can be held, so the duplicate did not overtake it"
         return self.observe(lab, first, second, missed=missed if is_held else NO_SEND)
 
 
@@ -566,8 +595,9 @@ class Crash(WriteDisturbance):
         "and ask for a retry (RECONSUME_LATER) if a lock is taken."
     )
 
-    def needs_restart(self) -> bool:
-        return self.suspicion is Outcome.FAILED  # the shared restart shows whether a start resets the data
+    def why_skipped(self, earlier: Sequence[Result]) -> str:
+        failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
+        return FAILS_WITHOUT_CRASH if FailedWrite.name in failed else ""
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -584,7 +614,7 @@ class Crash(WriteDisturbance):
         if observation.missed or observation.locked_table or not (was_acked or stored.changes):
             return observation
 
-        with_restart = self.needs_restart()
+        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered
         lab.resume_from(crashed, with_restart=with_restart)
         if was_acked:
             observation = replace(self.observe(lab, copy), stored_at_ack=stored)
@@ -618,94 +648,52 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 # ---- all experiments on one step -------------------------------------------------------------------------------------
 
 
-def examine_handler(lab: Lab, step: DeliveryStep, report: Report) -> Restarting[None]:
-    """Find the baseline of a delivery, and conduct the experiments that fit it."""
-    usual = BaselineEffect([step.effect], lab.roles)
-    untested = _why_untested(step, usual)
-    if untested:
-        report(Examination(step.party, untested=untested))
-        return
-
-    usual, obstacle = _repeated(lab, step, usual)
+def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
+    """Find the baseline of a delivery, and return the chosen experiments that fit it."""
+    # A broadcast is neither acknowledged nor retried, but its sender may send it twice.
+    kinds = (SameId, NewId) if step.handler.is_broadcast else HANDLER_EXPERIMENTS
+    kinds = [kind for kind in kinds if lab.plan.includes(kind.name)]
+    if not kinds:
+        return []
+    usual = _baseline_of(lab, step)
+    if SameId not in kinds:
+        SameId(step, usual).conduct(lab)  # the others need to know what a plain redelivery repeats
     tables = [table for table in usual.tables if not table.startswith(SENDS)]
-    writes = [Write(table) for table in tables] if obstacle else _writes_of(lab, step, usual, tables)
-
-    results: list[Result] = []
-    for kind in HANDLER_EXPERIMENTS:
-        is_chosen = lab.plan.includes(kind.name)
-        if not is_chosen and kind is not SameId:  # the others need to know what a plain redelivery repeats
-            continue
-        reason = _why_skipped(kind, results, obstacle)
-        for experiment in kind(step, usual, writes=writes).variants(lab):
-            if reason:
-                report(Examination(step.party, [experiment.result(Outcome.NOT_TESTED, reason)]))
-                break
-            result = yield from experiment.conduct(lab)
-            logger.debug("%s: %s %s: %s %s", step.party, kind.name, experiment.write.table, result.outcome, result.text)
-            if is_chosen:
-                results.append(result)
-                report(Examination(step.party, [result]))
-            if result.outcome is Outcome.FAILED and not _problem_with_copy(results):
-                break
-    report(Examination(step.party))  # it is listed even if no experiment fits
-
-
-def _why_skipped(kind: type[HandlerExperiment], earlier: Sequence[Result], obstacle: str) -> str:
-    """Return why an experiment cannot run, or would show nothing new after the earlier results."""
-    if obstacle and not issubclass(kind, SameId):
-        return obstacle
-    if issubclass(kind, SameId) or kind.column == Race.column:
-        return _problem_with_copy(earlier)
-    failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
-    return FAILS_WITHOUT_CRASH if kind is Crash and FailedWrite.name in failed else ""
-
-
-def _problem_with_copy(results: Sequence[Result]) -> str:
-    """Return why further experiments with copies would show nothing new."""
-    for result in results:
-        if result.experiment == SameId.name and result.outcome is Outcome.FAILED:
-            return "it is not idempotent even for a plain redelivery"
-        if result.experiment == SameId.name and result.mistake is Mistake.OPEN_TRANSACTION:
-            return "a plain redelivery already leaves a transaction open"
-    return ""
-
-
-def _why_untested(step: DeliveryStep, usual: BaselineEffect) -> str:
-    if step.handler.obstacle:
-        return step.handler.obstacle
-    if step.failed:
-        return "it fails even without a fault; see the service's log"
-    if not usual.edits:
-        return "it changed nothing that rmqkit can see"
-    if not usual.work and not any(edit.local_name in vocabulary.LOG for edit in usual.edits):
-        names = ", ".join(sorted({edit.name for edit in usual.edits}))
-        return f"it changed only what looks like a dedup record or a metric; if that is its work, use --watch: {names}"
-    return ""
+    writes = [Write(table) for table in tables]
+    if usual.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
+        writes = _writes_of(lab, step, usual, tables)
+    return [variant for kind in kinds for variant in kind(step, usual, writes=writes).variants(lab)]
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
     """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
-    start = lab.restore(step.before)
+    start = lab.rewind(step)
     began = time.monotonic()
     lab.finish(lab.deliver(step, message_id))
     step.took_s = time.monotonic() - began
     return _effect(lab, start, lab.settle_undisturbed(step))
 
 
-def _repeated(lab: Lab, step: DeliveryStep, recorded: BaselineEffect) -> tuple[BaselineEffect, str]:
-    """Return the baseline of two runs. If they disagree, return the recorded one and a reason to skip tests."""
-    second = _undisturbed(lab, step)
-    if step.late_s and not recorded.compare(second).of(Kind.MISSING):
-        second = _undisturbed(lab, step)  # a slow scheduler may have written during one wait, but not during two
-    usual = BaselineEffect([step.effect, second], lab.roles)
-    if usual.is_repeatable:
-        return usual, ""
-    if usual.work:  # a scheduler may have written during one of the runs
-        third = _undisturbed(lab, step)
-        has_lost_work = any(is_valuable(each.edit) for each in recorded.compare(second, third).of(Kind.MISSING))
-        if not has_lost_work and not usual.compare(third).differences:
-            return usual, ""
-    return recorded, _NOT_REPEATABLE
+def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
+    """Repeat a delivery, and find out whether that needs a restart."""
+    # The first repetition fills the service's memory, in case it was restarted since the recording.
+    runs = [_undisturbed(lab, step), _undisturbed(lab, step)]
+    warm = BaselineEffect([step.effect, runs[-1]], lab.roles)
+    if warm.is_repeatable:
+        return warm
+    step.is_remembered = True
+    fresh = BaselineEffect([step.effect, _undisturbed(lab, step)], lab.roles)
+    if fresh.is_repeatable:
+        logger.info("%s keeps state in memory, so each run needs a restart", step.party)
+        return fresh
+    step.is_remembered = False
+    recorded = BaselineEffect([step.effect], lab.roles)
+    repeated = BaselineEffect(runs, lab.roles)
+    if repeated.is_repeatable and repeated.work:
+        step.unrepeated = {each.edit.name for each in recorded.compare(*runs).of(Kind.MISSING)}
+        return repeated
+    recorded.is_repeatable = False
+    return recorded
 
 
 def _writes_of(lab: Lab, step: DeliveryStep, usual: BaselineEffect, tables: Sequence[str]) -> list[Write]:
@@ -719,7 +707,7 @@ def _writes_of(lab: Lab, step: DeliveryStep, usual: BaselineEffect, tables: Sequ
 
 def _count_writes(lab: Lab, step: DeliveryStep, usual: BaselineEffect, table: str) -> int:
     """Count the handler's writes to a table by letting them through one by one."""
-    start = lab.restore(step.before)
+    start = lab.rewind(step)
     count = 0
     with suppress(LockBusyError), lab.databases.block(table) as block:
         copy = lab.deliver(step)

@@ -23,15 +23,13 @@ from rmqkit.audit.experiments.experiment import (
     SQLITE_BUSY_S,
     Experiment,
     Observation,
-    Restarting,
 )
 from rmqkit.audit.lab import JOB_S, PATIENCE_S, QUIET_S, Lab
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Examination, Mistake, Report, Result
+from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import RequestStep, sender_of
 from rmqkit.checks import Party
-from rmqkit.errors import ServiceError
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Copy, Fate, Handler, Message, Send, Transaction, new_id
 from rmqkit.services.assessment import Outcome
@@ -82,7 +80,7 @@ class Repetition:
 
     def __init__(self, lab: Lab, step: RequestStep) -> None:
         self._lab = lab
-        self._start = lab.restore(step.before)
+        self._start = lab.rewind(step)
         self.delivered: set[Hashable] = set()
         self.sent_before_crash: Sequence[Message] = ()
         self.tables: set[str] | None = None
@@ -229,6 +227,16 @@ class SenderExperiment(Experiment):
         self.repetition = Repetition(lab, self.step)
         if self.suspicion:  # slow schedulers write during a long wait, and their rows would look like a compensation
             self.repetition.tables = self.unrepaired_tables
+
+    @property
+    def party(self) -> Party:
+        return sender_of(self.target.message)
+
+    def conduct(self, lab: Lab) -> Result:
+        result = super().conduct(lab)
+        if result.mistake is Mistake.UNSENT:
+            self.target.outcomes.add(result.outcome)
+        return result
 
     def wait_for(self, lab: Lab, condition: Callable[[], object], answer: Future[Answer]) -> bool:
         """Return whether a condition comes true during the request, or in the background work that follows it."""
@@ -535,16 +543,16 @@ class Crash(SenderExperiment):
     def fits(self) -> bool:
         return not self.target.message.is_transactional
 
-    def needs_restart(self) -> bool:
-        return self.suspicion is not None  # the shared restart shows whether a start resets the data
+    def why_skipped(self, earlier: Sequence[Result]) -> str:
+        return FAILS_WITHOUT_CRASH if any(each.outcome is Outcome.FAILED for each in earlier) else ""
 
-    def prepare(self, lab: Lab) -> Restarting[None]:
+    def reset(self, lab: Lab) -> None:
         if self.suspicion:
             refusal = RefusedSend(self.step, self.usual, self.baseline, replace(self.target, has_no_repair=True))
             refusal.reset(lab)
             aftermath = Aftermath(self.baseline, [refusal.run(lab).run])
             self.compensates = aftermath.ruling().ending is Ending.UNTOUCHED
-        yield from super().prepare(lab)
+        super().reset(lab)
 
     def run(self, lab: Lab) -> Observation:
         cut = self.cut_at_send(lab, self.repetition)
@@ -554,7 +562,7 @@ class Crash(SenderExperiment):
                 missed="it sent nothing, or its work went on while the send was held",
             )
         crashed, run = cut
-        with_restart = self.needs_restart()
+        with_restart = self.suspicion is not None
         lab.resume_from(crashed, with_restart=with_restart)
         self.repetition.sent_before_crash = run.sent
         state, _ = self.wait_for_repair(lab, run.answer)
@@ -665,9 +673,6 @@ class CheckAfterRestart(LostCommit):
     column = "restart"
     condition = "the check-back comes after a restart"
 
-    def needs_restart(self) -> bool:
-        return True
-
     def run(self, lab: Lab) -> Observation:
         recorded = [message for message in self.step.sent if self.target.shares_route(message)]
         transaction = Transaction(recorded[self.target.number])
@@ -702,51 +707,19 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
 # ---- all experiments on one step -------------------------------------------------------------------------------------
 
 
-def examine_sender(lab: Lab, step: RequestStep, report: Report) -> Restarting[None]:
-    """Find the baseline of a request, and disturb each of its sends in turn."""
+def plan_sender(lab: Lab, step: RequestStep) -> list[SenderExperiment]:
+    """Find the baseline of a request, and return the experiments for its sends. Raises UntestableError."""
     kinds = [kind for kind in SENDER_EXPERIMENTS if lab.plan.includes(kind.name)]
-    untested = _why_untested(step) if kinds else "no experiment on senders was chosen"
-    baseline = None if untested else _baseline_of(lab, step)
-    if baseline is None:
-        for party in step.parties:
-            report(Examination(party, untested=untested or _NOT_REPEATABLE))
-        return
-
-    failed: set[Party] = set()
-    targets = [target for target in _targets(baseline) if lab.plan.selects(sender_of(target.message))]
-    for kind in kinds:
-        for target in targets:
-            party = sender_of(target.message)
-            for experiment in _variants(lab, kind(step, baseline.own, baseline, target), report):
-                if kind is Crash and party in failed:
-                    result = experiment.result(Outcome.NOT_TESTED, FAILS_WITHOUT_CRASH)
-                else:
-                    result = yield from experiment.conduct(lab)
-                if result.mistake is Mistake.UNSENT:
-                    target.outcomes.add(result.outcome)
-                logger.debug("%s: %s %s: %s %s", party, kind.name, experiment.table, result.outcome, result.text)
-                report(Examination(party, [result]))
-                if result.outcome is Outcome.FAILED:
-                    failed.add(party)
-                    break
-    for party in step.parties:
-        report(Examination(party))  # it is listed even if no experiment fits
-
-
-def _variants(lab: Lab, experiment: SenderExperiment, report: Report) -> list[SenderExperiment]:
-    """Return an experiment's variants. Finding them may repeat the request; if that fails, it is not tested."""
-    try:
-        return experiment.variants(lab)
-    except ServiceError as error:
-        lab.kill()
-        report(Examination(sender_of(experiment.target.message), [experiment.result(Outcome.NOT_TESTED, error.what)]))
+    if not kinds:
         return []
-
-
-def _why_untested(step: RequestStep) -> str:
     if step.request is not None and not step.request.is_repeatable:
-        return "its request goes to another machine, and is never repeated"
-    return ""
+        raise UntestableError("its request goes to another machine, and is never repeated")
+    baseline = _baseline_of(lab, step)
+    if baseline is None:
+        raise UntestableError(_NOT_REPEATABLE)
+    targets = [target for target in _targets(baseline) if lab.plan.selects(sender_of(target.message))]
+    experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]
+    return [variant for experiment in experiments for variant in experiment.variants(lab)]
 
 
 def _targets(baseline: Baseline) -> list[Target]:

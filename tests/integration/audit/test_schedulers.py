@@ -14,16 +14,14 @@ from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Race
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.recording import Recorder
+from rmqkit.audit.recording import watch_idle
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State, Table, diff
-from rmqkit.audit.steps import DeliveryStep, Step
+from rmqkit.audit.steps import DeliveryStep
 from rmqkit.interceptor.gate import Handler, Message
 from rmqkit.services.assessment import Outcome
 
 SHIPMENT = Change("shipment", (1,), None, {"item": 7})
-SWEEP = Change("sweeps", (1,), None, {"found": 0})
-TASK = Change("tasks", (1,), None, {"status": "new"})
 
 
 def state_with(*changes: Change) -> State:
@@ -37,30 +35,14 @@ def lab_that_sees(*states: State) -> Lab:
     return Lab(plan=AuditPlan(), gate=gate, databases=databases, services=Mock(), traffic=Mock())
 
 
-def test_a_late_write_that_one_run_lacks_never_delays_the_step_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.lab.JOB_S", 0.1)
-    step = Step(before=State(), effect=Effect([SHIPMENT, SWEEP], 0, 0), delays_s={"shipment": 0, "sweeps": 0.1})
-    lab_that_sees(state_with(SHIPMENT)).settle_undisturbed(step)
-    assert step.late_s == 0
-    lab_that_sees(state_with(SHIPMENT), state_with(SHIPMENT, SWEEP)).settle_undisturbed(step)
-    assert step.late_s == 0
-
-
-@pytest.mark.parametrize(("work", "is_awaited"), [(SHIPMENT, False), (TASK, True)])
-def test_only_a_queued_row_is_a_reason_to_wait_for_a_job(work: Change, is_awaited: bool, monkeypatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.lab.PATIENCE_S", 0.01)
-    step = Step(before=State(), effect=Effect([work, SWEEP], 0, 0), delays_s={work.table: 0, "sweeps": 0.01})
-    lab_that_sees(*[state_with(work)] * 5, state_with(work, SWEEP)).settle_undisturbed(step)
-    assert ("sweeps" in step.delays_s) == is_awaited
-
-
 def test_a_heartbeat_that_first_inserts_its_row_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.recording.IDLE_S", 0.5)
-    monkeypatch.setattr("rmqkit.audit.recording._IDLE_ROUND_S", 0.01)
+    monkeypatch.setattr("rmqkit.audit.waits.FAST_JOB_S", 0.01)
+    monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 0.5)
     lab = lab_that_sees(
         State(), State({"nodes": {(1,): {"id": 1, "beats": 1}}}), State({"nodes": {(1,): {"id": 1, "beats": 2}}})
     )
-    assert Recorder(lab).watch_idle() == {"nodes[1].beats"}
+    assert watch_idle(lab, 0)
+    assert lab.background == {"nodes[1].beats"}
 
 
 RECORDS: dict[str, Callable[[int, int], Table]] = {
@@ -88,7 +70,7 @@ def test_a_job_that_only_reformats_a_value_hides_nothing() -> None:
 
 
 def test_usual_work_that_comes_late_delays_the_step() -> None:
-    step = Step(before=State(), effect=Effect([SHIPMENT], 0, 0), delays_s={"shipment": 0})
+    step = DeliveryStep(before=State(), handler=Mock(), message=Mock(), effect=Effect([SHIPMENT], 0, 0))
     began = time.monotonic()
     lab_that_sees(State(), state_with(SHIPMENT)).settle_undisturbed(step)
     assert 0 < step.late_s < time.monotonic() - began

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from rmqkit.audit.programs import Log
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Result
 from rmqkit.audit.runner import Auditor
 from rmqkit.checks import Party, Role
 from rmqkit.errors import UsageError
@@ -44,7 +44,7 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
         auditor.notes.append(text)
         for party, outcome in script.outcomes.items():
             result = Result(experiment="redeliver", column="duplicate", outcome=outcome, text=text, evidence=[text])
-            auditor.results += [Examination(party, [result]), Examination(replace(party, topic="x"), untested=text)]
+            auditor.results.append(replace(result, party=party))
         if script.error:
             raise script.error
 

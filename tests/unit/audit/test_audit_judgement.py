@@ -5,29 +5,29 @@ from __future__ import annotations
 from typing import Any
 
 from rmqkit.audit.judgement import assess
-from rmqkit.audit.results import Examination, Mistake, Result
+from rmqkit.audit.results import Mistake, Result, gap
 from rmqkit.checks import Party, Role, VerdictStatus
 from rmqkit.services.assessment import Cell, Outcome
 
 BILLING = Party(Role.HANDLER, "billing", "orders")
-MAILER = Examination(Party(Role.HANDLER, "mailer", "orders"), untested="it changed nothing")
+MAILER = gap("no-effect", "it changed nothing", "Name its database.", party=Party(Role.HANDLER, "mailer", "orders"))
 
 
-def billing(experiment: str, outcome: Outcome, **fields: Any) -> Examination:
-    result = Result(experiment=experiment, column=experiment, outcome=outcome, text=f"fails {experiment}", **fields)
-    return Examination(BILLING, [result])
+def billing(experiment: str, outcome: Outcome, **fields: Any) -> Result:
+    fields = {"column": experiment, "text": f"fails {experiment}"} | fields
+    return Result(experiment=experiment, party=BILLING, outcome=outcome, **fields)
 
 
-def test_one_mistake_is_one_finding_with_its_worst_result() -> None:
-    examinations = [
-        billing("redeliver", Outcome.REVIEW, mistake=Mistake.DOUBLED),
+def test_one_mistake_is_one_finding_for_each_tag() -> None:
+    results = [
         billing("deliver-concurrently", Outcome.FAILED, mistake=Mistake.DOUBLED),
-        billing("crash", Outcome.FAILED, mistake=Mistake.LOST),
+        billing("redeliver", Outcome.FAILED, mistake=Mistake.DOUBLED),
+        billing("redeliver", Outcome.FAILED, mistake=Mistake.DOUBLED, subject="refund"),
         MAILER,
     ]
-    assessment = assess(examinations, repeat=lambda party, experiment: f"{party.group} {experiment}")
+    assessment = assess(results, repeat=lambda party, experiment: f"{party.group} {experiment}")
     assert assessment.status is VerdictStatus.FAILED
-    assert assessment.reason == "2 findings; 1 of 2 senders and handlers were tested"
+    assert assessment.reason == "2 findings, 1 gap; 1 of 2 senders and handlers were tested"
     first = assessment.findings[0]
     assert (first.title, first.faults, first.repeat) == (
         "billing fails deliver-concurrently",
@@ -35,12 +35,12 @@ def test_one_mistake_is_one_finding_with_its_worst_result() -> None:
         "billing deliver-concurrently",
     )
     assert assessment.rows[1].cells["deliver-concurrently"] == Cell(Outcome.NOT_TESTED, "it changed nothing")
-    assert "not tested: mailer ← orders: it changed nothing" in assessment.notes
+    assert assessment.findings[-1].title == "mailer ← orders: it changed nothing"
 
 
 def test_an_audit_that_tested_nothing_does_not_pass() -> None:
     assert assess([]).status is VerdictStatus.INCONCLUSIVE
-    assert assess([MAILER, billing("deliver-concurrently", Outcome.NOT_TESTED)]).status is VerdictStatus.INCONCLUSIVE
+    assert assess([MAILER], accepted={"no-effect": {"mailer orders (not tested)"}}).status is VerdictStatus.INCONCLUSIVE
 
 
 def test_a_review_is_inconclusive_until_it_is_accepted() -> None:
@@ -51,14 +51,26 @@ def test_a_review_is_inconclusive_until_it_is_accepted() -> None:
     assert assessment.rows[0].cells == {"redeliver": Cell(Outcome.ACCEPTED)}
 
 
-def test_a_cell_that_survived_does_not_hide_an_experiment_that_missed() -> None:
-    missed = Result(
-        experiment="overtake", column="deliver-concurrently", outcome=Outcome.NOT_TESTED, text="it sent nothing"
-    )
-    assessment = assess([billing("deliver-concurrently", Outcome.SURVIVED), Examination(BILLING, [missed])])
-    assert assessment.notes == ["not fully tested with overtake: billing ← orders: it sent nothing"]
+def test_a_race_that_did_not_happen_is_a_gap_although_another_survived() -> None:
+    results = [
+        billing("batch", Outcome.SURVIVED, column="race"),
+        billing("overtake", Outcome.NOT_TESTED, column="race"),
+    ]
+    assessment = assess(results)
+    assert assessment.status is VerdictStatus.INCONCLUSIVE
+    assert assessment.rows[0].cells == {"race": Cell(Outcome.NOT_TESTED, "fails overtake")}
+
+
+def test_an_accepted_gap_covers_no_finding_and_no_other_tag() -> None:
+    def status(outcome: Outcome, tag: str) -> VerdictStatus:
+        results = [billing("redeliver", Outcome.SURVIVED), billing("crash", outcome, subject=tag)]
+        return assess(results, accepted={"crash": {"billing orders pay (not tested)"}}).status
+
+    assert status(Outcome.NOT_TESTED, "pay") is VerdictStatus.PASSED
+    assert status(Outcome.NOT_TESTED, "refund") is VerdictStatus.INCONCLUSIVE
+    assert status(Outcome.FAILED, "pay") is VerdictStatus.FAILED
 
 
 def test_what_was_ignored_is_named() -> None:
     assessment = assess([billing("redeliver", Outcome.SURVIVED, ignored={"a.at": "times", "b.at": "times"})])
-    assert assessment.notes[0] == "ignored (times): a.at, b.at"
+    assert "ignored (times): a.at, b.at" in assessment.notes

@@ -3,35 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from rmqkit.audit.atomicity import count_routes
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
-from rmqkit.audit.experiments import senders
 from rmqkit.audit.experiments.experiment import Experiment, Observation
 from rmqkit.audit.experiments.handlers import (
     AfterRestart,
     Crash,
     Disturbance,
+    FailedWrite,
     Overtake,
     Race,
     RefusedSend,
     SameId,
 )
+from rmqkit.audit.judgement import assess
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.results import Examination, Result
+from rmqkit.audit.results import Result
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.state import Change, State
-from rmqkit.audit.steps import DeliveryStep, RequestStep
-from rmqkit.errors import ServiceError
+from rmqkit.audit.steps import DeliveryStep
 from rmqkit.interceptor.gate import Copy, CopyState, Handler, Message, Send
-from rmqkit.services.assessment import Outcome
+from rmqkit.services.assessment import Cell, Outcome
 
 GOOD = Observation(effect=Effect((), 0, 0))
 BAD = Observation(effect=GOOD.effect, is_unfinished=True)
@@ -59,6 +58,7 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
     class Scripted(Experiment):
         name = "scripted"
         column = "scripted"
+        party = Mock()
 
         def reset(self, lab: Lab) -> None:
             pass
@@ -71,11 +71,10 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
                 return self.result(Outcome.REVIEW)
             return self.result(Outcome.FAILED if BAD in observations else Outcome.SURVIVED)
 
-    with pytest.raises(StopIteration) as end:
-        next(Scripted(Mock(effect=GOOD.effect), Mock()).conduct(Mock()))
-    assert end.value.value.outcome is outcome
-    assert bool(end.value.value.notes) == (ODD in runs)
-    assert ("only one run" in end.value.value.text) == (outcome is Outcome.REVIEW)
+    result = Scripted(Mock(effect=GOOD.effect), Mock()).conduct(Mock())
+    assert result.outcome is outcome
+    assert bool(result.notes) == (ODD in runs)
+    assert ("only one run" in result.text) == (outcome is Outcome.REVIEW)
     assert not remaining
 
 
@@ -108,43 +107,22 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     assert bool(kind(step, usual).run(lab).missed) is is_missed
 
 
-def test_an_interrupted_audit_runs_no_more_experiments_for_a_step_that_awaits_a_restart(monkeypatch, tmp_path) -> None:
-    waiting = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
-    interrupted = DeliveryStep(before=State(), handler=Handler("shipping", "orders"), message=waiting.message)
-
-    def examine(lab, step, report):
-        if step is interrupted:
-            raise KeyboardInterrupt
-        first = yield from AfterRestart(step, Mock()).conduct(lab)
-        second = yield from SameId(step, Mock()).conduct(lab)
-        report(Examination(step.party, [first, second]))
-
-    monkeypatch.setattr("rmqkit.audit.runner.examine_handler", examine)
-    plan = AuditPlan()
-    databases = Mock()
-    databases.restore.side_effect = AssertionError("rows were restored")
-    lab = Lab(plan=plan, gate=Mock(running=tuple, messages=tuple), databases=databases, services=Mock(), traffic=Mock())
-    auditor = Auditor(plan=plan, folder=tmp_path)
+def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finish(monkeypatch, tmp_path) -> None:
+    steps = [
+        DeliveryStep(before=State(), handler=Handler(group, "orders"), message=Message("orders", b""))
+        for group in ("billing", "shipping")
+    ]
+    kinds = (SameId, FailedWrite, AfterRestart)
+    monkeypatch.setattr("rmqkit.audit.runner.plan_handler", lambda _lab, step: [kind(step, Mock()) for kind in kinds])
+    monkeypatch.setattr(SameId, "conduct", lambda self, _lab: self.result(Outcome.FAILED, "charges twice"))
+    monkeypatch.setattr(FailedWrite, "conduct", Mock(side_effect=KeyboardInterrupt))
+    auditor = Auditor(plan=AuditPlan(), folder=tmp_path)
     with pytest.raises(KeyboardInterrupt):
-        auditor._examine_all(lab, [waiting, interrupted])
-    assert [each.outcome for each in auditor.results[0].results] == [Outcome.NOT_TESTED] * 2
-
-
-@pytest.mark.parametrize("error", [ServiceError("no answer"), KeyboardInterrupt()])
-def test_a_finding_outlasts_a_later_error_in_its_step(error: BaseException, monkeypatch, tmp_path) -> None:
-    def fail(experiment, _lab):
-        yield from ()
-        return experiment.result(Outcome.FAILED)
-
-    sent = [Message("orders", b"")]
-    monkeypatch.setattr(senders, "_baseline_of", Mock(return_value=Mock(sent=sent, routes=count_routes(sent))))
-    monkeypatch.setattr(senders.RefusedSend, "conduct", fail)
-    monkeypatch.setattr(senders.FailedWrite, "variants", Mock(side_effect=error))
-    plan = AuditPlan(experiment=("busy", "failed-write"))
-    auditor = Auditor(plan=plan, folder=tmp_path)
-    with suppress(KeyboardInterrupt):
-        auditor._examine_all(Mock(plan=plan), [RequestStep(request=None, answer=Mock(), before=State(), sent=sent)])
-    assert Outcome.FAILED in [result.outcome for each in auditor.results for result in each.results]
+        auditor._examine(Mock(), steps)
+    billing, shipping = assess(auditor.results).rows
+    unfinished = Cell(Outcome.NOT_TESTED, "the audit ended early")
+    assert billing.cells == {"duplicate": Cell(Outcome.FAILED), "failure": unfinished, "restart": unfinished}
+    assert set(shipping.cells.values()) == {unfinished}
 
 
 @pytest.mark.parametrize(
@@ -162,7 +140,6 @@ def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list
     lab.deliver.side_effect = [Copy("billing", Message("orders", b""), "id", state=state) for state in states]
     lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)
     lab.effect.return_value = GOOD.effect
-    with pytest.raises(StopIteration) as end:
-        next(SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab))
-    assert end.value.value.outcome is outcome
-    assert bool(end.value.value.notes) == (outcome is Outcome.SURVIVED)
+    result = SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
+    assert result.outcome is outcome
+    assert bool(result.notes) == (outcome is Outcome.SURVIVED)

@@ -1,0 +1,139 @@
+"""Account for each recorded step: it is tested, it repeats one that is, or it is a gap. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Sequence
+from itertools import compress
+from typing import Final
+
+from rmqkit.audit import waits
+from rmqkit.audit.edits import Action, edits_of
+from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.results import Mistake, Result, gap
+from rmqkit.audit.roles import DataRole, Roles
+from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, party_of
+from rmqkit.checks import Party
+from rmqkit.interceptor.gate import Handler
+from rmqkit.services.assessment import Outcome
+from rmqkit.services.findings import listed
+from rmqkit.services.results import NO_FAULT
+
+_MAX_STEPS: Final = 12
+"""The most steps to test for one party."""
+_CODE: Final = re.compile(r"(?<![\w.])(?<!\d[-:])(?<!\d )\d{1,3}(?![\w.:-])")
+"""A small number on its own. Like a word, it may choose a branch, as in ``"type": 2``."""
+_MAX_CODES: Final = 4
+"""A number that has more values in steps of one kind is an id or an amount."""
+_FASTER_JOB: Final = f"If a job sends these rows, let it run at least every {waits.JOB_PERIOD_S:.0f} s."
+
+
+class Coverage:
+    """The steps that are ``chosen`` for experiments, and the ``results`` for those that cannot be."""
+
+    def __init__(self, steps: Sequence[AnyStep], roles: Roles) -> None:
+        self.chosen: list[AnyStep] = []
+        self.results: list[Result] = []
+        self._steps = steps
+        self._roles = roles
+        counts: Counter[Hashable] = Counter()
+        for step in _distinct(filter(self._is_testable, steps)):
+            counts[tuple(step.parties)] += 1
+            if counts[tuple(step.parties)] <= _MAX_STEPS:
+                self.chosen.append(step)
+            else:
+                reason = f"only its first {_MAX_STEPS} kinds of request or message were tested"
+                self.results += step.gaps("too-many", reason, "Split the traffic into several audits.")
+
+    def _is_testable(self, step: AnyStep) -> bool:
+        """Return whether experiments can disturb a step, and report what they cannot show."""
+        if isinstance(step, RequestStep):
+            self._check_sends(step)
+            return bool(step.sent)
+        # The same message may have done more at another time.
+        twins = [each for each in self._steps if isinstance(each, DeliveryStep) and _are_twins(each, step)]
+        if step.handler.obstacle and not step.handler.is_broadcast:
+            self.results += step.gaps("no-baseline", step.handler.obstacle, "Test it with `rmqkit run`.")
+            return False
+        if all(each.may_be_too_early for each in twins):
+            reason = "its delayed message came early, and it failed or changed no existing data"
+            remedy = "If the handler checks a deadline, shorten the service's timeout to 5 s."
+            self.results += step.gaps("too-early", reason, remedy)
+        elif all(each.failed for each in twins):
+            self.results.append(_fails_without_fault(step))
+        elif not any(map(self._does_work, twins)):
+            reason = "a message changed nothing that rmqkit checks"
+            remedy = "Check that --db names all its databases, and that the test data leaves it something to do."
+            self.results += step.gaps("no-effect", reason, remedy)
+        self._check_sends(step)
+        return self._does_work(step)
+
+    def _does_work(self, step: DeliveryStep) -> bool:
+        return not step.failed and bool(BaselineEffect([step.effect], self._roles).work)
+
+    def _check_sends(self, step: AnyStep) -> None:
+        """Report the rows that may be waiting for a slow job: in an outbox, or of a request that led nowhere."""
+        if step.sent:
+            return
+        baseline = BaselineEffect([step.effect], self._roles)
+        waiting = [
+            edit for edit in baseline.edits if edit.action is Action.INSERT and self._roles.of(edit) is DataRole.OUTBOX
+        ]
+        if isinstance(step, RequestStep):
+            later = [each for each in self._steps[self._steps.index(step) :] if each.parties]
+            taken_up = {(edit.table, edit.key) for each in later for edit in edits_of(each.effect)}
+            lasting = [edit for edit in baseline.work if edit.lifetime_s is None]
+            waiting += [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
+        if waiting:
+            reason = f"it wrote to {listed(sorted({edit.name for edit in waiting}))}, but no message followed"
+            party = step.party if isinstance(step, DeliveryStep) else None
+            self.results.append(gap("no-send", reason, _FASTER_JOB, party=party, subject=step.subject))
+
+
+def _are_twins(first: DeliveryStep, second: DeliveryStep) -> bool:
+    return (first.handler, first.subject, first.content) == (second.handler, second.subject, second.content)
+
+
+def _distinct(steps: Iterable[AnyStep]) -> list[AnyStep]:
+    """Leave out each step that differs from an earlier one only in ids and amounts."""
+    kinds: dict[Hashable, dict[AnyStep, list[str]]] = defaultdict(dict)
+    for step in steps:
+        numbers = _CODE.findall(step.content)
+        kinds[step.kind, len(numbers)][step] = numbers
+    distinct: dict[Hashable, AnyStep] = {}
+    for kind, members in kinds.items():
+        are_codes = [len(set(values)) <= _MAX_CODES for values in zip(*members.values(), strict=True)]
+        for step, numbers in members.items():
+            distinct.setdefault((kind, *compress(numbers, are_codes)), step)
+    return list(distinct.values())
+
+
+def _fails_without_fault(step: DeliveryStep) -> Result:
+    return Result(
+        experiment=NO_FAULT,
+        party=step.party,
+        subject=step.subject,
+        outcome=Outcome.FAILED,
+        mistake=Mistake.BREAKDOWN,
+        text="fails without any fault",
+        evidence=[f"it failed on each retry of a message from {step.party.topic}, which would become a dead letter"],
+        advice="Look for its exception in the service's log. Check that it can reach everything that it calls.",
+    )
+
+
+def unexplained_writes(names: Iterable[str]) -> list[Result]:
+    """Return the gaps for changes that belong to no step."""
+    reason = "it changed, but no request or delivery could be shown to cause that"
+    remedy = (
+        f"Let background work end within {waits.JOB_PERIOD_S:.0f} s, and turn off slower schedulers. "
+        "If this data does not matter, declare it with --ignore."
+    )
+    return [gap("late-write", reason, remedy, subject=name) for name in sorted(names)]
+
+
+def idle_handlers(handlers: Iterable[Handler], reached: Iterable[Party | None]) -> list[Result]:
+    """Return the gaps for the handlers that got no message."""
+    remedy = "Add a request that reaches it, or give it a message with --messages."
+    parties = set(map(party_of, handlers)).difference(reached)
+    return [gap("no-message", "it got no message", remedy, party=party) for party in sorted(parties)]

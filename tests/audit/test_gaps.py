@@ -1,0 +1,119 @@
+"""An audit passes only if it has tested all that it saw. The service is gaps_service.py."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rmqkit import Cluster
+from rmqkit.audit.judgement import OUTSIDE_CALLS
+from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.session import AuditSession
+from rmqkit.audit.summary import AuditSummary
+from rmqkit.checks import VerdictStatus
+from rmqkit.report.assessment import render_markdown, terminal_lines
+from rmqkit.report.trials import render_page, result_json
+from rmqkit.services.accepted import ACCEPTED_FILE
+from rmqkit.services.assessment import Outcome
+from rmqkit.services.sandbox import open_sandbox
+
+pytestmark = pytest.mark.cluster
+
+SERVICE = Path(__file__).with_name("gaps_service.py")
+Audit = Callable[..., AuditSummary]
+
+
+@pytest.fixture
+def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
+    monkeypatch.chdir(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+
+    def run(names: str, messages: Sequence[tuple[str, dict]], paths: str = "", **options: Any) -> AuditSummary:
+        lines = [json.dumps({"topic": topic, "body": body}) for topic, body in messages]
+        Path("messages.jsonl").write_text("\n".join(lines))
+        service = shlex.join([sys.executable, str(SERVICE), str(port), *names.split()])
+        plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl", **options)
+        urls = [f"127.0.0.1:{port}{path}" for path in paths.split()]
+        session = AuditSession(plan, ["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
+        session.run(open_sandbox(rmq_cluster))
+        print(*terminal_lines(session.summary().assessment, width=None), sep="\n")
+        return session.summary()
+
+    return run
+
+
+def failures(summary: AuditSummary) -> dict[str, str]:
+    """Return the first experiment that each group has failed."""
+    findings = [each for each in summary.assessment.findings if each.outcome is Outcome.FAILED]
+    return {each.parties[0].group: each.faults[0] for each in reversed(findings)}
+
+
+def gaps(summary: AuditSummary) -> set[str]:
+    lines = summary.assessment.answers.get(ACCEPTED_FILE, ())
+    return {line.removesuffix(" (not tested)") for line in lines if line.endswith("(not tested)")}
+
+
+def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -> None:
+    messages = [
+        ("wallet", {"order": 1, "type": "pay"}),
+        ("wallet", {"order": 1, "type": "refund"}),
+        ("seen_set", {"order": 2}),
+        ("throws", {"order": 3}),
+    ]
+    summary = audit("wallet seen_set throws", messages, experiment=("redeliver", "failed-write"))
+    assert failures(summary) == {"wallet": "redeliver", "seen_set": "failed-write", "throws": "none"}
+    assert not gaps(summary)
+
+
+def test_gaps_are_inconclusive_until_they_are_accepted(audit: Audit) -> None:
+    traffic = ("notify expire charge", [("notify", {"order": 1})], "/slow_outbox /reserve")
+    summary = audit(*traffic, experiment=("redeliver",))
+    assert summary.assessment.status is VerdictStatus.INCONCLUSIVE
+    assert gaps(summary) == {
+        "audit:no-send POST /slow_outbox",
+        "audit:too-early expire expire",
+        "audit:no-message charge charge",
+    }
+
+    Path(ACCEPTED_FILE).write_text("\n".join(summary.assessment.answers[ACCEPTED_FILE]))
+    summary = audit(*traffic, experiment=("redeliver",))
+    assessment = summary.assessment
+    assert assessment.status is VerdictStatus.PASSED
+    # notify has repeated its outside call for the duplicate.
+    assert OUTSIDE_CALLS in terminal_lines(assessment, width=None)
+    assert OUTSIDE_CALLS in result_json(summary, assessment)["notes"]
+    assert OUTSIDE_CALLS in render_page(summary)
+    assert "were not watched" in render_markdown(assessment)
+
+
+@pytest.mark.long
+def test_late_work_belongs_to_its_handler_and_not_to_the_next(audit: Audit) -> None:
+    messages = [("late_reward", {"order": 1}), ("charge", {"order": 2})]
+    summary = audit("late_reward charge", messages, experiment=("redeliver",))
+    assert failures(summary) == {"late_reward": "redeliver"}
+    assert len(summary.assessment.findings) == 1
+
+
+@pytest.mark.long
+def test_jobs_hide_no_sender_and_no_write(audit: Audit) -> None:
+    messages = [("charge", {"order": 1}), ("reward", {"order": 2})]
+    options = {"experiment": ("busy", "redeliver"), "repair_time_s": 4}
+    summary = audit("heartbeat relay interest charge reward", messages, "/buy /book", **options)
+    assert failures(summary) == {"to_events": "busy"}
+    assert gaps(summary) == {"audit:no-request to_events events", "audit:shared-with-job account"}
+    (booked,) = [row for row in summary.assessment.rows if row.party.group == "to_booked"]
+    assert booked.cells["refused"].outcome is Outcome.SURVIVED
+
+
+@pytest.mark.long
+def test_a_race_waits_for_a_slow_check(audit: Audit) -> None:
+    summary = audit("slow_check", [("slow_check", {"order": 1})], experiment=("deliver-concurrently", "batch"))
+    assert list(failures(summary)) == ["slow_check"]

@@ -61,7 +61,8 @@ class Fate(Enum):
     STORE_UNANSWERED = auto()
     """Stored, but the attempt fails: with a timeout in Java, and at once in the clients that would try again.
 
-    Further attempts with this fate are not stored again.
+    A Java client with a long timeout gets an error after a few seconds. Further attempts with this fate fail at once,
+    and are not stored again.
     """
 
 
@@ -73,6 +74,8 @@ class Send:
     is_oneway: bool = False
     """Only Java marks its one-way sends."""
     fate: Fate = Fate.HOLD
+    has_failed: bool = False
+    """Whether the client knows by now that a ``STORE_UNANSWERED`` attempt has failed."""
 
     @property
     def message(self) -> Message:

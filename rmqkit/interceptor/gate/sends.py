@@ -20,6 +20,8 @@ _GZIP: Final = b"\x1f\x8b"
 _BUSY: Final = "[REJECTREQUEST]system busy, start flow control for a while"
 _UNSURE: Final = "[PC_SYNCHRONIZED]broker busy, start flow control for a while"
 """A real leader that steps down says this about a message that it may have stored."""
+_JAVA_TIMEOUT_S: Final = 4.5
+"""By default, Java waits for 3 s, and looks for overdue answers once a second (scanResponseTable)."""
 
 
 def messages_of(fields: SendFields) -> tuple[Message, ...]:
@@ -97,10 +99,20 @@ class Sends:
         elif fate is Fate.REFUSE:
             exchange.answer(ResponseCode.SYSTEM_BUSY, _BUSY)
         else:
-            self.stored_unanswered.add(_content_of(send))
-            # Java's 3 s cover a whole call. The others would wait as long for each attempt, and Go may even crash.
-            if exchange.request.language != "JAVA" or send.message.is_from_grpc:
-                exchange.answer(ResponseCode.SYSTEM_ERROR, _UNSURE)
+            self._fail(send, exchange)
+
+    def _fail(self, send: Send, exchange: Exchange) -> None:
+        def answer() -> None:
+            exchange.answer(ResponseCode.SYSTEM_ERROR, _UNSURE)
+            send.has_failed = True
+
+        # Java's timeout covers a whole call. The others would wait as long for each attempt, and Go may even crash.
+        is_java = exchange.request.language == "JAVA" and not send.message.is_from_grpc
+        if is_java and _content_of(send) not in self.stored_unanswered:
+            exchange.call_later(_JAVA_TIMEOUT_S, answer)
+        else:
+            answer()
+        self.stored_unanswered.add(_content_of(send))
 
     def _must_store(self, send: Send, fate: Fate) -> bool:
         if send.fate is Fate.STORE_AND_HOLD:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import hmac
 import json
 import re
-import secrets
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -13,12 +11,10 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum, auto
+from functools import cached_property
 from typing import Any, Final
 
-from rmqkit.audit import vocabulary
 from rmqkit.audit.state import Change, RedisRow, Row
-from rmqkit.services.passwords import names_password
-from rmqkit.spec.security import HIDDEN
 
 SENDS: Final = "send:"
 """A stored message is a new row of the table ``send:TOPIC``, with the columns tag, keys and body."""
@@ -26,19 +22,13 @@ MESSAGE_ID: Final = "<message id>"
 NULL: Final = "NULL"
 
 _NUMBER: Final = re.compile(r"-?\d{1,40}(\.\d+)?([eE][-+]?\d{1,2})?")
-_DATE_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[-+]\d\d(:?\d\d)?)?")
+_DATE_TIME: Final = re.compile(r"20\d\d([-/:, T年月日时]{1,2}\d\d?){4}([:.,分] ?\d+){0,2}")
 _EPOCH: Final = re.compile(r"\b[12]\d{9}(\d{3}){0,3}(\.\d+)?\b")
-_GENERATED: Final = re.compile(r"[0-9a-fA-F-]{32,}|[A-Za-z0-9]*\d[A-Za-z0-9]*")
-_MAX_ZONE_OFFSET_S: Final = 14.4 * 3600
-_ZONE_STEP_S: Final = 900
-_PLAUSIBLE_TIMES_S: Final = range(1_500_000_000, 2_100_000_000)
-"""The years 2017 to 2036. Other numbers are not taken for times."""
-_CLOCK_SLACK_S: Final = 5
-_MAX_SHOWN: Final = 140
+_YEAR_S: Final = 366 * 86_400
+_ID: Final = re.compile(rf"{MESSAGE_ID}|[0-9a-fA-F-]{{32,}}|[A-Za-z0-9]{{24,}}|[A-Za-z0-9]*\d[A-Za-z0-9]*")
+_PLAIN_KEY: Final = re.compile(r"\d{1,20}|[\w -]{1,12}")
+"""A longer key may be a token, and is not shown."""
 _NO_KEY: Final = "no key"
-_DIGEST_KEY: Final = secrets.token_bytes()
-"""Without it, a short secret could be found by trying all values."""
-_ID: Final = re.compile(r"[\da-fA-F-]{8,}|\d+")
 
 Values = Mapping[str, str]
 
@@ -54,11 +44,14 @@ class Effect:
     background: Collection[str] = frozenset()
     """The places (:func:`places_of`) that jobs change. They cause no edits."""
 
-    def is_now(self, time_s: float) -> bool:
-        """Return whether a time lies within the run, in any time zone."""
-        since_s = time_s - self.began_at + _CLOCK_SLACK_S
-        length_s = self.ended_at - self.began_at + 2 * _CLOCK_SLACK_S
-        return abs(since_s) < _MAX_ZONE_OFFSET_S and since_s % _ZONE_STEP_S <= length_s
+    def followed_by(self, later: Effect) -> Effect:
+        """Return the net effect of this run and one that began where it ended."""
+        rows: dict[object, Change] = {}
+        for number, change in enumerate([*self.changes, *later.changes]):
+            row = number if change.table.startswith(SENDS) else (change.table, change.key)
+            rows[row] = replace(rows.get(row, change), after=change.after)
+        changes = [change for change in rows.values() if change.before != change.after]
+        return replace(later, changes=changes, began_at=self.began_at)
 
 
 class Action(Enum):
@@ -76,16 +69,13 @@ class Edit:
 
     action: Action
     table: str
-    name: str
-    """The table, or the Redis key with ``*`` for its ids."""
     key: str
     old: Values
     new: Values
+    made_at: float
+    redis_key: str = ""
+    """The whole key, with ``*`` for its ids. ``key`` also has the field of a hash."""
     lifetime_s: float | None = None
-    container: str = ""
-    """The table, or the pattern of the whole Redis key."""
-    is_shared: bool = False
-    """Whether a job updates other fields of the row or key. This edit may then be the job's, too."""
 
     @property
     def is_send(self) -> bool:
@@ -93,67 +83,56 @@ class Edit:
 
     @property
     def is_redis(self) -> bool:
-        return self.name != self.table
+        return bool(self.redis_key)
+
+    @cached_property
+    def name(self) -> str:
+        """The table, or the Redis key with ``*`` for its ids."""
+        return f"{self.table}:{without_ids(self.key)}" if self.is_redis else self.table
 
     @property
-    def local_name(self) -> str:
-        """The name without that of a database or schema."""
-        return self.name if self.is_redis else self.name.rpartition(".")[2]
+    def container(self) -> str:
+        """What gains or loses an entry: the table, or the whole Redis key."""
+        return f"{self.table}:{self.redis_key}" if self.is_redis else self.table
+
+    @property
+    def has_document(self) -> bool:
+        """Whether a column holds JSON."""
+        return any("." in column for column in self.new)
+
+    def pattern(self, column: str = "") -> str:
+        """Return the name of a column in any row, as a user declares it."""
+        outer, _, inner = ("", "", column) if self.is_redis else column.partition(".")
+        return dotted(self.name, outer, without_ids(inner))
 
     def place(self, column: str = "") -> str:
-        """Return a name such as ``account[2].balance``."""
-        if self.is_send:
-            return dotted(self.table, column)
-        return dotted(f"{self.table}[{shortened(self.key)}]", column)
+        """Return a name to show, such as ``account[2].balance``."""
+        if self.is_send or self.is_redis:
+            return self.pattern(column)
+        key = ", ".join(part if _PLAIN_KEY.fullmatch(part) else "…" for part in self.key.split(", "))
+        return f"{self.table}[{key}]{self.pattern(column).removeprefix(self.table)}"
 
-    def values(self, column: str) -> tuple[str, ...]:
-        """Return a column's old value, if it had one, and its new one, both shortened. Empty if it is unchanged."""
-        if column not in self.new:
-            return ()
-        if self.action is Action.INSERT:
-            return (shortened(self.new[column]),)
-        return shortened(self.old[column]), shortened(self.new[column])
-
-    def shown(self, column: str) -> str:
-        """Return what happened to a column, such as ``100 -> 90``."""
-        if column not in self.new:
-            return "unchanged"
-        return " -> ".join(self._unless_secret(column, value) for value in self.values(column))
-
-    def _unless_secret(self, column: str, value: str) -> str:
-        if value not in ("", NULL) and names_password(column or self.key):
-            return HIDDEN
-        return value
-
-    def content(self) -> str:
-        """Return the values of a new or deleted row. Times come last, because the end may be cut off."""
-        row = {column: self._unless_secret(column, value) for column, value in (self.new or self.old).items()}
-        values = dict(sorted(row.items(), key=lambda item: bool(_DATE_TIME.fullmatch(item[1]))))
-        parts = [f"{column}={value}".removeprefix("=") for column, value in values.items() if value not in ("", NULL)]
-        return shortened(", ".join(parts)) if parts else "empty"
+    def time_of(self, value: str) -> float | None:
+        """Return the seconds since the epoch, if the value is a date, or a Unix time within a year of this edit."""
+        if re.match(r"\d{4}-\d\d-\d\d", value):
+            with suppress(ValueError):
+                time = datetime.fromisoformat(value)
+                return time.replace(tzinfo=time.tzinfo or UTC).timestamp()
+        if _EPOCH.fullmatch(value) and abs(int(value[:10]) - self.made_at) < _YEAR_S:
+            return float(value[:10])
+        return None
 
     def increase(self, column: str) -> Decimal | None:
-        """Return by how much a number grew, or by how many seconds a time moved. None for other values."""
-        old = self.old.get(column, NULL)
+        """Return by how much a number grew. None for times and other values."""
+        old = self.old.get(column, NULL).replace(NULL, "0")
         new = self.new.get(column, NULL)
-        old_time = time_of(column, old)
-        new_time = time_of(column, new)
-        if old_time is not None and new_time is not None:
-            return Decimal(new_time - old_time)
-        if old == NULL:
-            old = "0"
-        if _NUMBER.fullmatch(old) and _NUMBER.fullmatch(new):
+        if _NUMBER.fullmatch(old) and _NUMBER.fullmatch(new) and self.time_of(new) is None:
             return Decimal(new) - Decimal(old)
         return None
 
-    def quantities(self) -> list[str]:
-        """Return the columns that count or measure something."""
-        found = []
-        for column in self.new:
-            name = column or self.name
-            if self.increase(column) and name not in vocabulary.STATUS and name not in vocabulary.IDENTIFIER:
-                found.append(column)
-        return found
+    def amounts(self) -> list[str]:
+        """Return the columns in which an existing number rose or fell."""
+        return [column for column in self.new if self.old.get(column, NULL) != NULL and self.increase(column)]
 
     def only(self, columns: Collection[str]) -> Edit:
         """Return a copy without the other columns."""
@@ -164,54 +143,24 @@ def dotted(*names: str) -> str:
     return ".".join(filter(None, names))
 
 
-def shortened(text: str) -> str:
-    return text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}…"
-
-
 def without_ids(text: str) -> str:
-    """Replace each word that has a digit with ``*``."""
-    return _GENERATED.sub("*", text)
+    """Replace each word that has a digit, or is very long, with ``*``."""
+    return _ID.sub("*", text)
 
 
 def without_times(text: str) -> str:
     return _EPOCH.sub("<time>", _DATE_TIME.sub("<time>", text))
 
 
-def time_of(column: str, value: str) -> float | None:
-    """Return the seconds since the epoch, if the value is a time. Without a zone, it counts as UTC."""
-    if _DATE_TIME.fullmatch(value) or re.fullmatch(r"\d{4}-\d\d-\d\d", value):
-        with suppress(ValueError):
-            time = datetime.fromisoformat(value)
-            return time.replace(tzinfo=time.tzinfo or UTC).timestamp()
-    if _EPOCH.fullmatch(value) and column not in vocabulary.IDENTIFIER:
-        is_amount = column in vocabulary.AMOUNT and column not in vocabulary.TIME
-        if not is_amount and int(value[:10]) in _PLAUSIBLE_TIMES_S:
-            return float(value[:10])
-    return None
-
-
-def key_of(change: Change) -> str:
-    """Return a row's key as text. A part that is a secret, such as a token, is replaced with a short digest."""
-    row = change.after or change.before or {}
-    texts = {column: value for column, value in row.items() if isinstance(value, str | bytes) and value in change.key}
-    hidden = [value for column, value in texts.items() if names_password(column)]
-    return ", ".join(_digest(part) if part in hidden else _text(part) for part in change.key)
-
-
-def _digest(secret: object) -> str:
-    return HIDDEN + hmac.digest(_DIGEST_KEY, ascii(secret).encode(), "sha256").hex()[:8]
-
-
 def edits_of(effect: Effect) -> list[Edit]:
-    """Return the edits of a run."""
+    """Return the edits of a run, without those of jobs."""
     edits: list[Edit] = []
     for change in _with_keyless_updates(effect.changes):
         row = change.after or change.before
         if isinstance(row, RedisRow):
             edits += _redis_edits(change, row, effect)
         else:
-            key = key_of(change)
-            edits.append(_edit(change.before, change.after, effect, table=change.table, name=change.table, key=key))
+            edits.append(_edit(change, effect))
     if effect.background:
         edits = list(_without_background(edits, effect.background))
     return [edit for edit in edits if edit.new or edit.action is not Action.UPDATE]
@@ -219,16 +168,13 @@ def edits_of(effect: Effect) -> list[Edit]:
 
 def places_of(changes: Sequence[Change]) -> set[str]:
     """Return names that stay the same in each run of a job: of updated fields, and of what got or lost an entry."""
-    places = set()
+    places: set[str] = set()
     for change in _with_keyless_updates(changes):
         edits = edits_of(Effect([change], 0, 0))
         if not edits and isinstance(change.after, RedisRow):  # such as the groups of a stream
-            places.add(_container_of(change))
+            places.add(f"{change.table}:{without_ids(change.after['key'])}")
         for edit in edits:
-            if edit.action is Action.UPDATE:
-                places.update(_field_of(edit, column) for column in edit.new)
-            else:
-                places.add(edit.container)
+            places.update(map(edit.place, edit.new) if edit.action is Action.UPDATE else [edit.container])
     return places
 
 
@@ -244,37 +190,13 @@ def without_jobs(effect: Effect) -> Effect:
 
 def _without_background(edits: Sequence[Edit], background: Collection[str]) -> Iterator[Edit]:
     for edit in edits:
-        if _is_among_entries_of_job(edit, background):
+        updates_known_row = edit.action is Action.UPDATE and not edit.is_redis and edit.key != _NO_KEY
+        if edit.container in background and not updates_known_row:
             continue
         if edit.action is Action.UPDATE:
-            own = edit.only([column for column in edit.new if _field_of(edit, column) not in background])
-            yield replace(own, is_shared=_shares_record_with_job(edit, background))
+            yield edit.only([column for column in edit.new if edit.place(column) not in background])
         else:
             yield edit
-
-
-def _is_among_entries_of_job(edit: Edit, background: Collection[str]) -> bool:
-    """Return whether a job adds or deletes entries there. An update of a row with a key is never one of those."""
-    updates_known_row = edit.action is Action.UPDATE and not edit.is_redis and edit.key != _NO_KEY
-    return edit.container in background and not updates_known_row
-
-
-def _shares_record_with_job(edit: Edit, background: Collection[str]) -> bool:
-    """Return whether a job updates a field of the same row or Redis key."""
-    record = edit.container if edit.is_redis else _field_of(edit, "")
-    # A column follows the bracket, as in account[2].balance. A field of a hash is inside it: redis[cart.total].
-    prefixes = (record, record.removesuffix("]") + ".")
-    return any(place.startswith(prefixes) for place in background)
-
-
-def _container_of(change: Change) -> str:
-    row = change.after or change.before
-    return f"{change.table}[{_ID.sub('*', row['key'])}]" if isinstance(row, RedisRow) else change.table
-
-
-def _field_of(edit: Edit, column: str) -> str:
-    key = _ID.sub("*", edit.key) if edit.is_redis else edit.key
-    return dotted(f"{edit.table}[{key}]", _ID.sub("*", column) if edit.is_redis or "." in column else column)
 
 
 def _with_keyless_updates(changes: Sequence[Change]) -> Iterator[Change]:
@@ -302,10 +224,8 @@ def _redis_edits(change: Change, row: RedisRow, effect: Effect) -> Iterator[Edit
     new = _elements(change.after)
     for element in old | new:
         if old.get(element) != new.get(element):
-            key = _masked(dotted(row["key"], element[0]), effect)
-            name = f"{change.table}:{without_ids(key)}"
-            edit = _edit(old.get(element), new.get(element), effect, table=change.table, name=name, key=key)
-            yield replace(edit, lifetime_s=lifetime_s, container=_container_of(change))
+            part = Change(change.table, (dotted(row["key"], element[0]),), old.get(element), new.get(element))
+            yield replace(_edit(part, effect), redis_key=without_ids(row["key"]), lifetime_s=lifetime_s)
 
 
 def _elements(row: Row | None) -> dict[tuple[str, ...], Row]:
@@ -326,12 +246,12 @@ def _elements(row: Row | None) -> dict[tuple[str, ...], Row]:
     return elements
 
 
-def _edit(before: Row | None, after: Row | None, effect: Effect, *, table: str, name: str, key: str) -> Edit:
-    old = dict(_flattened("", before or {}))
-    new = dict(_flattened("", after or {}))
-    if before is None:
+def _edit(change: Change, effect: Effect) -> Edit:
+    old = dict(_flattened("", change.before or {}))
+    new = dict(_flattened("", change.after or {}))
+    if change.before is None:
         action = Action.INSERT
-    elif after is None:
+    elif change.after is None:
         action = Action.DELETE
     else:
         action = Action.UPDATE
@@ -340,7 +260,8 @@ def _edit(before: Row | None, after: Row | None, effect: Effect, *, table: str, 
         new = {column: new.get(column, NULL) for column in changed}
     new = {_masked(column, effect): _masked(value, effect) for column, value in new.items()}
     old = {_masked(column, effect): value for column, value in old.items()}
-    return Edit(action=action, table=table, name=name, key=_masked(key, effect), old=old, new=new, container=table)
+    key = _masked(", ".join(map(_text, change.key)), effect)
+    return Edit(action=action, table=change.table, key=key, old=old, new=new, made_at=effect.began_at)
 
 
 def _flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
@@ -351,7 +272,7 @@ def _flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
     if isinstance(value, Mapping):
         for name, item in value.items():
             yield from _flattened(dotted(path, name), item)
-    elif isinstance(value, list) and path not in vocabulary.TIME:  # Jackson can write a time as a list
+    elif isinstance(value, list) and not _DATE_TIME.fullmatch(str(value)[1:-1]):  # Jackson writes times as lists
         yield dotted(path, "length"), str(len(value))
         for index, item in enumerate(value):
             yield from _flattened(dotted(path, str(index)), item)

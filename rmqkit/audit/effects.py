@@ -1,43 +1,41 @@
-"""Compare what an experiment changed with what an undisturbed run changes. No I/O; see docs/audit-method.md."""
+"""Compare what an experiment changed with what an undisturbed run changes. No I/O; see docs/audit-method.md.
+
+The rules look at behaviour, at the types of values and at declared roles, but never at the words in a name.
+"""
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from decimal import Decimal
 from enum import Enum, auto
-from itertools import islice
+from functools import partial
+from itertools import chain, product
 from typing import Final
 
-from rmqkit.audit import vocabulary
-from rmqkit.audit.edits import (
-    MESSAGE_ID,
-    NULL,
-    Action,
-    Edit,
-    Effect,
-    dotted,
-    edits_of,
-    time_of,
-    without_ids,
-    without_times,
-)
-from rmqkit.audit.roles import Roles
+from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of, without_ids, without_times
+from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.errors import plural
 
-_TIME_TOLERANCE_S: Final = 60
-_SHORTEST_EXTENSION_S: Final = 3600
-"""A deadline that moves by less may just follow the clock."""
+_HOUR_S: Final = 3600
+_ZONE_STEP_S: Final = 900
+_LAST_ZONE_S: Final = 15 * _HOUR_S
+_CLOCK_TOLERANCE_S: Final = 60
 _FLEETING_S: Final = 10
 """A Redis key with a shorter life may be gone before a run ends."""
+_LEAST_ID: Final = 10**12
+"""A number that jumps by more in an undisturbed run is taken for an id."""
 _NEIGHBOURS: Final = 50
 """In a bulk write, a row is compared only with those near its position."""
 _MAX_LINES: Final = 6
+_NUMBER_OR_STATE: Final = re.compile(
+    r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*|[A-Z]?[a-z_]{1,15}|[A-Z_]{1,16}|[\u4e00-\u9fff]{1,4}"
+)
 
 
 class Kind(Enum):
-    """How a change compares with the usual one. The worst comes first."""
+    """How a change compares with that of the baseline. The worst comes first."""
 
     DOUBLED = auto()
     MISSING = auto()
@@ -48,77 +46,60 @@ class Kind(Enum):
 class IgnoreReason(Enum):
     """Why a difference does not count."""
 
-    USER = "as you asked"
+    IGNORE = "as declared"
+    CACHE = "declared as a cache"
+    OUTBOX = "declared as an outbox"
     TIME = "times"
     GENERATED = "generated values"
-    BOOKKEEPING = "versions and attempts"
-    LOG = "logs and metrics"
-    MARK = "dedup records and locks"
-    MAILBOX = "inboxes and outboxes"
-    EXPIRING = "keys that expire"
+    LEASE = "keys that expire soon"
     RESENT = "the same message, sent again"
-    ELSEWHERE = "outside the baseline"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Difference:
-    """One column or row, as in ``account[2].balance``, with its ``usual`` change and the one that was ``seen``."""
+    """One column or row, as in ``account[2].balance``. ``place``, ``expected`` and ``seen`` are safe to show."""
 
     kind: Kind
     edit: Edit
     column: str = ""
     place: str
-    usual: str
+    expected: str
     seen: str
-    usual_values: tuple[str, ...] = ()
-    """The values of the column in an undisturbed run."""
-    excuse: IgnoreReason | None = None
-    is_new_state: bool = False
-    """Whether the run has stored something that no undisturbed run leaves behind."""
-
-    @property
-    def table(self) -> str:
-        return self.edit.table
+    original: Edit | None = None
+    """The edit of the baseline that it was compared with."""
+    reason: IgnoreReason | None = None
 
     @property
     def name(self) -> str:
-        """The pattern for ``--ignore``."""
-        return dotted(self.edit.name, self.column)
+        """The pattern with which a role is declared for it."""
+        return self.edit.pattern(self.column)
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The ``differences`` that count, the ``excused`` ones, and the parts of the usual work that were ``done``."""
+    """The ``differences`` that count, the ``excused`` ones, and the parts of the work that were ``done`` once."""
 
     differences: Sequence[Difference]
     excused: Sequence[Difference]
     done: Sequence[Difference]
-    marks: Sequence[Difference] = ()
-    """The dedup records that were stored as usual."""
 
     def of(self, kind: Kind) -> list[Difference]:
         return [difference for difference in self.differences if difference.kind is kind]
 
     @property
-    def suspects(self) -> list[Difference]:
-        """The doubled or missing changes whose only excuse is a name that real work could have, too."""
-        return list(filter(_is_suspect, self.excused))
-
-    def with_suspects(self) -> Comparison:
-        """Count the suspects as differences for review, not as doubled or missing work."""
-        suspects = [replace(each, kind=Kind.OTHER, excuse=None) for each in self.suspects]
-        excused = [each for each in self.excused if not _is_suspect(each)]
-        return replace(self, differences=[*self.differences, *suspects], excused=excused)
+    def traces(self) -> list[Difference]:
+        """What the run has stored and an undisturbed one has not, whether it counts or not."""
+        return [each for each in (*self.differences, *self.excused) if each.kind is Kind.OTHER]
 
     @property
     def ignored(self) -> dict[str, str]:
         """The names of the excused differences, with the reason."""
-        return {each.name: each.excuse.value for each in self.excused if each.excuse}
+        return {each.name: each.reason.value for each in self.excused if each.reason}
 
-    def lines(self, label: str, *, usual_label: str = "once") -> list[str]:
+    def lines(self, label: str, *, expected_label: str = "once") -> list[str]:
         """Return lines such as ``account[2].balance   once: 100 -> 90   LABEL: 100 -> 80``, the worst first."""
-        ordered = sorted(self.differences, key=lambda each: each.kind.value)
-        lines = list(dict.fromkeys(f"{d.place}   {usual_label}: {d.usual}   {label}: {d.seen}" for d in ordered))
+        ordered = sorted(self.differences, key=lambda each: (each.kind.value, not each.edit.amounts()))
+        lines = list(dict.fromkeys(f"{d.place}   {expected_label}: {d.expected}   {label}: {d.seen}" for d in ordered))
         if len(lines) > _MAX_LINES + 1:
             return [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more differences"]
         return lines
@@ -130,489 +111,308 @@ def shape_of(effect: Effect) -> frozenset[str]:
     for edit in BaselineEffect([effect], Roles()).edits:
         shape.add(f"{edit.action.name} {edit.name}")
         if edit.action is Action.UPDATE:
-            shape.update(dotted(edit.name, without_ids(column)) for column in edit.new)
+            shape.update(map(edit.pattern, edit.new))
     return frozenset(shape)
 
 
 class BaselineEffect:
-    """The baseline of a step: what its undisturbed runs share. It takes two runs to find generated values."""
+    """What the undisturbed runs of a step share. It takes two runs to find generated values."""
 
     def __init__(self, effects: Sequence[Effect], roles: Roles) -> None:
-        self._roles = roles
+        self.roles = roles
         self._began_at = effects[0].began_at
         self.ignored: dict[str, str] = {}
         """The tables and columns that are left out of comparisons, with the reason."""
-        self.doubtful: set[str] = set()
-        """The names of differences that may be intended for each delivery, and so are never doubled work."""
-        self._varying: dict[Edit, set[str]] = defaultdict(set)
+        self.unsteady: set[str] = set()
+        """The numbers that moved by another amount in each run. The service may keep them in memory."""
+        self.per_delivery: set[str] = set()
+        """What a plain redelivery writes again, perhaps on purpose. That experiment fills it in."""
+        self._generated: set[str] = set()
+        self._clocks = {name for effect in effects for name in _clocks(effect)}
+        self._fleeting = {edit.name for edit in edits_of(effects[0]) if _expires_within(edit, _FLEETING_S)}
 
         first = self._edits_of(effects[0])
-        last = first
-        partners = {edit: edit for edit in first}
-        if len(effects) > 1:
-            last = self._edits_of(effects[-1])
-            partners = _paired(first, last)
-        self.edits = [edit for edit in first if edit in partners]
-        self.tables = sorted({edit.table for edit in self.edits})
-        self.work = [edit for edit in self.edits if not self._purpose(edit)]
-        """The edits that are not logs, dedup records or the like."""
-        for edit, partner in partners.items():
-            for column in {*edit.new, *partner.new}:
-                if not self._agree(edit, partner, column, effects[-1]):
-                    self._varying[edit].add(column)
-                    self.ignored[dotted(edit.name, column)] = IgnoreReason.GENERATED.value
-
-        self.is_repeatable = bool(self.edits) or not first
-        """Whether the runs did the same work. A row that only the first has may also be a scheduler's."""
-        for edit in {*first, *last} - {*partners, *partners.values()}:
-            if not self._purpose(edit) and edit.lifetime_s is None:
-                self.is_repeatable = False
+        last = self._edits_of(effects[-1])
+        pairs = _paired(first, last)
+        self.edits = [edit for edit in first if edit in pairs]
+        self.work = [edit for edit in self.edits if is_work(edit, roles)]
+        """The edits without a declared role."""
+        written = {edit.table for edit in edits_of(effects[-1]) if not edit.is_send}
+        written &= {change.table for change in effects[0].changes}
+        self.tables = sorted(written | {edit.table for edit in self.edits})
+        """It includes ignored tables, because a failed write to one of them can harm the work."""
+        unpaired = {*first, *last} - {*pairs, *pairs.values()}
+        lasting = [edit for edit in unpaired if edit.lifetime_s is None or edit.amounts() or not self.work]
+        self.is_repeatable = not any(is_work(edit, roles) for edit in lasting)
+        """Whether the runs did the same work."""
+        for edit, partner in pairs.items():
+            for column in _disagreements(edit, partner, effects[-1]):
+                name = edit.pattern(column)
+                is_amount = column in edit.amounts() and abs(edit.increase(column) or 0) < _LEAST_ID
+                if is_amount and not roles.of(edit, column) and not _is_new_key(edit, partner, column, pairs):
+                    self.unsteady.add(name)
+                else:
+                    self._generated.add(name)
+                    self.ignored[name] = IgnoreReason.GENERATED.value
 
     def compare(self, *effects: Effect) -> Comparison:
         """Compare runs of one experiment. Only what all of them show is kept, since a scheduler may disturb one."""
-        return self._comparison(*map(self._differences, effects))
+        return self._compare(self.edits, effects)
 
-    def compare_copy(self, *effects: Effect) -> Comparison:
-        """Compare runs that began when the work was done, and so should have changed nothing."""
-        return self._comparison(*map(self._additions, effects))
-
-    def _comparison(self, found: list[Difference], *others: list[Difference]) -> Comparison:
-        for other in others:
-            confirmed = {(each.kind, each.name) for each in other}
-            found = [each for each in found if (each.kind, each.name) in confirmed]
-        done = [each for each in found if each.kind is Kind.SAME and not self._purpose(each.edit)]
-        weighed = [self._weighed(each) for each in found if each.kind is not Kind.SAME]
-        return Comparison(
-            differences=[each for each in weighed if not each.excuse],
-            excused=[each for each in weighed if each.excuse],
-            done=done,
-            marks=[each for each in found if each.kind is Kind.SAME and self._purpose(each.edit) is IgnoreReason.MARK],
-        )
+    def compare_duplicate(self, first: Effect, *effects: Effect) -> Comparison:
+        """Compare runs that began where ``first`` ended, and so should have changed nothing."""
+        return self._compare(self._edits_of(first), [first.followed_by(effect) for effect in effects])
 
     def is_complete(self, effect: Effect) -> bool:
         """Return whether nothing is missing or half done, so that there is no reason to wait longer."""
         return all(each.kind is Kind.DOUBLED for each in self.compare(effect).differences)
 
-    # ---- what counts -------------------------------------------------------------------------------------------------
+    def likely_role(self, edit: Edit) -> DataRole | None:
+        """Return the role that an edit behaves like. That is a reason to ask, but never to pass."""
+        values = set(edit.new.values())
+        if edit.is_send:
+            return None
+        if edit.is_redis:
+            rows = [other for other in self.work if not other.is_redis and not other.is_send]
+            mirrors_rows = values <= {value for row in rows for value in row.new.values() if value != row.key}
+            is_temporary = edit.lifetime_s is not None and not edit.amounts()
+            return DataRole.CACHE if mirrors_rows or is_temporary else None
+        fields = {column.partition(".")[2] for column in edit.new}
+        for send in self.edits:
+            body = {column.removeprefix("body.") for column in send.new if column.startswith("body.")}
+            if send.is_send and edit.action is Action.INSERT and body and body <= fields:
+                return DataRole.OUTBOX
+        return None
 
     def _edits_of(self, effect: Effect) -> list[Edit]:
+        """Return the edits without ignored data, fleeting keys, and columns such as ``updated_at``."""
         edits = []
         for edit in edits_of(effect):
-            if self._roles.of(edit):
-                self.ignored[edit.name] = IgnoreReason.USER.value
+            if self.roles.of(edit) is DataRole.IGNORE:
+                self.ignored[edit.name] = IgnoreReason.IGNORE.value
+                continue
+            if edit.name in self._fleeting:
+                self.ignored[edit.name] = IgnoreReason.LEASE.value
                 continue
             columns = []
             for column in edit.new:
-                excuse = self._column_excuse(edit, column, effect)
-                if excuse:
-                    self.ignored[dotted(edit.name, column)] = excuse.value
+                if self.roles.of(edit, column) is DataRole.IGNORE:
+                    self.ignored[edit.pattern(column)] = IgnoreReason.IGNORE.value
+                elif edit.pattern(column) in self._clocks:
+                    self.ignored[edit.pattern(column)] = IgnoreReason.TIME.value
                 else:
                     columns.append(column)
             if columns or edit.action is not Action.UPDATE:
                 edits.append(edit.only(columns))
         return edits
 
-    def _column_excuse(self, edit: Edit, column: str, effect: Effect) -> IgnoreReason | None:
-        if self._roles.of(edit, column):
-            return IgnoreReason.USER
-        if column in vocabulary.BOOKKEEPING and column not in vocabulary.ENDS_IN_AMOUNT:
-            return IgnoreReason.BOOKKEEPING
-        # An update within the same second leaves updated_at as it is. But a first time, such as deleted_at, is work.
-        time_s = time_of(column, edit.new[column])
-        had_time = time_of(column, edit.old.get(column, NULL)) is not None
-        if had_time and time_s is not None and effect.is_now(time_s):
-            return IgnoreReason.TIME
-        return None
+    def _compare(self, expected: Sequence[Edit], effects: Sequence[Effect]) -> Comparison:
+        found, *others = (list(self._differences(expected, effect)) for effect in effects)
+        for other in others:
+            confirmed = {(each.kind, each.name) for each in other}
+            found = [each for each in found if (each.kind, each.name) in confirmed]
+        differences, excused, done = [], [], []
+        for each in found:
+            role = self.roles.of(each.edit, each.column)
+            reason = IgnoreReason[role.name] if role else each.reason
+            if reason and each.kind is not Kind.SAME:
+                excused.append(replace(each, reason=reason))
+            elif each.kind is not Kind.SAME:
+                differences.append(each)
+            elif not reason:
+                done.append(each)
+        return Comparison(differences, excused, done)
 
-    def _purpose(self, edit: Edit) -> IgnoreReason | None:
-        """Return what an edit is for, if it is not the service's work."""
-        if edit.is_send:
-            return None
-        if edit.local_name in vocabulary.METRIC:
-            return IgnoreReason.LOG
-        if edit.local_name in vocabulary.MAILBOX and not has_amount(edit):
-            return IgnoreReason.MAILBOX
-        return _purpose_of_key(edit) if edit.is_redis else _purpose_of_row(edit)
-
-    def _weighed(self, difference: Difference) -> Difference:
-        """IgnoreReason a difference, or reclassify it as neither doubled nor missing work."""
-        edit = difference.edit
-        purpose = self._purpose(edit)
-        if purpose and (self.work or difference.excuse):
-            return replace(difference, excuse=purpose)
-        has_other_work = any(other.name != edit.name for other in self.work)
-        if has_other_work and _may_be_mark(edit):
-            return replace(difference, excuse=IgnoreReason.MARK)
-        is_doubtful = bool(purpose) and not (purpose is IgnoreReason.LOG and is_valuable(edit))
-        is_doubtful |= edit.is_shared and not is_valuable(edit)
-        if difference.kind is Kind.DOUBLED:
-            is_doubtful |= difference.name in self.doubtful or self._may_be_outbox(edit)
-        if difference.kind is Kind.MISSING and has_other_work:
-            is_counter = moves_amount(edit) and edit.name not in vocabulary.CACHE
-            if edit.lifetime_s is not None and not is_counter:
-                return replace(difference, excuse=IgnoreReason.EXPIRING)
-            is_doubtful |= self._may_be_cache(edit) or (edit.local_name in vocabulary.LOG and not edit.is_send)
-        return replace(difference, kind=Kind.OTHER) if is_doubtful else difference
-
-    def _may_be_outbox(self, edit: Edit) -> bool:
-        if edit.is_send or is_valuable(edit) or not any(other.is_send for other in self.edits):
-            return False
-        return any(column in vocabulary.PAYLOAD for column in edit.new)
-
-    def _may_be_cache(self, edit: Edit) -> bool:
-        if not edit.is_redis:
-            return False
-        if edit.name in vocabulary.CACHE:
-            return True
-        if edit.lifetime_s is not None:
-            in_sql = {value for other in self.work if not other.is_redis for value in other.new.values()}
-            return in_sql.issuperset(edit.new.values())
-        is_counter = edit.action is Action.UPDATE and bool(edit.quantities())
-        return not is_counter and not has_amount(edit)
-
-    # ---- what differs ------------------------------------------------------------------------------------------------
-
-    def _differences(self, effect: Effect) -> list[Difference]:
-        edits = self._edits_of(effect)
-        partners = _paired(self.edits, edits)
-        found: list[Difference] = []
-        for usual in self.edits:
-            if usual.action is Action.UPDATE:
-                found += self._column_differences(usual, partners.get(usual, usual.only(())), effect)
-            elif usual in partners:
-                found.append(self._row_difference(Kind.SAME, usual, edits))
-                columns = self._column_differences(usual, partners[usual], effect)
-                found += [each for each in columns if each.kind is not Kind.SAME]
+    def _differences(self, expected: Sequence[Edit], effect: Effect) -> Iterator[Difference]:
+        seen = self._edits_of(effect)
+        pairs = _paired(expected, seen)
+        row = partial(_row_difference, expected, seen)
+        for edit in expected:
+            if edit.action is Action.UPDATE:
+                yield from self._columns(edit, pairs.get(edit, edit.only(())), effect, pairs)
+            elif edit in pairs:
+                columns = self._columns(edit, pairs[edit], effect, pairs)
+                yield from [each for each in columns if each.kind is not Kind.SAME] or [row(Kind.SAME, edit)]
             else:
-                found.append(self._row_difference(Kind.MISSING, usual, edits))
+                yield row(Kind.MISSING, edit)
 
-        extras = [self._extra(edit, edits, partners, effect) for edit in edits if edit not in partners.values()]
-        # A booking, its reversal and a second booking are the work done once.
-        compensated = {each.edit.name for each in extras if each.is_new_state}
-        for extra in extras:
-            found.append(replace(extra, kind=Kind.OTHER) if extra.edit.name in compensated else extra)
-        return found
-
-    def _additions(self, effect: Effect) -> list[Difference]:
-        edits = self._edits_of(effect)
-        replaced = _replaced_rows(edits)
-        found = list(self._replacements(replaced, effect))
-        paired = {*replaced, *replaced.values()}
-        edits = [edit for edit in edits if edit not in paired]
-
-        written = {(usual.name, usual.key): usual for usual in self.edits}
-        partners = {usual: usual for usual in self.edits}
-        for edit in edits:
-            usual = written.get((edit.name, edit.key))
-            if usual and edit.action is Action.UPDATE:
-                found += [self._second_update(usual, edit, column, effect) for column in edit.new]
-            elif usual and edit.action is Action.DELETE and edit.lifetime_s is not None:
-                continue  # a cache was filled and emptied again
+        paired = set(pairs.values())
+        extras = {edit: self._repeated_by(edit, list(pairs.values()), effect) for edit in seen if edit not in paired}
+        # A booking, its reversal and a second booking may be the work done once.
+        with_new_state = {(edit.action, edit.name) for edit, first in extras.items() if not first}
+        for edit, first in extras.items():
+            if first and edit.is_send:
+                new_ids = _disagreements(first, edit, effect)
+                for column in new_ids:
+                    yield replace(row(Kind.DOUBLED, edit), column=column)
+                if not new_ids:
+                    yield replace(row(Kind.DOUBLED, edit), reason=IgnoreReason.RESENT)
+            elif (edit.action, edit.name) not in with_new_state:
+                yield row(Kind.DOUBLED, edit)
+            elif edit.action is Action.UPDATE:
+                yield from self._columns(replace(edit, new={}, made_at=self._began_at), edit, effect, pairs)
             else:
-                found.append(self._extra(edit, [*self.edits, *edits], partners, effect))
-        return found
+                is_lease = _expires_within(edit, _HOUR_S) and all(edit.name != each.name for each in expected)
+                yield replace(row(Kind.OTHER, edit), reason=IgnoreReason.LEASE if is_lease else None)
 
-    def _replacements(self, replaced: dict[Edit, Edit], effect: Effect) -> Iterator[Difference]:
-        """Judge the usual rows that a copy has deleted and inserted again, as if it had updated them."""
-        old = Counter((row.name, *item) for row in replaced.values() for item in row.old.items())
-        new = Counter((row.name, *item) for row in replaced for item in row.new.items())
-        changed = {(name, column) for name, column, _ in new - old}  # a refill may have another order
-        usually_replaced = _replaced_rows(self.edits)
-        for usual, inserted in _paired(self.edits, list(replaced)).items():
-            deleted = replaced[inserted]
-            once = _as_update(usual, usually_replaced.get(usual))
-            again = _as_update(inserted, deleted)
-            for column in inserted.new:
-                if (inserted.name, column) not in changed or self._agree(_as_insert(deleted), inserted, column, effect):
-                    continue
-                is_amount = has_amount(again.only([column])) and time_of(column, again.new[column]) is None
-                is_work = is_amount
-                if not is_work and (column in self._varying[usual] or _looks_generated(again, column)):
-                    self.ignored[dotted(again.name, column)] = IgnoreReason.GENERATED.value
-                    continue
-                difference = self._second_update(once, again, column, effect)
-                is_certain = is_work and again.new[column] != usual.new.get(column)
-                yield difference if is_certain else replace(difference, kind=Kind.OTHER)
-
-    def _second_update(self, usual: Edit, edit: Edit, column: str, effect: Effect) -> Difference:
-        kind = Kind.OTHER
-        excuse = None
-        is_amount = has_amount(edit.only([column]))
-        if _factor(usual, edit, column) == 1:
-            kind = Kind.DOUBLED
-        elif column in self._varying[usual] and not is_amount:
-            excuse = IgnoreReason.GENERATED
-        elif edit.new[column] != usual.new.get(column) and self._agree(usual, edit, column, effect):
-            excuse = IgnoreReason.TIME
-        both = edit
-        if column in usual.old and usual.new.get(column) == edit.old[column]:
-            both = replace(edit, old=usual.old)
-        return Difference(
-            kind=kind,
-            edit=edit,
-            column=column,
-            place=edit.place(column),
-            usual=usual.shown(column),
-            seen=both.shown(column),
-            usual_values=usual.values(column),
-            excuse=excuse,
-        )
-
-    def _column_differences(self, usual: Edit, seen: Edit, effect: Effect) -> Iterator[Difference]:
-        for column in {**usual.new, **seen.new}:
-            excuse = None
-            if column not in seen.new and usual.action is Action.UPDATE:
+    def _columns(self, expected: Edit, seen: Edit, effect: Effect, pairs: Mapping[Edit, Edit]) -> Iterator[Difference]:
+        differing = _disagreements(expected, seen, effect)
+        for column in {**expected.new, **seen.new}:
+            name = expected.pattern(column)
+            is_set_in_both = NULL not in (expected.new.get(column, NULL), seen.new.get(column, NULL))
+            is_generated = name in self._generated and is_set_in_both
+            if column not in seen.new and expected.action is Action.UPDATE:
                 kind = Kind.MISSING
-            elif column in self._varying[usual] or self._agree(usual, seen, column, effect):
+            elif column not in differing or is_generated or _is_new_key(expected, seen, column, pairs):
                 kind = Kind.SAME
-            elif _factor(usual, seen, column) > 1:
+            elif name not in self.unsteady and _is_multiple(expected, seen, column):
                 kind = Kind.DOUBLED
             else:
                 kind = Kind.OTHER
-                if _may_be_generated_id(usual, seen, column):
-                    excuse = IgnoreReason.GENERATED
+            if kind is Kind.SAME and column not in expected.new:
+                continue
+            before, now = _shown(column, expected, seen)
+            edit = expected if kind is Kind.MISSING else seen
             yield Difference(
                 kind=kind,
-                edit=usual if kind is Kind.MISSING else seen,
+                edit=edit,
                 column=column,
                 place=seen.place(column),
-                usual=usual.shown(column),
-                seen=seen.shown(column),
-                usual_values=usual.values(column),
-                excuse=excuse,
-                is_new_state=kind is Kind.OTHER and not excuse,
+                expected=before,
+                seen=now,
+                original=expected,
             )
 
-    def _row_difference(self, kind: Kind, edit: Edit, edits: Sequence[Edit]) -> Difference:
-        usual = _counted(edit, self.edits)
-        seen = _counted(edit, edits)
-        if kind is Kind.MISSING:
-            usual += f" ({edit.content()})"
-        else:
-            seen += f" ({edit.content()})"
-        difference = Difference(kind=kind, edit=edit, place=edit.name, usual=usual, seen=seen)
-        if edit.action is Action.UPDATE:
-            changes = ", ".join(f"{column} {edit.shown(column)}".strip() for column in edit.new)
-            return replace(difference, place=edit.place(), usual="unchanged", seen=changes)
-        return replace(difference, place=edit.place()) if edit.is_redis else difference
-
-    def _extra(self, edit: Edit, edits: Sequence[Edit], partners: dict[Edit, Edit], effect: Effect) -> Difference:
-        """Judge an edit that comes on top of the usual ones."""
-        doubled = self._row_difference(Kind.DOUBLED, edit, edits)
-        other = replace(doubled, kind=Kind.OTHER)
-        similar = (usual for usual in partners if self._resembles(usual, edit, effect))
-        originals = list(similar if edit.is_send else islice(similar, 1))
-        if not originals:
-            is_elsewhere = all(usual.name != edit.name for usual in self.edits)
-            if is_elsewhere and not edit.is_send and not is_valuable(edit):
-                return replace(other, excuse=IgnoreReason.ELSEWHERE, is_new_state=True)
-            return replace(other, is_new_state=True)
-        if not edit.is_send:
-            return doubled
-        differing = min((self._disagreements(partners[usual], edit, effect) for usual in originals), key=len)
-        if not differing:
-            return replace(doubled, excuse=IgnoreReason.RESENT)
-        if any(column in vocabulary.IDENTIFIER and column not in vocabulary.ENVELOPE for column in differing):
-            return doubled
-        return other
-
-    def _resembles(self, usual: Edit, edit: Edit, effect: Effect) -> bool:
-        """Return whether an edit repeats a usual one. Its ids and running totals may differ."""
-        if (usual.action, usual.name) != (edit.action, edit.name):
-            return False
-        for column in set(self._disagreements(usual, edit, effect)) - self._varying[usual]:
-            first = usual.new.get(column, NULL)
-            second = edit.new.get(column, NULL)
-            if column in vocabulary.STATUS or without_ids(first) != without_ids(second):
-                return False
-            if edit.increase(column) == 0:
-                return False
-        return True
-
-    def _disagreements(self, first: Edit, second: Edit, effect: Effect) -> list[str]:
-        return [column for column in {*first.new, *second.new} if not self._agree(first, second, column, effect)]
-
-    def _agree(self, first: Edit, second: Edit, column: str, effect: Effect) -> bool:
-        """Return whether two edits do the same to a column. Times may be as far apart as the runs, in any zone."""
-        one = first.new.get(column, NULL)
-        other = second.new.get(column, NULL)
-        if one == other:
-            return True
-        if column in first.only([column]).quantities() and first.increase(column) == second.increase(column):
-            return True
-        one_time = time_of(column, one)
-        other_time = time_of(column, other)
-        if one_time is not None and other_time is not None:
-            agree = abs(one_time - other_time) <= effect.ended_at - self._began_at + _TIME_TOLERANCE_S
-        elif column in vocabulary.TIME and min(len(one), len(other)) >= len("00:00:00"):
-            agree = True
-        else:
-            is_text = first.increase(column) is None and column not in vocabulary.IDENTIFIER
-            agree = is_text and without_times(one) == without_times(other)
-        if agree:
-            self.ignored[dotted(first.name, column)] = IgnoreReason.TIME.value
-        return agree
-
-
-def has_amount(edit: Edit) -> bool:
-    """Return whether an edit writes money, stock or the like. Numbers in a stored message do not count."""
-    return any((column or edit.name) in vocabulary.AMOUNT for column in edit.quantities() if "." not in column)
-
-
-def moves_amount(edit: Edit) -> bool:
-    """Return whether an edit raises or lowers an existing amount."""
-    return edit.action is Action.UPDATE and has_amount(edit)
-
-
-def is_valuable(edit: Edit) -> bool:
-    """Return whether an edit has an amount, or a name that suggests money, goods or a notification."""
-    return has_amount(edit) or edit.local_name in vocabulary.VALUABLE
-
-
-def _purpose_of_row(edit: Edit) -> IgnoreReason | None:
-    if has_amount(edit):
+    def _repeated_by(self, extra: Edit, edits: Sequence[Edit], effect: Effect) -> Edit | None:
+        """Return the edit that an extra one repeats. Ids and running totals may differ, but not words or signs."""
+        candidates = [edit for edit in edits if (edit.action, edit.name) == (extra.action, extra.name)]
+        for edit in sorted(candidates, key=lambda edit: _similarity(edit, extra), reverse=True)[:_NEIGHBOURS]:
+            columns = [
+                each for each in _disagreements(edit, extra, effect) if edit.pattern(each) not in self._generated
+            ]
+            if all(_form(edit, column) == _form(extra, column) for column in columns):
+                return edit
         return None
-    if edit.local_name in vocabulary.MARK:
-        return IgnoreReason.MARK
-    return IgnoreReason.LOG if edit.local_name in vocabulary.LOG else None
 
 
-def _purpose_of_key(edit: Edit) -> IgnoreReason | None:
-    if not moves_amount(edit) and (edit.name in vocabulary.MARK or MESSAGE_ID in edit.name):
-        return IgnoreReason.MARK
-    if edit.name in vocabulary.BOOKKEEPING or (edit.name in vocabulary.LOG and not has_amount(edit)):
-        return IgnoreReason.LOG
-    if edit.lifetime_s is not None and edit.lifetime_s < _FLEETING_S:
-        return IgnoreReason.EXPIRING
-    return None
+def is_work(edit: Edit, roles: Roles) -> bool:
+    """Return whether any part of an edit has no role."""
+    columns = edit.new if edit.action is Action.UPDATE else [""]
+    return not all(roles.of(edit, column) for column in columns)
 
 
-def _is_suspect(difference: Difference) -> bool:
-    edit = difference.edit
-    if (
-        difference.excuse not in (IgnoreReason.LOG, IgnoreReason.MARK, IgnoreReason.MAILBOX)
-        or edit.local_name in vocabulary.NEVER_WORK
-    ):
+def _expires_within(edit: Edit, time_s: float) -> bool:
+    return edit.action is Action.INSERT and edit.lifetime_s is not None and edit.lifetime_s < time_s
+
+
+def _clocks(effect: Effect) -> Iterator[str]:
+    """Yield the columns in which the present time, in any zone, replaced another time. A first time is work."""
+    for edit in edits_of(effect):
+        for column, value in edit.new.items():
+            old, new = edit.time_of(edit.old.get(column, NULL)), edit.time_of(value)
+            if old is None or new is None or _is_extension(new - old):
+                continue
+            since_s = new - effect.began_at + _CLOCK_TOLERANCE_S
+            length_s = effect.ended_at - effect.began_at + 2 * _CLOCK_TOLERANCE_S
+            if abs(since_s) < _LAST_ZONE_S and since_s % _ZONE_STEP_S <= length_s:
+                yield edit.pattern(column)
+
+
+def _is_extension(moved_s: float) -> bool:
+    """A deadline that moves by whole hours can look like the present time in another zone."""
+    return 0 < moved_s < _LAST_ZONE_S and moved_s % _ZONE_STEP_S == 0
+
+
+def _disagreements(first: Edit, second: Edit, effect: Effect) -> list[str]:
+    """Return the columns to which two edits do different things. Times may be as far apart as the runs."""
+    columns = []
+    for column in {**first.new, **second.new}:
+        one = first.new.get(column, second.old.get(column, NULL))
+        other = second.new.get(column, first.old.get(column, NULL))
+        if one == other:
+            continue
+        one_time, other_time = first.time_of(one), first.time_of(other)
+        if one_time is not None and other_time is not None:
+            agree = abs(one_time - other_time) <= effect.ended_at - first.made_at + _CLOCK_TOLERANCE_S
+        elif first.increase(column) is not None:
+            agree = first.increase(column) == second.increase(column)
+        else:
+            agree = without_times(one) == without_times(other)
+        if not agree:
+            columns.append(column)
+    return columns
+
+
+def _is_new_key(first: Edit, second: Edit, column: str, pairs: Mapping[Edit, Edit]) -> bool:
+    """Return whether a column is the key of a new row in both runs, or refers to one."""
+    values = (first.new.get(column), second.new.get(column))
+    if values == (first.key, second.key):
+        return column == next(each for each in first.new if (first.new[each], second.new.get(each)) == values)
+    return any(values == (one.key, other.key) for one, other in pairs.items() if one.action is Action.INSERT)
+
+
+def _is_multiple(expected: Edit, seen: Edit, column: str) -> bool:
+    """Return whether a number moved by a multiple of its usual step, or a deadline by hours more."""
+    if expected.is_send:
         return False
-    if _has_only_id_of_mark(edit) and difference.kind in (Kind.DOUBLED, Kind.MISSING):
-        return True
-    if difference.kind is Kind.DOUBLED and difference.column in edit.quantities():
-        return not _counts_deliveries(edit, difference.column)
-    if difference.kind is Kind.DOUBLED:
-        return _may_be_work(edit)
-    if difference.kind is Kind.MISSING and not edit.is_redis:
-        return _may_be_work(edit) and (is_valuable(edit) or difference.excuse is IgnoreReason.MAILBOX)
-    return False
+    once, total = expected.increase(column), seen.increase(column)
+    if once and total:
+        factor = round(float(total / once), 3)
+        return factor > 1 and factor.is_integer()
+    due, later = (edit.time_of(edit.new.get(column, NULL)) for edit in (expected, seen))
+    return due is not None and later is not None and later - due >= _HOUR_S
 
 
-def _counts_deliveries(edit: Edit, column: str) -> bool:
-    """Return whether a number in a log or mark may be meant to move with each delivery."""
-    if edit.is_redis:  # INCR is also a check for duplicates
-        return not moves_amount(edit) and edit.name not in vocabulary.MAILBOX
-    return not is_valuable(edit) and (column in vocabulary.TALLY or column in vocabulary.ARRIVAL)
+def _form(edit: Edit, column: str) -> str:
+    """Return a value without its digits. Zero stays, since it is often a flag."""
+    return "0" if edit.increase(column) == 0 else without_ids(edit.new.get(column, NULL))
 
 
-def _may_be_work(edit: Edit) -> bool:
-    """Return whether a row is neither about one delivery nor clearly technical."""
-    if edit.lifetime_s is not None or any(MESSAGE_ID in value for value in (edit.key, *edit.new.values())):
-        return False
-    if is_valuable(edit):
-        return True
-    return edit.local_name not in vocabulary.PLAIN_LOG and not vocabulary.TECHNICAL.covers(edit.local_name)
-
-
-def _may_be_mark(edit: Edit) -> bool:
-    is_new_row = edit.action is Action.INSERT and not edit.is_send
-    return is_new_row and not is_valuable(edit) and any(MESSAGE_ID in value for value in edit.new.values())
-
-
-def _has_only_id_of_mark(edit: Edit) -> bool:
-    """Return whether only the message id makes a row look like a dedup record. An order may store that id, too."""
-    if edit.is_redis or not _may_be_mark(edit) or vocabulary.TECHNICAL.covers(edit.local_name):
-        return False
-    if all(value in (MESSAGE_ID, edit.key) or column in vocabulary.TIME for column, value in edit.new.items()):
-        return False
-    purposes = (vocabulary.MARK, vocabulary.LOG, vocabulary.MAILBOX, vocabulary.MESSAGE_LOG)
-    has_technical_name = any(edit.local_name in purpose for purpose in purposes)
-    return not has_technical_name
-
-
-def _may_be_generated_id(usual: Edit, seen: Edit, column: str) -> bool:
-    """A number that usually falls, or that rose twice, is not an id, even with a name such as goods_number."""
-    once = usual.increase(column) or 0
-    has_risen_twice = usual.action is Action.UPDATE and once > 0 and seen.increase(column) == 2 * once
-    if column not in vocabulary.IDENTIFIER or column in vocabulary.STATUS or once < 0 or has_risen_twice:
-        return False
-    return NULL not in (usual.new.get(column, NULL), seen.new.get(column, NULL))
-
-
-def _looks_generated(edit: Edit, column: str) -> bool:
-    """Return whether a new value is an id, a part of the row's key, or a random word."""
-    value = edit.new[column]
-    if column in vocabulary.STATUS:
-        return False
-    if (column or edit.name) in vocabulary.IDENTIFIER or MESSAGE_ID in value or value in edit.key.split(", "):
-        return True
-    return edit.increase(column) is None and without_ids(value) == "*"
-
-
-def _replaced_rows(edits: Sequence[Edit]) -> dict[Edit, Edit]:
-    """Map new rows to the most similar deleted rows of their tables."""
-    deleted = {_as_insert(edit): edit for edit in edits if edit.action is Action.DELETE}
-    return {new: deleted[old] for new, old in _paired(edits, list(deleted)).items()}
-
-
-def _as_insert(deleted: Edit) -> Edit:
-    return replace(deleted, action=Action.INSERT, old={}, new=deleted.old)
-
-
-def _as_update(inserted: Edit, deleted: Edit | None) -> Edit:
-    old = deleted.old if deleted else {}
-    return replace(inserted, action=Action.UPDATE, old={column: old.get(column, NULL) for column in inserted.new})
-
-
-def _factor(usual: Edit, seen: Edit, column: str) -> int:
-    """Return how many times the usual change of a number or a deadline was made; 0 if it is not a whole number."""
-    once = usual.increase(column)
-    total = seen.increase(column)
-    if not once or not total or column not in usual.quantities() or usual.is_send:
-        return 0
-    is_time = time_of(column, usual.new[column]) is not None
-    if is_time and abs(once) < _SHORTEST_EXTENSION_S:
-        return 0
-    factor = total / once
-    tolerance = Decimal("0.12" if is_time else "0.001")  # months differ in length
-    return round(factor) if abs(factor - round(factor)) < tolerance else 0
+def _similarity(one: Edit, other: Edit) -> tuple[bool, int, bool]:
+    is_same_key = one.key == other.key
+    equal = [value for _, value in one.new.items() & other.new.items() if value != one.key and not one.time_of(value)]
+    return is_same_key and one.action is not Action.INSERT, len(equal), is_same_key
 
 
 def _paired(first: Sequence[Edit], second: Sequence[Edit]) -> dict[Edit, Edit]:
     """Match the edits of two runs, the most similar ones first. Their keys may be generated."""
-    groups = defaultdict(list)
-    for other in second:
-        groups[other.action, other.name].append(other)
-    positions: Counter[tuple[Action, str]] = Counter()
-    candidates = []
-    for one in first:
-        position = positions[one.action, one.name]
-        positions[one.action, one.name] += 1
-        for other in groups[one.action, one.name][max(0, position - _NEIGHBOURS) : position + _NEIGHBOURS]:
-            is_same_row = one.action is not Action.INSERT and one.key == other.key
-            if one.action is Action.UPDATE and not is_same_row and one.new.keys() != other.new.keys():
-                continue
-            equal = [column for column, _ in one.new.items() & other.new.items()]
-            meaningful = [each for each in equal if each not in vocabulary.IDENTIFIER and each not in vocabulary.TIME]
-            candidates.append(((is_same_row, len(meaningful), len(equal), one.key == other.key), one, other))
+    groups: dict[object, tuple[list[Edit], list[Edit]]] = defaultdict(lambda: ([], []))
+    for side, edits in enumerate((first, second)):
+        for edit in sorted(edits, key=lambda edit: [value for value in edit.new.values() if value != edit.key]):
+            groups[edit.action, edit.name][side].append(edit)
     pairs: dict[Edit, Edit] = {}
     taken = set()
-    for _, one, other in sorted(candidates, key=lambda candidate: candidate[0], reverse=True):
-        if one not in pairs and other not in taken:
-            pairs[one] = other
-            taken.add(other)
-    for kind, others in groups.items():
-        if len(others) > _NEIGHBOURS or positions[kind] > _NEIGHBOURS:
-            unpaired = [one for one in first if (one.action, one.name) == kind and one not in pairs]
-            pairs.update(zip(unpaired, [other for other in others if other not in taken], strict=False))
+    for ones, others in groups.values():
+        near = [
+            (one, other) for n, one in enumerate(ones) for other in others[max(0, n - _NEIGHBOURS) : n + _NEIGHBOURS]
+        ]
+        near.sort(key=lambda pair: _similarity(*pair), reverse=True)
+        for one, other in chain(near, product(ones, others)):
+            if one in pairs or other in taken:
+                continue
+            if one.action is not Action.UPDATE or one.key == other.key or one.new.keys() == other.new.keys():
+                pairs[one] = other
+                taken.add(other)
     return pairs
+
+
+def _shown(column: str, expected: Edit, seen: Edit) -> Iterator[str]:
+    """Yield what each edit did to a column. Values appear only if one number or state differs from another."""
+    values = {row.get(column, NULL) for edit in (expected, seen) for row in (edit.old, edit.new)} - {NULL, ""}
+    is_safe = len(values) > 1 and all(map(_NUMBER_OR_STATE.fullmatch, values))
+    for edit in (expected, seen):
+        if column not in edit.new:
+            yield "unchanged"
+        elif is_safe:
+            yield " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)
+        else:
+            yield "set" if expected.new.get(column) in (None, edit.new[column]) else "set to another value"
+
+
+def _row_difference(expected: Sequence[Edit], seen: Sequence[Edit], kind: Kind, edit: Edit) -> Difference:
+    return Difference(
+        kind=kind, edit=edit, place=edit.name, expected=_counted(edit, expected), seen=_counted(edit, seen)
+    )
 
 
 def _counted(edit: Edit, edits: Sequence[Edit]) -> str:
@@ -621,6 +421,5 @@ def _counted(edit: Edit, edits: Sequence[Edit]) -> str:
         return "nothing"
     if edit.is_send:
         return plural(count, "message")
-    adjective = "new" if edit.action is Action.INSERT else "deleted"
-    noun = "value" if edit.is_redis else "row"
-    return plural(count, f"{adjective} {noun}")
+    adjective = {Action.INSERT: "new", Action.UPDATE: "changed", Action.DELETE: "deleted"}[edit.action]
+    return plural(count, f"{adjective} {'value' if edit.is_redis else 'row'}")

@@ -1,31 +1,22 @@
-"""Decide whether a handler did its work exactly once. No I/O."""
+"""Decide whether a handler did its work exactly once, and which roles would explain what it did. No I/O."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum, auto
 
-from rmqkit.audit import vocabulary
-from rmqkit.audit.edits import Action, Edit, dotted
-from rmqkit.audit.effects import (
-    BaselineEffect,
-    Comparison,
-    Difference,
-    IgnoreReason,
-    Kind,
-    has_amount,
-    is_valuable,
-    moves_amount,
-)
+from rmqkit.audit.edits import MESSAGE_ID, NULL, Action, Edit
+from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind, is_work
+from rmqkit.audit.roles import DataRole, Declaration, Roles
 
 
-class Ending(Enum):
+class WorkState(Enum):
     """What became of the work."""
 
     ONCE = auto()
     DOUBLED = auto()
     LOST = auto()
-    POSTPONED = auto()
-    """It is missing, but the handler asks for the message again, and a lease explains why."""
     STUCK = auto()
     """It is missing, and each retry fails."""
     RECORDED = auto()
@@ -33,96 +24,137 @@ class Ending(Enum):
     DIFFERENT = auto()
 
 
-def ending_of(comparison: Comparison, *, is_unfinished: bool) -> Ending:
-    """Judge the differences. ``is_unfinished`` means that the handler has not acknowledged every copy."""
-    if comparison.of(Kind.DOUBLED):
-        return Ending.DOUBLED
-    if not comparison.differences:
-        return Ending.ONCE
-    traces = traces_in(comparison)
-    if is_unfinished and any(map(_is_lease, traces)):
-        return Ending.POSTPONED
-    if not comparison.of(Kind.MISSING):
-        return Ending.DIFFERENT
-    if is_unfinished:
-        return Ending.STUCK
-    records = list(filter(_is_record, traces))
-    is_recorded = bool(records) and not _is_half_compensated(comparison, records)
-    return Ending.RECORDED if is_recorded else Ending.LOST
+@dataclass(frozen=True, slots=True)
+class HandlerOutcome:
+    """The ``state`` of the work, and the differences that are its ``causes``. The last two fields are a Result's."""
+
+    state: WorkState
+    causes: Sequence[Difference] = ()
+    is_failure: bool = False
+    places: Sequence[str] = ()
+    declarations: Sequence[Declaration] = ()
 
 
-def traces_in(comparison: Comparison) -> list[Difference]:
-    """Return what the run has stored and an undisturbed one has not, whether it counts or not."""
-    return [each for each in (*comparison.differences, *comparison.excused) if each.is_new_state]
+def outcome_of(
+    baseline: BaselineEffect, comparison: Comparison, *, is_unfinished: bool, saw_error: bool
+) -> HandlerOutcome:
+    """Judge the differences.
 
-
-def can_be_resumed(edit: Edit) -> bool:
-    """Return whether a job could take up the work from this row, as from an inbox or an outbox."""
-    if edit.action is not Action.INSERT or edit.is_send:
-        return False
-    has_payload = any(column in vocabulary.PAYLOAD for column in edit.new)
-    return has_payload or edit.local_name in vocabulary.BACKLOG
-
-
-def _is_lease(trace: Difference) -> bool:
-    if any(column in vocabulary.LEASE for column in trace.edit.new):
-        return True
-    return trace.edit.lifetime_s is not None or trace.excuse in (IgnoreReason.MARK, IgnoreReason.MAILBOX)
-
-
-def _is_record(trace: Difference) -> bool:
-    """Return whether a row notes that work is missing. A leftover lock or dedup record only causes the loss."""
-    edit = trace.edit
-    if can_be_resumed(edit) or any(value in vocabulary.UNSETTLED for value in edit.new.values()):
-        return True
-    if edit.lifetime_s is not None:
-        return edit.name in vocabulary.STATUS or moves_amount(edit)
-    return trace.excuse not in (IgnoreReason.MARK, IgnoreReason.LOG)
-
-
-def _is_half_compensated(comparison: Comparison, records: list[Difference]) -> bool:
-    """Return whether the handler gave one amount back for good, and kept another."""
-    if any(each.edit.action is Action.INSERT and not each.edit.is_redis for each in records):
-        return False
-    gave_back = any(moves_amount(each.edit) and not each.column for each in records)
-    return gave_back and any(moves_amount(each.edit) for each in comparison.done)
-
-
-def counted_per_delivery(usual: BaselineEffect, copy: Comparison) -> set[str]:
-    """Return the names of what a plain redelivery repeats, perhaps on purpose: receipts and counters of deliveries.
-
-    That is plausible if the handler does its other work only once.
+    ``is_unfinished`` means that the handler has not acknowledged every delivery. Unless it ``saw_error``, an unusual
+    state is a leftover, and not its note of that error.
     """
-    repeated = {each.name for each in (*copy.differences, *copy.excused)}
-    other_work = [edit for edit in _without(usual.work, repeated) if edit.lifetime_s is None]
-    if not other_work:
-        return set()
-    # A row that is inserted and then counted up needs no check for duplicates, unless it has an amount that stays.
-    counters = {each.edit.name for each in copy.differences}
-    spared = [edit for edit in _without(usual.edits, repeated) if edit.name not in counters or has_amount(edit)]
-    knows_copies = any(edit.action is Action.INSERT or edit.quantities() for edit in spared)
-    names = set()
-    for each in copy.of(Kind.DOUBLED):
+    if not comparison.differences:
+        return HandlerOutcome(WorkState.ONCE)
+    proposals = [(each, _proposal(each, baseline, comparison)) for each in comparison.differences]
+    declarations = sorted({proposal for _, proposal in proposals if proposal})
+    unexplained = [each for each, proposal in proposals if not proposal]
+    if not _leaves_work(baseline, [each.place for each in declarations]):
+        declarations, unexplained = [], list(comparison.differences)
+
+    deciding = unexplained or comparison.differences
+    missing = [each for each in deciding if each.kind is Kind.MISSING]
+    # If work is missing, a 2 in place of a 1 is more likely the state "failed" than a doubled count.
+    states = [each for each in deciding if missing and saw_error and _counts_up(each)]
+    doubled = [each for each in deciding if each.kind is Kind.DOUBLED and each not in states]
+    if not missing:
+        state = WorkState.DIFFERENT
+    elif is_unfinished:
+        state = WorkState.STUCK
+    elif states or any(_is_record(each, saw_error=saw_error) for each in comparison.traces):
+        state = WorkState.RECORDED
+    else:
+        state = WorkState.LOST
+    wrong = [*doubled, *missing] if state is WorkState.LOST else doubled
+    if doubled:
+        state = WorkState.DOUBLED
+    if not unexplained:
+        return HandlerOutcome(state, doubled or missing or deciding, declarations=declarations)
+    if not wrong:  # no role would settle this, so it has to be accepted
+        return HandlerOutcome(state, missing or deciding)
+    places = sorted({each.name for each in wrong})
+    is_declarable = _leaves_work(baseline, places) and not any(each.edit.is_send for each in missing)
+    return HandlerOutcome(
+        state, doubled or missing, is_failure=True, places=places if is_declarable else (), declarations=declarations
+    )
+
+
+def _leaves_work(baseline: BaselineEffect, places: Sequence[str]) -> bool:
+    """Return whether the handler would still have work to test if these places were ignored."""
+    roles = Roles(ignore=tuple(places))
+    return not baseline.work or any(is_work(edit, roles) for edit in baseline.work)
+
+
+def _is_record(trace: Difference, *, saw_error: bool) -> bool:
+    """Return whether a job or a person could take up missing work from this. A leftover lock only causes the loss."""
+    return trace.reason is IgnoreReason.OUTBOX or (not trace.reason and (saw_error or trace.edit.has_document))
+
+
+def _proposal(difference: Difference, baseline: BaselineEffect, comparison: Comparison) -> Declaration | None:
+    """Return the role that the behaviour of some data suggests."""
+    edit = difference.edit
+    if edit.is_send:
+        return None
+    role = baseline.likely_role(edit)
+    if role is DataRole.OUTBOX or (role and difference.kind is not Kind.DOUBLED):
+        return Declaration(role, edit.container)
+    is_version = _counts_up(difference) and len(edit.new) > 1
+    is_receipt = any(MESSAGE_ID in text for text in (edit.key, *edit.new.values())) and not _numbers(edit, baseline)
+    is_outside_work = edit.action is Action.INSERT and all(edit.name != each.name for each in baseline.work)
+    if is_outside_work or edit.name in baseline.per_delivery or (is_receipt and edit.action is Action.INSERT):
+        return Declaration(DataRole.IGNORE, edit.name)
+    is_usually_empty = difference.original and difference.original.new.get(difference.column, NULL) in (NULL, "", "0")
+    is_remark = difference.kind is Kind.OTHER and (is_usually_empty or difference.name in baseline.unsteady)
+    if difference.name in baseline.per_delivery or ((is_version or is_remark) and comparison.done):
+        return Declaration(DataRole.IGNORE, difference.name)
+    return None
+
+
+def _counts_up(difference: Difference) -> bool:
+    """Return whether a number that usually rises by one rose by more."""
+    original = difference.original
+    return difference.kind is Kind.DOUBLED and original is not None and original.increase(difference.column) == 1
+
+
+def _numbers(edit: Edit, baseline: BaselineEffect) -> set[object]:
+    """Return the sizes of the numbers in a row, except for keys of rows and for fields of a stored document."""
+    keys = {edit.key, *(each.key for each in baseline.edits)}
+    columns = [column for column, value in edit.new.items() if value not in keys and "." not in column]
+    return {abs(number) for number in map(edit.increase, columns) if number}
+
+
+def written_per_delivery(baseline: BaselineEffect, duplicate: Comparison) -> Iterator[str]:
+    """Yield the names of what a plain redelivery repeats in the manner of a log, or of a counter of deliveries.
+
+    A new row or an amount that is not repeated proves that the handler has recognized the duplicate.
+    """
+    steps = [each.edit.increase(each.column) for each in duplicate.done if each.column in each.edit.amounts()]
+    amounts = {abs(step) for step in steps if step and step != 1}
+    has_skipped = bool(amounts) or any(d.edit.action is Action.INSERT and not d.edit.is_send for d in duplicate.done)
+    for each in duplicate.of(Kind.DOUBLED):
         edit = each.edit
-        if edit.is_send:
-            continue
-        if edit.local_name in vocabulary.LOG:
-            is_plausible = any(map(has_amount, other_work)) or edit.local_name not in vocabulary.AMOUNT
-        elif edit.action is Action.INSERT:
-            is_plausible = knows_copies and not is_valuable(edit)
+        if each.original or edit.action is not Action.INSERT:
+            is_plausible = has_skipped and _counts_up(each)
+        elif has_skipped:
+            is_plausible = amounts.isdisjoint(_numbers(edit, baseline))  # else it is the ledger of that amount
         else:
-            counts_one = edit.increase(each.column) == 1 and (each.column or edit.name) not in vocabulary.VALUABLE
-            is_plausible = counts_one and (knows_copies or each.name in vocabulary.ARRIVAL)
+            is_plausible = _has_text(edit) and not _numbers(edit, baseline)
         if is_plausible:
-            names.add(each.name)
-    return names
+            yield each.name
 
 
-def _without(edits: list[Edit], names: set[str]) -> list[Edit]:
-    """Leave out the tables and columns with these names."""
-    rest = []
-    for edit in edits:
-        columns = [column for column in edit.new if dotted(edit.name, column) not in names]
-        if columns and edit.name not in names:
-            rest.append(edit.only(columns))
-    return rest
+def _has_text(edit: Edit) -> bool:
+    others = [value for column, value in edit.new.items() if edit.increase(column) is None and not edit.time_of(value)]
+    return edit.has_document or bool(set(others) - {NULL, edit.key})
+
+
+def exhausted_amounts(baseline: BaselineEffect) -> Iterator[str]:
+    """Yield the numbers that are too low to fall again. They may stop a duplicate that nothing else would stop.
+
+    A zero is often a state, so it counts only if the handler stores nothing else.
+    """
+    for edit in baseline.work:
+        is_all = len(baseline.tables) == len(baseline.edits) == len(edit.new) == 1
+        for column in edit.amounts():
+            rest = float(edit.new[column])
+            if (rest > 0 or (rest == 0 and is_all)) and rest < -(edit.increase(column) or 0):
+                yield edit.pattern(column)

@@ -35,12 +35,12 @@ def _propose_role(place: str) -> DataRole | None:
 
 def with_question(result: Result) -> Result:
     """Turn a failure into a question if the names of all its places suggest a role, and say what can be declared."""
-    if result.outcome is Outcome.FAILED and result.places:
-        proposed = [Declaration(role, place) for place in result.places if (role := _propose_role(place))]
-        if len(proposed) < len(result.places):
-            places = _array([*result.places, *(each.place for each in result.declarations)])
-            hint = f"Only if this data is not work, declare it in rmqkit.toml: ignore = {places}"
-            return replace(result, advice=f"{result.advice} {hint}")
+    proposed = [Declaration(role, place) for place in result.places if (role := _propose_role(place))]
+    if len(proposed) < len(result.places):
+        places = _array([*result.places, *(each.place for each in result.declarations)])
+        hint = f"Only if this data is not work, declare it in rmqkit.toml: ignore = {places}"
+        return replace(result, advice=f"{result.advice} {hint}", declarations=())
+    if proposed and result.is_finding:
         result = replace(result, outcome=Outcome.REVIEW, declarations=[*result.declarations, *proposed])
     if result.outcome is not Outcome.REVIEW or not result.declarations:
         return result

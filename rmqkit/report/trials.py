@@ -13,7 +13,7 @@ from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.audit.summary import AuditSummary
 from rmqkit.history import History
-from rmqkit.report.assessment import render_markdown, untested_reasons
+from rmqkit.report.assessment import ANSWERS_CAPTION, render_markdown, untested_reasons
 from rmqkit.report.message_path import path_of
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.judgement import assess
@@ -84,6 +84,7 @@ def render_page(results: ServiceResults) -> str:
         results=results,
         command=_COMMANDS[type(results)],
         assessment=assessment_of(results),
+        answers_caption=ANSWERS_CAPTION,
         style=style(),
         max_traces=MAX_TRACES,
         output=OUTPUT,

@@ -13,7 +13,8 @@ from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind
-from rmqkit.audit.exactly_once import Ending, can_be_resumed, counted_per_delivery, ending_of, traces_in
+from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, written_per_delivery
+from rmqkit.audit.roles import DataRole
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -91,6 +92,8 @@ class HandlerExperiment(Experiment):
     """The advice for doubled work. The next two are for missing work, and for any other difference."""
     if_lost: ClassVar[str] = "A duplicate must leave the result of the first delivery as it is."
     if_different: ClassVar[str] = if_lost
+    causes_error: ClassVar[bool] = False
+    """Whether the handler gets an error, which it may note or compensate."""
 
     step: DeliveryStep
     write: Write = Write("")
@@ -145,79 +148,63 @@ class HandlerExperiment(Experiment):
             return self._judge_lock(observations)
         comparison = self.compare([each.effect for each in observations])
         is_unfinished = any(each.is_unfinished for each in observations)
-        if not comparison.differences:
-            comparison = comparison.with_suspects()
-        ending = ending_of(comparison, is_unfinished=is_unfinished)
-        if ending is Ending.LOST and any(map(_has_stored_message, observations)):
-            ending = Ending.RECORDED
-        condition = self.condition.format(write=self.write)
-        if ending is Ending.POSTPONED:
-            reason = "it asks for a retry while an abandoned lease or dedup record is there; check that this expires"
-            return self.result(Outcome.NOT_TESTED, reason)
+        outcome = outcome_of(self.usual, comparison, is_unfinished=is_unfinished, saw_error=self.causes_error)
         notes = []
-        if ending is Ending.ONCE and is_unfinished:
+        if outcome.state is WorkState.ONCE and is_unfinished:
             notes.append("fails on each retry of a duplicate, which would become a dead letter")
-        if any(each.excuse is IgnoreReason.RESENT for each in comparison.excused):
+        if any(each.reason is IgnoreReason.RESENT for each in comparison.excused):
             notes.append("can send the same message twice, so its consumers must expect that")
         result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.usual.ignored | comparison.ignored)
-        if ending is Ending.ONCE:
+        if outcome.state is WorkState.ONCE:
             return result
 
-        outcome = Outcome.FAILED if ending in (Ending.DOUBLED, Ending.LOST) else Outcome.REVIEW
-        mistake, text, advice = self._describe(ending, comparison)
+        mistake, text, advice = self._describe(outcome, comparison)
         evidence = comparison.lines(self.label)
         if comparison.of(Kind.MISSING):
-            left = [*comparison.marks, *(each for each in traces_in(comparison) if each.excuse)]
-            evidence += [f"done: {each.place}   {each.seen}" for each in comparison.done[:_MAX_LINES]]
-            evidence += [f"left behind: {each.place}   {each.seen}" for each in left[:_MAX_LINES]]
-        text = f"{text} if {condition}"
-        return replace(result, outcome=outcome, mistake=mistake, text=text, evidence=evidence, advice=advice)
+            stored = [*(each for each in comparison.traces if each.reason), *comparison.done]
+            evidence += [f"stored: {each.place}   {each.seen}" for each in stored[:_MAX_LINES]]
+        return replace(
+            result,
+            outcome=Outcome.FAILED if outcome.is_failure else Outcome.REVIEW,
+            mistake=mistake,
+            text=f"{text} if {self.condition.format(write=self.write)}",
+            evidence=evidence,
+            advice=advice,
+            places=outcome.places,
+            declarations=outcome.declarations,
+        )
 
-    def _describe(self, ending: Ending, comparison: Comparison) -> tuple[Mistake, str, str]:
+    def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
         """Return the mistake, the start of the title, and the advice."""
-        if ending is Ending.DOUBLED:
-            first = comparison.of(Kind.DOUBLED)[0]
-            if first.edit.is_send:
-                return (
-                    Mistake.DOUBLED,
-                    "sends a second message with a new id",
-                    "Derive the id from the incoming message.",
-                )
-            if first.edit.action is Action.INSERT and not first.column:
-                return Mistake.DOUBLED, f"adds to {first.name} twice", self.if_doubled
-            return Mistake.DOUBLED, f"changes {first.name} twice", self.if_doubled
-        if ending is not Ending.DIFFERENT:
-            return self._describe_missing(ending, comparison)
-        name = comparison.differences[0].name
-        advice = f"{self.if_different} If the result is intended, accept this finding, or add --ignore '{name}'."
-        return Mistake.DIFFERENT, f"leaves a different result in {name}", advice
+        first = max(outcome.causes, key=lambda each: abs(each.edit.increase(each.column) or 0))
+        if outcome.state is WorkState.DIFFERENT:
+            return Mistake.DIFFERENT, f"leaves a different result in {first.name}", self.if_different
+        if outcome.state is not WorkState.DOUBLED:
+            return self._describe_missing(outcome, comparison)
+        if first.edit.is_send:
+            return Mistake.DOUBLED, "sends a second message with a new id", "Derive the id from the incoming message."
+        verb = "adds to" if first.edit.action is Action.INSERT and not first.original else "changes"
+        return Mistake.DOUBLED, f"{verb} {first.name} twice", self.if_doubled
 
-    def _describe_missing(self, ending: Ending, comparison: Comparison) -> tuple[Mistake, str, str]:
-        lacks_only_sends = all(each.edit.is_send for each in comparison.of(Kind.MISSING))
-        if ending is Ending.LOST and lacks_only_sends:
-            return Mistake.UNSENT, "never sends its message", RefusedSend.if_lost
-        if ending is Ending.RECORDED and lacks_only_sends:
-            advice = f"{RefusedSend.if_lost} If a job sends the message later, accept this finding."
-            return Mistake.UNSENT, "does not send its message", advice
-        if ending is Ending.LOST:
-            text = "loses part of its work" if comparison.done else "loses its work"
-            advice = _TWO_STORES if _is_done_only_in_sql(comparison) else self.if_lost
-            return Mistake.LOST, text, f"{advice} {IF_REPAIRED}"
-        if ending is Ending.STUCK:
+    def _describe_missing(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
+        if outcome.state is WorkState.STUCK:
             advice = "Check that a later retry can finish the work; otherwise the message becomes a dead letter."
             return Mistake.LOST, "fails on each retry", advice
-        advice = "If this is a compensation, or a job finishes the work later, accept this finding."
-        return Mistake.LOST, "stores something else instead of its work", advice
+        if all(each.edit.is_send for each in outcome.causes):
+            advice = "Store the message in an outbox with the work, or send it again for a duplicate."
+            return Mistake.UNSENT, "does not send its message", f"{advice} {IF_REPAIRED}"
+        if outcome.state is WorkState.RECORDED:
+            advice = "Nothing took up the work again. If this is a compensation, accept this finding."
+            return Mistake.LOST, "stores something else instead of its work", f"{advice} {IF_REPAIRED}"
+        text = "loses part of its work" if comparison.done else "loses its work"
+        advice = _TWO_STORES if _is_done_only_in_sql(comparison) else self.if_lost
+        return Mistake.LOST, text, f"{advice} {IF_REPAIRED}"
 
 
 def _is_done_only_in_sql(comparison: Comparison) -> bool:
     """Return whether the work in SQL is done and that in Redis is missing."""
     has_sql_work = any(not each.edit.is_redis and not each.edit.is_send for each in comparison.done)
     return has_sql_work and all(each.edit.is_redis for each in comparison.of(Kind.MISSING))
-
-
-def _has_stored_message(observation: Observation) -> bool:
-    return observation.stored_at_ack is not None and any(map(can_be_resumed, edits_of(observation.stored_at_ack)))
 
 
 # ---- a duplicate after the work is done ------------------------------------------------------------------------------
@@ -247,9 +234,11 @@ class SameId(HandlerExperiment):
         return Observation(effect=_effect(lab, start, lab.settle(self.step)), is_unfinished=not is_acked)
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
-        """Compare the copies, and note for later experiments what the handler counts for each delivery."""
-        self.usual.doubtful |= counted_per_delivery(self.usual, self.usual.compare_copy(*effects))
-        return self.usual.compare_copy(*effects)
+        """Compare the duplicates, and note for later experiments what the handler writes for each delivery."""
+        comparison = self.usual.compare_duplicate(self.step.effect, *effects)
+        if self.name == SameId.name:
+            self.usual.per_delivery = set(written_per_delivery(self.usual, comparison))
+        return comparison
 
     def judge(self, observations: Sequence[Observation]) -> Result:
         result = super().judge(observations)
@@ -276,21 +265,25 @@ class NewId(SameId):
 
 
 class LateCopy(SameId):
-    """Deliver a duplicate without the Redis keys that the handler has set for less than an hour."""
+    """Deliver a duplicate without what the handler has put in a declared cache, or in Redis for less than an hour."""
 
     name = "redeliver-late"
     condition = "a duplicate arrives after its dedup record has expired"
 
     def fits(self) -> bool:
-        return bool(_short_marks(self.step.effect))
+        return bool(self._evicted())
 
     def checkpoint(self) -> State:
-        return _without(self.step.after, _short_marks(self.step.effect))
+        return _without(self.step.after, self._evicted())
 
-    def compare(self, effects: Sequence[Effect]) -> Comparison:
-        comparison = super().compare(effects)
-        lasting = [each for each in comparison.differences if each.edit.lifetime_s is None or each.column]
-        return replace(comparison, differences=lasting)
+    def _evicted(self) -> list[Change]:
+        effect = self.step.effect
+        evicted = _short_marks(effect)
+        for change in effect.changes:
+            roles = map(self.usual.roles.of, edits_of(replace(effect, changes=[change])))
+            if change.before is None and DataRole.CACHE in roles:
+                evicted.append(change)
+        return evicted
 
 
 class AfterRestart(SameId):
@@ -359,7 +352,7 @@ class Disturbance(HandlerExperiment):
             return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
 
         # The message is acknowledged, but work is missing. A thread or a job may still do it.
-        has_backlog = any(can_be_resumed(trace.edit) for trace in traces_in(comparison))
+        has_backlog = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
         if has_backlog or self.has_missed_work:
             lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=JOB_S if has_backlog else _CONFIRMING_S)
             effect = _effect(lab, self.start, lab.state(thorough=True))
@@ -378,14 +371,14 @@ class Disturbance(HandlerExperiment):
         incoming = SENDS + self.step.message.topic
         if incoming in self.usual.tables or comparison.of(Kind.MISSING):
             return comparison
-        return replace(comparison, differences=[each for each in comparison.differences if each.table != incoming])
+        return replace(comparison, differences=[each for each in comparison.differences if each.edit.table != incoming])
 
     def _retry_without_lease(self, lab: Lab, message_id: str) -> bool:
         """Return whether a retry succeeds once abandoned Redis leases are gone. A broker retries for hours."""
         state = lab.settle(self.step)
         effect = _effect(lab, self.start, state)
         leases = _short_marks(effect)
-        if not leases or not any(trace.edit.lifetime_s for trace in traces_in(self.usual.compare(effect))):
+        if not leases or not any(trace.edit.lifetime_s for trace in self.usual.compare(effect).traces):
             return False
         self.has_ended_lease = True
         lab.restore(_without(state, leases))
@@ -525,6 +518,7 @@ class FailedWrite(WriteDisturbance):
     column = "failure"
     condition = "{write} fails once"
     label = "with the failure"
+    causes_error = True
     if_different = _FINISH
     if_doubled = _ONE_TRANSACTION
     if_lost = (

@@ -14,6 +14,7 @@ from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect, shape_of
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId, Write
+from rmqkit.audit.questions import with_question
 from rmqkit.audit.results import Result
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State
@@ -78,7 +79,8 @@ def judge(
     step = DeliveryStep(before=State(), after=State(), effect=effect(once), handler=handler, message=message)
     usual = BaselineEffect([step.effect, effect(again or once, 100)], roles or Roles())
     assert usual.is_repeatable
-    return kind(step, usual, Write("account")).judge([Observation(effect=effect(run, 200), **seen) for run in runs])
+    observations = [Observation(effect=effect(run, 200), **seen) for run in runs]
+    return with_question(kind(step, usual, Write("account")).judge(observations))
 
 
 CHARGE = update("account", balance=(100, 90))

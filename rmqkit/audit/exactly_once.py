@@ -127,9 +127,11 @@ def written_per_delivery(baseline: BaselineEffect, duplicate: Comparison) -> Ite
 
     A new row or an amount that is not repeated proves that the handler has recognized the duplicate.
     """
-    steps = [each.edit.increase(each.column) for each in duplicate.done if each.column in each.edit.amounts()]
+    repeated = {each.name for each in duplicate.differences}
+    once = [each for each in duplicate.done if each.name not in repeated and not each.edit.is_send]
+    steps = [each.edit.increase(each.column) for each in once if each.column in each.edit.amounts()]
     amounts = {abs(step) for step in steps if step and step != 1}
-    has_skipped = bool(amounts) or any(d.edit.action is Action.INSERT and not d.edit.is_send for d in duplicate.done)
+    has_skipped = bool(amounts) or any(each.edit.action is Action.INSERT and not each.edit.is_redis for each in once)
     for each in duplicate.of(Kind.DOUBLED):
         edit = each.edit
         if each.original or edit.action is not Action.INSERT:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import tomllib
 from collections.abc import Sequence
+from copy import deepcopy
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 from uuid import uuid4
@@ -12,9 +15,11 @@ import pytest
 
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect, shape_of
+from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId, Write
-from rmqkit.audit.questions import with_question
+from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.questions import toml_answers, with_question
 from rmqkit.audit.results import Result
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State
@@ -104,44 +109,51 @@ def test_a_finding_shows_the_row_with_and_without_the_copy() -> None:
 
 
 COPIES = {
+    "goods.number": ([PAID, update("goods", number=(50, 48))], [update("goods", number=(48, 46))], FAILED),
+    "ledger outside the check": ([CHARGE, insert("liushui", jine=10)], [insert("liushui", jine=10)], FAILED),
+    "balance outside the check": ([ORDER, CHARGE], [update("account", balance=(90, 80))], FAILED),
+    "deadline that was NULL": (
+        [update("member", until=(None, clock(30 * DAY)))],
+        [update("member", until=(clock(30 * DAY), clock(60 * DAY)))],
+        FAILED,
+    ),
+    "booking extended by an hour": (
+        [PAID, update("parking", until=(clock(0), clock(3600)))],
+        [update("parking", until=(clock(3600), clock(7200)))],
+        FAILED,
+    ),
     "nothing": ([CHARGE], [], SURVIVED),
     "stock taken twice": ([ORDER, STOCK], [update("item", stock=(4, 3))], FAILED),
     "second row with a generated key": ([ORDER], [insert("orders", item=7)], FAILED),
     "running total": ([insert("ledger", amount=10, rest=90)], [insert("ledger", amount=10, rest=80)], FAILED),
-    "row that notes the duplicate": ([insert("payment", status=1)], [insert("payment", status=2)], REVIEW),
+    "row that notes the duplicate": ([insert("payment", status="ok")], [insert("payment", status="dup")], REVIEW),
     "replaced row": ([ORDER], [Change("orders", ORDER.key, ORDER.after, None), insert("orders", item=7)], SURVIVED),
     "next free coupon": ([update("coupon", 1, owner=(None, "a"))], [update("coupon", 2, owner=(None, "a"))], FAILED),
     "success turns into failure": ([ORDER, SUCCESS], [key("result:1", "SUCCESS", "FAILED", DAY)], REVIEW),
-    "status is no amount": ([update("orders", status=(0, 1))], [update("orders", status=(1, 2))], REVIEW),
-    "version": ([PAID, update("user", version=(0, 1))], [update("user", version=(1, 2))], SURVIVED),
-    "short version": ([PAID, update("item", stock_ver=(0, 1))], [update("item", stock_ver=(1, 2))], SURVIVED),
-    "fee for an attempt": ([PAID, update("bill", retry_fee=(0, 5))], [update("bill", retry_fee=(5, 10))], FAILED),
-    "attempts": ([PAID, update("user", retryCount=(0, 1))], [update("user", retryCount=(1, 2))], SURVIVED),
-    "log": ([PAID, insert("audit_log", text="a")], [insert("audit_log", text="a")], SURVIVED),
-    "log as the only work": ([insert("login_log", user=1)], [insert("login_log", user=1)], REVIEW),
-    "money in a log": ([PAID, insert("points_log", points=5)], [insert("points_log", points=5)], FAILED),
+    "version": ([PAID, update("user", version=(0, 1))], [update("user", version=(1, 2))], REVIEW),
+    "attempts": ([PAID, update("user", retryCount=(0, 1))], [update("user", retryCount=(1, 2))], REVIEW),
+    "log": ([PAID, insert("audit_log", text="a")], [insert("audit_log", text="a")], REVIEW),
+    "log as the only work": ([insert("login_log", user=1)], [insert("login_log", user=1)], FAILED),
+    "money in a log": ([PAID, insert("points_log", points=5)], [insert("points_log", points=5)], REVIEW),
     "log that quotes money": ([PAID, insert("callback_log", amount=5)], [insert("callback_log", amount=5)], REVIEW),
-    "row with the message id": ([PAID, insert("got", msg=IDS[0])], [insert("got", msg=IDS[1])], SURVIVED),
+    "row with the message id": ([PAID, insert("got", msg=IDS[0])], [insert("got", msg=IDS[1])], REVIEW),
     "money with the message id": (
         [PAID, insert("bill", msg=IDS[0], amount=5)],
         [insert("bill", msg=IDS[1], amount=5)],
         FAILED,
     ),
-    "metric": ([CHARGE, key("metrics:orders", "0", "1")], [key("metrics:orders", "1", "2")], SURVIVED),
+    "metric": ([CHARGE, key("metrics:orders", "0", "1")], [key("metrics:orders", "1", "2")], REVIEW),
     "unknown counter": ([CHARGE, update("stats", n=(0, 1))], [update("stats", n=(1, 2))], REVIEW),
     "counter as the only work": ([update("stats", n=(0, 1))], [update("stats", n=(1, 2))], FAILED),
-    "counter beside an amount": ([update("bill", amount=(0, 9), n=(0, 1))], [update("bill", n=(1, 2))], REVIEW),
-    "counter of callbacks": ([PAID, update("pay", notify_count=(0, 1))], [update("pay", notify_count=(1, 2))], REVIEW),
     "outbox by another name": (
         [insert("events", payload="a"), send()],
         [insert("events", payload="a"), send()],
         REVIEW,
     ),
-    "coupon outside the check": ([CHARGE, insert("coupon", user=1)], [insert("coupon", user=1)], FAILED),
-    "inbox": ([CHARGE, insert("inbox", order=1)], [insert("inbox", order=1)], SURVIVED),
+    "inbox": ([CHARGE, insert("inbox", order=1)], [insert("inbox", order=1)], REVIEW),
     "time in another format": ([send(sentAt=[2027, 1, 15, 8, 0])], [send(sentAt=[2027, 1, 15, 8, 3])], SURVIVED),
     "receipts": ([CHARGE, insert("receipts", order=1)], [insert("receipts", order=1)], REVIEW),
-    "another table": ([CHARGE], [insert("skipped", order=1)], SURVIVED),
+    "another table": ([CHARGE], [insert("skipped", order=1)], REVIEW),
     "stock in another table": ([ORDER], [key("stock:7", "4", "5")], REVIEW),
     "new counter": ([key("points:1", None, "5")], [key("points:1", "5", "10")], FAILED),
     "hash field": ([key("rank", {}, {"ann": "5"})], [key("rank", {"ann": "5"}, {"ann": "10"})], FAILED),
@@ -179,32 +191,21 @@ def replaced(number: int, column: str, old: object, new: object) -> Changes:
     ]
 
 
-@pytest.mark.parametrize("roles", [Roles(), Roles(watch=("account",))])
 @pytest.mark.parametrize(
     ("column", "values", "outcome"),
     [
-        ("balance", (100, 90, 80), FAILED),
+        ("balance", (100, 90, 80), REVIEW),
         ("balance", (100, 90, 90), SURVIVED),
         ("status", ("new", "paid", "failed"), REVIEW),
         ("position", (7, 8, 9), REVIEW),
-        ("version", (7, 8, 9), SURVIVED),
-        ("token", ("ab", "cd", "ef"), SURVIVED),
-        ("nonce", ("x1", "y2", "z3"), SURVIVED),
         ("cause", ("", *IDS), SURVIVED),
         ("expires", (clock(0), clock(DAY), clock(DAY + 200)), SURVIVED),
     ],
 )
-def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome, roles: Roles) -> None:
+def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome) -> None:
     once = replaced(1, column, *values[:2])
-    result = judge(SameId, once, replaced(2, column, *values[1:]), roles=roles)
+    result = judge(SameId, once, replaced(2, column, *values[1:]))
     assert result.outcome is outcome
-    if outcome is FAILED:
-        assert result.evidence == ["account[3].balance   once: 100 -> 90   with the duplicate: 100 -> 80"]
-
-
-def test_copies_that_replace_a_new_row_confirm_each_other_without_a_restore() -> None:
-    copies = [replaced(2, "points", 5, 10), replaced(3, "points", 10, 15)]
-    assert judge(SameId, replaced(1, "points", 0, 5)[1:], *copies).outcome is FAILED
 
 
 def test_a_table_may_be_filled_again_in_any_order() -> None:
@@ -218,16 +219,15 @@ FAILURES = {
     "retried": ([MARK, CHARGE], [MARK, CHARGE], SURVIVED),
     "swallowed": ([CHARGE], [], FAILED),
     "mark before the work": ([MARK, CHARGE], [MARK], FAILED),
-    "unfinished mark": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="running")], FAILED),
+    "unfinished mark": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="running")], REVIEW),
     "copy dropped for a held lock": ([ORDER], [LOCK], FAILED),
     "stock returned twice": ([PAID, key("stock:7", "4", "5")], [PAID, key("stock:7", "4", "6")], FAILED),
-    "stock named like an id": ([update("item", goods_number=(5, 4))], [update("item", goods_number=(5, 3))], REVIEW),
+    "stock named like an id": ([update("item", goods_number=(5, 4))], [update("item", goods_number=(5, 3))], FAILED),
     "stock not returned": ([PAID, key("stock:7", "4", "5", DAY)], [PAID], FAILED),
     "second write to one table": ([CHARGE, update("account", 3, balance=(0, 10))], [CHARGE], FAILED),
     "timeout message lost": ([ORDER, send(orderId=1)], [ORDER], FAILED),
     "message still in the outbox": ([ORDER, send(orderId=1)], [ORDER, insert("outbox", order=1)], REVIEW),
     "compensated": ([STOCK, ORDER, SUCCESS], APOLOGY, REVIEW),
-    "compensated, but stock taken without an order": ([STOCK, ORDER, SUCCESS], [STOCK, *APOLOGY], FAILED),
     "reversed and booked again": (
         [insert("ledger", amount=-10)],
         [insert("ledger", amount=amount) for amount in (-10, 10, -10)],
@@ -236,11 +236,10 @@ FAILURES = {
     "parked": ([CHARGE], [insert("parked", order=1)], REVIEW),
     "left for a repair job": ([PAID, CHARGE], [update("orders", status=("new", "paying"))], REVIEW),
     "a log hides no loss": ([insert("log", n=1), CHARGE], [insert("log", n=1), insert("log", n=1)], FAILED),
-    "works without its mark": ([key("MSGDEDUP:app:1", None, "CONSUMED", DAY), CHARGE], [CHARGE], SURVIVED),
-    "admission counter": ([ORDER, key("admission:7", "9", "8")], [ORDER, key("admission:7", "9", "7")], SURVIVED),
+    "works without its mark": ([key("MSGDEDUP:app:1", None, "CONSUMED", DAY), CHARGE], [CHARGE], REVIEW),
     "cache not emptied": ([CHARGE, key("user:2", "x", None)], [CHARGE], REVIEW),
     "cache not updated": ([CHARGE, key("balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
-    "named cache": ([CHARGE, key("cache:balance:2", "100", "90", DAY)], [CHARGE], SURVIVED),
+    "named cache": ([CHARGE, key("cache:balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
     "mark that says failed": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="failed")], REVIEW),
     "soft delete lost": ([update("cart", deleted_at=(None, clock(0)))], [], FAILED),
 }
@@ -256,7 +255,7 @@ def test_a_loss_shows_the_mark_that_caused_it() -> None:
     mark = key("done:1", None, "1")
     assert judge(Crash, [mark, CHARGE], [mark]).evidence == [
         "account[2].balance   once: 100 -> 90   after the crash: unchanged",
-        "left behind: redis[done:1]   1 new value (1)",
+        "stored: redis:done:*   1 new value",
     ]
 
 
@@ -278,15 +277,8 @@ def test_one_transaction_is_not_advised_for_sql_and_redis() -> None:
     assert "Redis" not in judge(Crash, [PAID, CHARGE], [PAID]).advice
 
 
-def test_times_do_not_crowd_out_the_values_of_a_row() -> None:
-    times = dict.fromkeys(("created", "updated", "paid_at", "due_at"), clock(0))
-    assert "item=7" in judge(FailedWrite, [insert("orders", **times, item=7)], []).evidence[0]
-
-
 def test_work_is_neither_lost_nor_done_while_the_handler_asks_for_a_retry() -> None:
-    assert judge(Crash, [CHARGE], [LOCK], is_unfinished=True).outcome is Outcome.NOT_TESTED
-    leased = update("orders", locked_until=(None, clock(260)))
-    assert judge(Crash, [CHARGE], [leased], is_unfinished=True).outcome is Outcome.NOT_TESTED
+    assert judge(Crash, [CHARGE], [LOCK], is_unfinished=True).outcome is REVIEW
     assert judge(Crash, [MARK, CHARGE], [MARK], is_unfinished=True).outcome is REVIEW
 
 
@@ -296,17 +288,17 @@ def test_a_copy_that_always_fails_is_a_note() -> None:
     assert "dead letter" in result.notes[0]
 
 
-def test_an_early_commit_fails_unless_the_message_is_stored() -> None:
-    stored = insert("inbox", payload="{}")
-    assert judge(Crash, [CHARGE], [], stored_at_ack=effect([])).outcome is FAILED
-    assert judge(Crash, [stored, CHARGE], [stored], stored_at_ack=effect([stored])).outcome is REVIEW
+def test_what_a_crash_leaves_is_no_compensation() -> None:
+    once, left, _ = FAILURES["unfinished mark"]
+    assert judge(Crash, once, left).outcome is FAILED
+    assert judge(Crash, [CHARGE], [insert("daiban", neirong='{"order": 1}')]).outcome is REVIEW
 
 
 def test_a_mark_that_expires_soon_is_for_review() -> None:
     mark = key("done:1", None, "1", 60)
     result = judge(LateCopy, [mark, CHARGE], [mark, update("account", balance=(90, 80))])
     assert result.outcome is REVIEW
-    assert result.evidence[-1] == "redis[done:1] expires after 60 s"
+    assert result.evidence[-1] == "redis:done:* expires after 60 s"
 
 
 def test_only_what_both_runs_show_counts() -> None:
@@ -323,8 +315,8 @@ def test_times_are_compared_in_any_zone(zone_h: float) -> None:
     again = [invoice(100), touched]
     result = judge(Race, [invoice(0)], [invoice(200)], again=again)
     assert result.outcome is SURVIVED
-    assert result.ignored == {"account.updated": "times", "invoice.due": "times", "invoice.id": "generated values"}
-    assert judge(Race, [invoice(0)], [invoice(200, DAY + 3600)], again=again).outcome is REVIEW
+    assert result.ignored == {"account.updated": "times", "invoice.id": "generated values"}
+    assert judge(Race, [invoice(0)], [invoice(200, DAY + 1800)], again=again).outcome is REVIEW
 
 
 def test_generated_values_are_masked_but_their_rows_are_counted() -> None:
@@ -350,16 +342,7 @@ def test_a_table_needs_no_primary_key() -> None:
 def test_the_user_can_ignore_work(pattern: str) -> None:
     result = judge(Race, [PAID, CHARGE], [PAID, TWO_CHARGES], roles=Roles(ignore=(pattern,)))
     assert result.outcome is SURVIVED
-    assert list(result.ignored.values()) == ["as you asked"]
-
-
-@pytest.mark.parametrize(
-    ("case", "pattern"),
-    [("log", "audit_log"), ("version", "user.version"), ("metric", "redis:metrics:*"), ("same message", "send:paid")],
-)
-def test_the_user_can_watch_what_is_ignored(case: str, pattern: str) -> None:
-    once, copy, _ = COPIES[case]
-    assert judge(SameId, once, copy, roles=Roles(watch=(pattern,))).outcome is FAILED
+    assert list(result.ignored.values()) == ["as declared"]
 
 
 def test_runs_must_agree_in_their_work_but_not_in_fleeting_keys() -> None:
@@ -372,43 +355,103 @@ def test_kinds_of_message_differ_in_columns_and_not_in_ids() -> None:
     assert shape_of(effect([CHARGE])) != shape_of(effect([update("account", frozen=(0, 1))]))
 
 
-@pytest.mark.parametrize(
-    ("table", "outcome"),
-    [
-        *((table, REVIEW) for table in ("admission_ticket", "coupon_history", "user_inbox", "seat_lock")),
-        *((table, SURVIVED) for table in ("activity_log", "consume_record", "payment_outbox", "ticket_seq")),
-    ],
-)
-def test_only_a_clear_name_or_the_message_id_excuses_a_row(table: str, outcome: Outcome) -> None:
-    once = [PAID, insert(table, user=1)]
-    copy = judge(SameId, once, [insert(table, user=1)])
-    assert copy.outcome is outcome
-    assert (table in copy.ignored) == (outcome is SURVIVED)
-    assert judge(Race, once, [*once, insert(table, user=1)]).outcome is outcome
-    assert judge(FailedWrite, once, [PAID]).outcome is outcome
-    assert judge(SameId, [PAID, insert(table, msg=IDS[0])], [insert(table, msg=IDS[1])]).outcome is SURVIVED
-
-
-@pytest.mark.parametrize(("table", "outcome"), [("purchases", REVIEW), ("enrollment", REVIEW), ("received", SURVIVED)])
-def test_a_row_is_not_a_mark_only_because_it_has_the_message_id(table: str, outcome: Outcome) -> None:
-    once = [PAID, insert(table, sku="book", msg_id=IDS[0])]
-    again = insert(table, sku="book", msg_id=IDS[0])
-    assert judge(SameId, once, [again]).outcome is outcome
-    assert judge(Race, once, [*once, again]).outcome is outcome
-    assert judge(FailedWrite, once, [PAID]).outcome is outcome
-
-
 def test_a_value_that_is_nested_too_deeply_is_plain_text() -> None:
     once = [CHARGE, update("notes", text=("", "[" * 3000))]
     assert judge(Race, once, once).outcome is SURVIVED
 
 
-def test_a_number_that_rises_twice_is_not_an_id() -> None:
-    assert judge(Race, [update("goods", sold_number=(5, 6))], [update("goods", sold_number=(5, 7))]).outcome is REVIEW
+CASES = {name: (SameId, *case) for name, case in COPIES.items()}
+CASES |= {name: (FailedWrite, *case) for name, case in FAILURES.items()}
 
 
-def test_a_mark_may_count_deliveries_but_no_total() -> None:
-    once = [PAID, update("consume_record", total=(0, 5), times=(0, 1)), key("seen:order:1", None, "1")]
-    assert judge(SameId, once, [update("consume_record", total=(5, 10))]).outcome is REVIEW
-    assert judge(SameId, once, [update("consume_record", times=(1, 2))]).outcome is SURVIVED
-    assert judge(SameId, once, [key("seen:order:1", "1", "2")]).outcome is SURVIVED
+def renamed(changes: Changes, prefix: str) -> Changes:
+    """Give each table, column and Redis key a new name, with the prefix as its only word."""
+
+    def name(old: str) -> str:
+        return prefix + old.translate(str.maketrans("aeiou", "qxzjv"))
+
+    def row(old: Any) -> Any:
+        if isinstance(old, RedisRow):
+            new = deepcopy(old)
+            new["key"] = redis_key(old["key"])
+            return new
+        return old and {name(column): value for column, value in old.items()}
+
+    def redis_key(old: str) -> str:
+        first, colon, rest = old.partition(":")
+        return name(first) + colon + rest
+
+    def change(old: Change) -> Change:
+        if old.table == "redis":
+            return Change("redis", (redis_key(str(old.key[0])),), row(old.before), row(old.after))
+        return Change(name(old.table), old.key, row(old.before), row(old.after))
+
+    return [each if each.table.startswith("send:") else change(each) for each in changes]
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_name_can_only_turn_a_failure_into_a_question(case: str) -> None:
+    kind, once, run, outcome = CASES[case]
+    prefixes = ("", "audit_log_", "cache_", "outbox_", "balance_")
+    nameless, *named = (judge(kind, renamed(once, each), renamed(run, each)).outcome for each in prefixes)
+    assert {outcome, *named} <= ({FAILED, REVIEW} if nameless is FAILED else {nameless})
+
+
+def test_the_answers_settle_their_questions() -> None:
+    answered = set()
+    for name, (kind, once, run, _) in CASES.items():
+        answers = tomllib.loads("\n".join(toml_answers([judge(kind, once, run)], AuditPlan())))
+        if answers:
+            assert judge(kind, once, run, roles=Roles(**answers)).outcome is SURVIVED, name
+            answered |= answers.keys()
+    assert answered == {"ignore", "cache", "outbox"}
+
+
+def test_the_answers_keep_what_is_declared_and_leave_out_failures() -> None:
+    question = replace(judge(SameId, *COPIES["log"][:2]), repair_time_s=120)
+    failure = judge(SameId, *COPIES["goods.number"][:2])
+    assert failure.advice.endswith('ignore = ["goods.number"]')
+    lines = toml_answers([question, failure], AuditPlan(ignore=("日志",)))
+    assert lines == ['ignore = ["audit_log", "日志"]', 'repair-time = "120s"']
+
+
+def test_a_question_begins_with_the_mistake_and_its_fix() -> None:
+    result = judge(SameId, [ORDER, update("users", cur_count=(0, 1))], [update("users", cur_count=(1, 2))])
+    assert result.text.startswith("changes users.cur_count twice")
+    assert result.advice.startswith("Check for a duplicate")
+
+
+@pytest.mark.parametrize("roles", [Roles(outbox=("*",)), Roles(cache=("*",))])
+def test_no_outbox_or_cache_excuses_a_missing_message(roles: Roles) -> None:
+    assert judge(FailedWrite, *FAILURES["message still in the outbox"][:2], roles=roles).is_finding
+
+
+def test_an_amount_that_differs_in_each_run_is_not_a_generated_value() -> None:
+    assert judge(SameId, [CHARGE], [update("account", balance=(90, 70))], again=[TWO_CHARGES]).is_finding
+    assert judge(Race, [CHARGE], [update("account", balance=(100, 60))], again=[TWO_CHARGES]).is_finding
+
+
+@pytest.mark.parametrize(
+    ("values", "others", "is_exhausted"),
+    [((5, 2), [ORDER], True), ((6, 3), [], False), ((1, 0), [], True), ((1, 0), [ORDER], False)],
+)
+def test_an_amount_may_be_too_low_to_fall_twice(values: tuple, others: Changes, is_exhausted: bool) -> None:
+    baseline = BaselineEffect([effect([update("sku", stock=values), *others])], Roles())
+    assert any(exhausted_amounts(baseline)) == is_exhausted
+
+
+@pytest.mark.parametrize(
+    "secret", ["CANARY-session", "eyJhbGciOi.eyJzdWIiOi", "6222021234567890123456", "Ann Lee 1 Main St"]
+)
+def test_evidence_has_no_free_text_and_no_new_values(secret: str) -> None:
+    changes = [
+        insert("a", text=secret, pin=4711),
+        update("b", text=("old", secret), word=(None, "hunter"), pin=(None, 4711)),
+        Change("c", (secret,), {"id": secret, "n": 1}, {"id": secret, "n": 2}),
+        key("session:4711abc", None, secret),
+        send(text=secret),
+    ]
+    for change in changes:
+        results = [judge(FailedWrite, [change], []), judge(FailedWrite, [change, CHARGE], [change])]
+        assert all(result.evidence for result in results)
+        assert not [text for text in (secret, "4711", "hunter") if text in str(results)]

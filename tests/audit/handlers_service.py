@@ -35,6 +35,10 @@ TABLES = (
     "receipts (id VARCHAR(40) PRIMARY KEY, account VARCHAR(40))",
     "inbox (id VARCHAR(40) PRIMARY KEY, status VARCHAR(9))",
     "outbox (id VARCHAR(40) PRIMARY KEY)",
+    "consume_record (id VARCHAR(40) PRIMARY KEY, cost INT)",
+    "caozuo_jilu (id VARCHAR(40) PRIMARY KEY, neirong TEXT, shijian TIMESTAMP NULL)",
+    "player (id VARCHAR(40) PRIMARY KEY, city VARCHAR(9), rev INT, draw_attempts INT)",
+    "user_role (id VARCHAR(40) PRIMARY KEY, deleted INT)",
 )
 engine = sa.create_engine(
     SQL_URL.replace("mysql:", "mysql+pymysql:").replace("postgresql:", "postgresql+psycopg:"),
@@ -44,6 +48,7 @@ cache = redis.Redis.from_url(REDIS_URL, retry=Retry(NoBackoff(), 2))
 producer = client.Producer("shop")
 local = threading.local()
 remembered: set[str] = set()
+balances: dict[str, int] = {}
 abandoned: list[sa.Connection] = []
 
 
@@ -148,6 +153,27 @@ class Purchase:
         sql("INSERT INTO receipts VALUES (:uuid, :id)", id=self.account)
         self.atomic()
 
+    def journal(self) -> None:
+        sql("UPDATE player SET city = 'Wuhan' WHERE id = :id", id=self.account)
+        sql("INSERT INTO caozuo_jilu VALUES (:uuid, '收到支付消息', :now)")
+
+    def callback(self) -> None:
+        sql("INSERT INTO caozuo_jilu VALUES (:uuid, :raw, :now)", raw=json.dumps({"paid": 30}))
+        sql("UPDATE account SET status = 'paid' WHERE id = :id AND status = 'new'", id=self.account)
+
+    def revision(self) -> None:
+        sql("UPDATE player SET city = 'Wuhan', rev = rev + 1 WHERE id = :id", id=self.account)
+
+    def soft_replace(self) -> None:
+        with transaction():
+            sql("UPDATE user_role SET deleted = 1")
+            sql("INSERT INTO user_role VALUES (:uuid, 0)")
+
+    def best_effort(self) -> None:
+        self.atomic()
+        with suppress(redis.RedisError):
+            cache.set("yonghu:7", "paid", ex=86400)
+
     def compensating(self) -> None:
         try:
             self.atomic()
@@ -173,6 +199,26 @@ class Purchase:
     def points(self) -> None:
         self.set_status("paid")
         sql("INSERT INTO points_log VALUES (:uuid, 10)")
+
+    def spends(self) -> None:
+        self.set_status("paid")
+        sql("INSERT INTO consume_record VALUES (:uuid, 30)")
+
+    def lottery(self) -> None:
+        self.set_status("paid")
+        sql("UPDATE player SET draw_attempts = draw_attempts + 3 WHERE id = :id", id=self.account)
+
+    def low_balance(self) -> None:
+        sql("UPDATE account SET balance = balance - 60 WHERE id = :id AND balance >= 60", id=self.account)
+
+    def write_through(self) -> None:
+        (stored,) = sql("SELECT balance FROM account WHERE id = :id", id=self.account)
+        balances[self.account] = balances.get(self.account, stored) - 10
+        sql("UPDATE account SET balance = :rest WHERE id = :id", id=self.account, rest=balances[self.account])
+
+    def retry_skips(self) -> None:
+        if sql("UPDATE account SET status = 'closed' WHERE id = :id AND status = 'new'", id=self.account).rowcount:
+            cache.incrby(f"stock:{self.account}", json.loads("{}")["seats"])
 
     def coupon(self) -> None:
         cache.set(f"coupon:{uuid.uuid4()}", self.account)
@@ -274,6 +320,7 @@ def consume(group: str) -> object:
 
     with transaction():
         sql("INSERT INTO account VALUES (:id, 100, 'new', 0, :now)", id=group)
+        sql("INSERT INTO player VALUES (:id, 'Xian', 1, 0)", id=group)
     cache.set(f"stock:{group}", 5, nx=True)
     consumer = client.PushConsumer(group)
     consumer.set_instance_name(group)

@@ -146,8 +146,8 @@ COPIES = {
     "unknown counter": ([CHARGE, update("stats", n=(0, 1))], [update("stats", n=(1, 2))], REVIEW),
     "counter as the only work": ([update("stats", n=(0, 1))], [update("stats", n=(1, 2))], FAILED),
     "outbox by another name": (
-        [insert("events", payload="a"), send()],
-        [insert("events", payload="a"), send()],
+        [insert("events", payload='{"order": 1}'), send(order=1)],
+        [insert("events", payload='{"order": 1}'), send(order=1)],
         REVIEW,
     ),
     "inbox": ([CHARGE, insert("inbox", order=1)], [insert("inbox", order=1)], REVIEW),

@@ -232,7 +232,10 @@ def rules() -> Iterator[str]:
     yield table(header, (_rule(rule, _sentence(rule.text)) for rule in (*CLIENT_RULES, *EVIDENCE_RULES)))
     yield "## Audit experiments"
     yield "[An audit](../audit.md) disturbs your service in these ways."
-    for title, kinds in (("On a handler", HANDLER_EXPERIMENTS), ("On a sender", SENDER_EXPERIMENTS)):
+    for title, kinds in (
+        ("On a handler", HANDLER_EXPERIMENTS),
+        ("On the sends of a request or a handler", SENDER_EXPERIMENTS),
+    ):
         rows = [(code(kind.name), kind.column, doc(kind)) for kind in kinds]
         yield table((title, "Column of the result", "Description"), rows)
 

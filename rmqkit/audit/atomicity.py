@@ -1,31 +1,32 @@
-"""Decide whether a disturbed request has done all or nothing. No I/O; see docs/audit-method.md."""
+"""Decide whether a disturbed sender has done all or nothing. No I/O; see docs/audit-method.md.
+
+The sender's data is compared with two moments of an undisturbed run: its send, and its end.
+"""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum, auto
+from decimal import Decimal
+from enum import Enum
 from typing import Final, NamedTuple
 
-from rmqkit.audit import vocabulary
-from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of, time_of, without_ids, without_times
-from rmqkit.audit.effects import BaselineEffect, Difference, IgnoreReason, Kind, has_amount, is_valuable
+from rmqkit.audit.edits import SENDS, Effect, without_ids, without_times
+from rmqkit.audit.effects import BaselineEffect, Difference, IgnoreReason, Kind
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.roles import Roles
+from rmqkit.audit.roles import DataRole, Declaration, Roles
 from rmqkit.errors import plural
 from rmqkit.interceptor.gate import Message
 
-_NUMBER_FIELD: Final = re.compile(r'(?:\b(\w+)"?[:=] ?"?[A-Za-z-]*)?(\d+)(?:\.\d+)?')
-_EPOCH_DIGITS: Final = 10
-_NEAR_S: Final = 40 * 86_400
-"""A number this close to the time of its message is taken for a time or a deadline."""
 _MAX_LINES: Final = 4
+_NEAR_S: Final = 40 * 86_400
+"""A number this close to the time of its message is a time or a deadline. Snowflake ids have the same form."""
 
 
 class Route(NamedTuple):
-    """What a message has in common with that of a repeated request."""
+    """What a message has in common with that of another run."""
 
     group: str
     topic: str
@@ -37,103 +38,98 @@ class Route(NamedTuple):
         return cls(message.producer_group, message.topic, without_ids(message.tag), message.is_delayed)
 
 
-def count_routes(messages: Sequence[Message]) -> Counter[Route]:
+def count_routes(messages: Iterable[Message]) -> Counter[Route]:
     return Counter(map(Route.of, messages))
 
 
-def content_of(message: Message) -> tuple[Route, str, str, str]:
-    """Return what a message has in common with a proper resend, which may have a new message id and time."""
-    body = message.body.decode("latin-1")
-    ids = [digits for name, digits in _NUMBER_FIELD.findall(body) if _is_id(name, digits, message)]
-    return Route.of(message), message.tag, " ".join([message.keys, *ids]), without_times(body)
+def content_of(message: Message) -> str:
+    """Return what a message has in common with a resend. Some clients put the message id into the keys."""
+    keys = [key for key in message.keys.split() if key != message.id]
+    return " ".join([str(Route.of(message)), message.tag, *keys, message.body.decode(errors="backslashreplace")])
 
 
-def _is_id(name: str, digits: str, message: Message) -> bool:
-    """Return whether a number in a body identifies something, even if it looks like a time. ``name`` may be empty."""
-    if name in vocabulary.IDENTIFIER or name in vocabulary.BUSINESS or message.body.isdigit():
-        return True
-    if len(digits) < _EPOCH_DIGITS or name in vocabulary.TIME or name in vocabulary.DEADLINE:
-        return False
-    return abs(int(digits[:_EPOCH_DIGITS]) - message.born_ms / 1000) > _NEAR_S
+def _timeless_content(message: Message) -> tuple[str, ...]:
+    """Return the content of a message without its times."""
+    content = content_of(message)
+    numbers = re.findall(r"(?<![.\d])\d{10,}", content)
+    return without_times(content), *(each for each in numbers if abs(int(each[:10]) - message.born_ms / 1000) > _NEAR_S)
+
+
+def without_resends(messages: Iterable[Message]) -> list[Message]:
+    """Return the last of each set of equal messages. A duplicate is the handler's problem."""
+    return list({content_of(message): message for message in messages}.values())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """One repetition of a request. Handlers got each of the ``sent`` messages once, except the delayed ones."""
+    """One repetition of a step. Handlers got each of the ``sent`` messages once, except the delayed ones."""
 
     answer: Answer
     sent: Sequence[Message]
-    """The stored messages, without proper resends."""
     own: Effect
     """What the sender changed in the databases."""
     handled: Effect
-    """What the handlers changed there."""
+    """What the handlers of its messages changed there."""
     whole: Effect
     """What both changed."""
+    lacks_ack: bool = False
+    """Whether a stored message never got SEND_OK."""
     handler_fails: bool = False
-    handler_doubles: bool = False
-    """Whether the handlers work again for a mere copy. It is only tried if there were more messages than usual."""
 
 
-class Ending(Enum):
-    """What became of a request."""
+class Flaw(Enum):
+    """How a sender falls short of all or nothing. The value begins the title of a finding."""
 
-    COMPLETE = auto()
-    UNTOUCHED = auto()
-    """Nothing was done, or a compensation has undone it."""
-    PENDING = auto()
-    """The data says that the message is still to be sent."""
-    HALF_DONE = auto()
-    """Work stays, but a message is missing."""
-    FALSE_SUCCESS = auto()
-    """The caller got a success, but nothing was done."""
-    ORPHAN = auto()
-    """A message is out, but the sender's own work is not there."""
-    DOUBLED = auto()
+    UNSENT = "commits to the database but never publishes to {topic}"
+    PENDING = "leaves its message to {topic} pending"
+    STUCK = "fails on each retry of its work for {topic}"
+    PARTIAL = "keeps only a part of its work for {topic}"
+    FALSE_SUCCESS = "reports success but drops its work for {topic}"
+    ORPHAN = "publishes to {topic} for changes that it does not keep"
+    EARLY = "publishes to {topic} before its data is committed"
+    DOUBLED = "starts its work for {topic} twice"
 
 
-class Ruling(NamedTuple):
-    """A bad ``ending`` that is not certain is only shown for review."""
+@dataclass(frozen=True, slots=True)
+class Ruling:
+    """A flaw. ``places`` and ``declarations`` are those of a Result."""
 
-    ending: Ending
-    is_certain: bool = True
+    flaw: Flaw
+    doubt: str = ""
+    """When the flaw is harmless, as in "a later retry finishes the work"."""
+    places: Sequence[str] = ()
+    declarations: Sequence[Declaration] = ()
+
+    @property
+    def is_certain(self) -> bool:
+        return not self.doubt and bool(self.places or not self.declarations)
 
 
-class Baseline:
-    """The usual result of a request. No handler reads the ``unread`` routes; ``recorded`` is the first answer."""
+class SenderBaseline:
+    """The undisturbed runs of a step. No handler reads the ``unread`` routes; ``recorded`` is the first answer."""
 
     def __init__(self, runs: Sequence[Run], roles: Roles, *, recorded: Answer, unread: Collection[Route] = ()) -> None:
-        self.roles = roles
-        self.answers = [recorded, *(run.answer for run in runs)]
-        self._last_run = runs[-1]
-        self.sent = runs[0].sent
-        self.routes = count_routes(self.sent)
+        self._answers = [recorded, *(run.answer for run in runs)]
+        self.last_run = runs[-1]
+        self.routes = count_routes(self.last_run.sent)
         self.own = BaselineEffect([run.own for run in runs], roles)
         self.handled = BaselineEffect([run.handled for run in runs], roles)
         self.whole = BaselineEffect([run.whole for run in runs], roles)
-        self.unread = unread if self.handled.edits else self.routes
-        """The routes whose messages have no handler with a visible effect."""
+        self.unread = set(unread if self.handled.work else self.routes)
+        """The routes whose messages have no handler with visible work."""
 
     def predict(self, run: Run) -> Run | None:
         """Add the handlers' usual work to a run, if the sender left the usual data and messages. Else None."""
         if count_routes(run.sent) != self.routes or self.own.compare(run.own).differences:
             return None
-        return replace(run, handled=self._last_run.handled, whole=self._last_run.whole)
-
-    def is_outbox(self, table: str) -> bool:
-        return any(edit.name == table and _is_outbox(edit) for edit in self.own.edits)
-
-    def emptied_outboxes(self, at_send: Effect) -> list[str]:
-        """Return the outboxes that have a new row during the send, but none in the end."""
-        tables = {edit.table for edit in edits_of(at_send) if _is_outbox(edit) and not self.roles.of(edit)}
-        return sorted(tables.difference(self.own.tables))
+        return replace(run, handled=self.last_run.handled, whole=self.last_run.whole)
 
     def is_success(self, answer: Answer) -> bool:
         """Return whether an answer has all that the usual ones share. Many services report errors with HTTP 200."""
-        if answer.status != self.answers[-1].status:
+        if answer.status != self.last_run.answer.status:
             return False
         seen = answer.fields
-        usual = [each.fields for each in self.answers]
+        usual = [each.fields for each in self._answers]
         for path in set(usual[0]).intersection(*usual):
             for form in (without_times, without_ids):
                 values = {form(str(fields[path])) for fields in usual}
@@ -141,270 +137,215 @@ class Baseline:
                     return False
         return True
 
-    def unsent(self, sent: Sequence[Message]) -> Counter[Route]:
-        return self.routes - count_routes(sent)
 
-    def surplus(self, sent: Sequence[Message]) -> list[Route]:
-        """Return the usual routes that have more messages than usual."""
-        return [route for route in count_routes(sent) - self.routes if route in self.routes]
+class SenderOutcome:
+    """What all ``runs`` of an experiment have left behind. ``at_send`` is the sender's effect when it usually sends."""
 
-
-class Aftermath:
-    """What the runs of one experiment have left behind. Only the changes that all of them show count."""
-
-    def __init__(self, baseline: Baseline, runs: Sequence[Run]) -> None:
+    def __init__(self, baseline: SenderBaseline, at_send: Effect, runs: Sequence[Run]) -> None:
         self._baseline = baseline
         self._run = runs[-1]
         self._own = baseline.own.compare(*(run.own for run in runs))
         self._handled = baseline.handled.compare(*(run.handled for run in runs))
         self.whole = baseline.whole.compare(*(run.whole for run in runs))
-        self.was_told_success = baseline.is_success(self._run.answer)
-        self._traces = [each for each in (*self._own.differences, *self._own.excused) if _is_trace(each)]
-        """How the sender's data differs from that of a success."""
-        altered = {each.edit for each in self._traces if each.edit.action is Action.INSERT}
-        self._kept = [each for each in self._own.done if each.edit not in altered and not _is_about_send(each)]
-        """The sender's work that is there, just as after a success."""
-        self.undone = [each for each in self._traces if self._is_undone(each)]
-        """The sender's work that is missing or cancelled."""
+        self._at_send = baseline.own.compare(at_send)
+        self.is_success = baseline.is_success(self._run.answer)
+        self._routes = count_routes(self._run.sent)
+        self.unsent = baseline.routes - self._routes
 
-    def ruling(self) -> Ruling:
-        sent = self._run.sent
-        if self._baseline.surplus(sent):
-            return self._with_surplus()
-        is_out = any(not message.is_delayed and Route.of(message) in self._baseline.routes for message in sent)
-        if is_out and self.undone:
-            ruling = self._with_undone_work()
-            if ruling.ending is Ending.ORPHAN or not self._baseline.unsent(sent):
-                return ruling
-        if self._baseline.unsent(sent):
-            return self._with_missing_message()
-        return Ruling(Ending.DOUBLED if self._own.of(Kind.DOUBLED) else Ending.COMPLETE)
+        self._missing = self._own.of(Kind.MISSING)
+        self._reverted = _names(self._missing) & _names(self._at_send.done)
+        """The missing work that is usually there before the send."""
+        tables = {edit.name for edit in baseline.own.work}
+        interim = set(map(_state, self._at_send.differences))
+        self._altered = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in tables]
+        self._reactions = [each for each in self._altered if _state(each) not in interim and _step(each) >= 0]
+        """The states of its work that occur neither at the send nor at the end, such as that of a cancelled order."""
 
-    def crash_ruling(self) -> Ruling:
-        """Judge a request that was cut off before a send. What it would have written after the send does not count."""
-        if not self._baseline.unsent(self._run.sent):
-            return Ruling(Ending.COMPLETE)
-        ruling = self._with_missing_message()
-        if ruling.ending is Ending.HALF_DONE and any(map(_is_endless_claim, self._traces)):
-            return Ruling(Ending.HALF_DONE)
-        if self.was_told_success or any(_is_reminder(each) or _is_cancellation(each) for each in self._traces):
-            return ruling
-        interim = [each for each in self._traces if each.is_new_state and not each.excuse]
-        if all(map(self._is_incidental, [*self._kept, *self._handlers_work(), *interim])):
-            return Ruling(Ending.UNTOUCHED)
-        if ruling.ending is Ending.UNTOUCHED:  # an unusual state is no compensation here, but a job could find it
-            return Ruling(Ending.HALF_DONE, is_certain=False)
-        return ruling
+    @property
+    def compensates(self) -> bool:
+        """Whether the sender has taken back work that it had committed."""
+        return bool(self._reverted or (self._reactions and not self.is_success))
+
+    def ruling(self) -> Ruling | None:
+        """Return the flaw, if there is one."""
+        if self.unsent:
+            return None if self._is_done_directly() else self._without_message()
+        if self._missing or (self._reactions and (self._run.lacks_ack or not self.is_success)):
+            return self._without_work()
+        return self._with_surplus()
 
     def is_final(self) -> bool:
-        """Return whether nothing is left that a background job of the sender could finish or undo."""
-        if any(map(_is_reminder, self._traces)):
+        """Return whether a job has nothing left to finish or undo. The handlers need not have run yet."""
+        if self.unsent:
+            return not self._run.sent and self.ruling() is None
+        if self._run.lacks_ack and self._pending():
             return False
-        if self._baseline.unsent(self._run.sent):
-            return self._with_missing_message().ending in (Ending.COMPLETE, Ending.UNTOUCHED)
-        return not (self.undone and self.was_told_success)
+        return not (self._missing and self.is_success)
 
-    def lacks_work(self) -> bool:
-        """Return whether work of the sender is missing that is more than a cache or a counter."""
-        return not all(map(self._is_incidental, self.undone))
+    def early_ruling(self) -> Ruling | None:
+        """Judge the order of writes and send. The handlers got the message while the sender waited for its answer."""
+        late = self._at_send.of(Kind.MISSING)
+        if not late:
+            return None
+        if self.whole.differences and not self._run.handler_fails:
+            late += self.whole.differences
+            return self._blame(Flaw.EARLY, late, may_be_logs=False)
+        stored = [*self._at_send.done, *self._at_send.traces]
+        return self._blame(Flaw.EARLY, late, may_be_logs=any(each.edit.lifetime_s is None for each in stored))
 
-    def is_only_message(self) -> bool:
-        """Return whether the sender has stored nothing, and no handler was seen to check for its data first."""
-        is_unread = all(Route.of(message) in self._baseline.unread for message in self._run.sent)
-        return not self._kept and (is_unread or bool(self._handlers_work()))
+    def _without_message(self) -> Ruling | None:
+        """Judge a run whose message is missing, or has no effect. Nothing may stay, and the caller must know."""
+        if self.unsent and self._pending():
+            return Ruling(Flaw.PENDING)
+        remains = self._remains()
+        if not remains and not self.is_success:
+            return None
+        flaw = Flaw.UNSENT if self.unsent else Flaw.PARTIAL
+        if not remains:
+            flaw = Flaw.FALSE_SUCCESS
+        if doubt := self._other_way():
+            return Ruling(flaw, doubt)
+        if self.is_success and self.unsent:
+            return Ruling(flaw, places=sorted({SENDS + route.topic for route in self.unsent}))
+        if self.is_success:
+            return self._blame(flaw, self._missing, may_be_logs=bool(remains))
+        has_rolled_back = self._missing and any(each.is_transactional for each in self._baseline.last_run.sent)
+        return self._blame(flaw, remains, may_be_logs=self.compensates or bool(has_rolled_back))
 
-    def has_missed_handlers(self) -> bool:
-        """Return whether work of the handlers is missing in the end, also on a row that the sender has inserted."""
-        stored = {(edit.name, *item) for edit in self._baseline.own.work for item in edit.new.items()}
-        is_as_stored = any((d.edit.name, d.column, _value_of(d)) in stored for d in self.whole.of(Kind.OTHER))
-        return is_as_stored or bool(self.whole.of(Kind.MISSING))
+    def _other_way(self) -> str:
+        """Return how the work may still be finished or undone, although the audit cannot see that."""
+        if self._routes.keys() - self._baseline.routes.keys():
+            return "the other message that it sent makes up for this"
+        if self.is_success and self._reactions:
+            return "the unusual state is a compensation, or a job acts on it"
+        if not self.is_success and not self._run.lacks_ack and any(route.is_delayed for route in self._routes):
+            return "its delayed message undoes the work"
+        if self.unsent and all(route.is_delayed for route in self.unsent) and self._own.done and not self._missing:
+            return "a job does the work of the missing delayed message when it is due"
+        return ""
 
-    def _with_surplus(self) -> Ruling:
-        route = self._baseline.surplus(self._run.sent)[0]
-        keys = {message.keys for message in self._run.sent if Route.of(message) == route}
-        has_new_key = len(keys) > self._baseline.routes[route]
-        if self._own.of(Kind.DOUBLED):
-            return Ruling(Ending.DOUBLED)
-        if self._handled.of(Kind.DOUBLED):
-            return Ruling(Ending.DOUBLED, is_certain=has_new_key or not self._run.handler_doubles)
-        if route in self._baseline.unread and has_new_key:
-            return Ruling(Ending.DOUBLED, is_certain=False)
-        if self.undone:
-            return self._with_undone_work()
-        if any(each.kind is Kind.DOUBLED for each in self.whole.suspects):
-            return Ruling(Ending.DOUBLED, is_certain=False)
-        return Ruling(Ending.COMPLETE)
+    def _without_work(self) -> Ruling | None:
+        """Judge a message whose data is missing or cancelled. That is harmless if its handlers check the data."""
+        handled = self._handled.done
+        if handled and not self.whole.differences:  # the handlers have made up for it
+            return None
+        undone = [*self._missing, *self._reactions]
+        is_kept = bool(self._own.done or self._altered) and not (self.compensates and self._run.lacks_ack)
+        if handled and not is_kept and self._handled.of(Kind.MISSING):  # they may only have noted the message
+            return self._blame(Flaw.ORPHAN, handled, may_be_logs=True)
+        if handled or any(message.is_transactional for message in self._run.sent):
+            return self._blame(Flaw.ORPHAN, undone, may_be_logs=is_kept)
+        is_unseen = self._run.handler_fails or any(not route.is_delayed for route in self._baseline.unread)
+        if is_unseen and (is_kept or self.is_success):
+            return self._blame(Flaw.ORPHAN, undone, may_be_logs=is_kept)
+        if is_unseen:
+            return Ruling(Flaw.ORPHAN, "its consumers drop a message whose data is missing or cancelled")
+        return self._without_message()
 
-    def _with_undone_work(self) -> Ruling:
-        """A message without its data does no harm if its handlers look for that data, or get a cancellation."""
-        sent = [message for message in self._run.sent if not message.is_delayed]
-        if any(message.is_transactional for message in sent) and not self._kept:
-            return Ruling(Ending.ORPHAN)
-        is_revoked = any(Route.of(message) not in self._baseline.routes for message in sent)
-        if self._handlers_work():
-            if not self.whole.differences:  # the handlers have made up for it
-                return Ruling(Ending.COMPLETE)
-            is_certain = self.lacks_work() and not is_revoked and not self._may_have_skipped()
-            return Ruling(Ending.ORPHAN, is_certain)
-        is_unread = any(Route.of(message) in self._baseline.unread for message in sent)
-        if self._run.handler_fails or (is_unread and not is_revoked):
-            return Ruling(Ending.ORPHAN, is_certain=False)
-        return Ruling(Ending.UNTOUCHED)
+    def _with_surplus(self) -> Ruling | None:
+        """Judge a run that lacks nothing. A number in a new row may count the attempts to send."""
+        doubled = [each for each in self._own.of(Kind.DOUBLED) if not each.column or each.edit.amounts()]
+        if doubled:
+            has_other_work = bool(_names(self._own.done) - _names(doubled))
+            return self._blame(Flaw.DOUBLED, doubled, may_be_logs=has_other_work)
+        timeless = {_timeless_content(message): message for message in self._run.sent}
+        with_new_ids = count_routes(timeless.values()) - self._baseline.routes
+        doubled = self._handled.of(Kind.DOUBLED)
+        if doubled:
+            has_other_work = bool(_names(self._handled.done) - _names(doubled))
+            ruling = self._blame(Flaw.DOUBLED, doubled, may_be_logs=has_other_work)
+            if ruling.is_certain and not with_new_ids:
+                return Ruling(Flaw.DOUBLED, "the resend has only a new time, so that the handler is at fault")
+            return ruling
+        if self._baseline.unread & with_new_ids.keys():
+            return Ruling(Flaw.DOUBLED, "its consumers recognize the resend, although its body or keys differ")
+        return None
 
-    def _with_missing_message(self) -> Ruling:
-        baseline = self._baseline
-        unsent = baseline.unsent(self._run.sent)
-        if self._is_done_directly(unsent):
-            return Ruling(Ending.COMPLETE)
-        remains = [*self._kept, *self._handlers_work()]
-        is_reported = not self.was_told_success or any(map(_is_cancellation, self.undone))
-        if is_reported and not remains:
-            return Ruling(Ending.UNTOUCHED)
-        bad_ending = Ending.HALF_DONE if remains else Ending.FALSE_SUCCESS
-        reminders = [each for each in self._traces if _is_reminder(each)]
-        may_be_stuck = any(
-            _value_of(each) in vocabulary.GIVEN_UP or _value_of(each) in vocabulary.CLAIMED for each in reminders
-        )
-        if not may_be_stuck and (reminders or self._awaits_confirmation()):
-            return Ruling(Ending.PENDING)
-
-        has_other_way = any(Route.of(message) not in baseline.routes for message in self._run.sent)
-        is_telemetry = all(route.topic in vocabulary.LOG or route.topic in vocabulary.METRIC for route in unsent)
-        if may_be_stuck or has_other_way or is_telemetry:
-            return Ruling(bad_ending, is_certain=False)
-        if not is_reported:  # if the data differs at all, a repair job could find it
-            is_findable = any(each.is_new_state or remains for each in self._traces)
-            return Ruling(bad_ending, is_certain=not is_findable)
-        return self._after_reported_failure(remains)
-
-    def _after_reported_failure(self, remains: Sequence[Difference]) -> Ruling:
-        has_timeout = any(message.is_delayed for message in self._run.sent)
-        is_certain = not has_timeout and not all(map(self._is_incidental, remains))
-        new_states = [each for each in self._traces if each.is_new_state and each.excuse is not IgnoreReason.LOG]
-        if not new_states:
-            return Ruling(Ending.HALF_DONE, is_certain)
-        # A compensation may leave the rows of a cancelled order, but must give stock and money back.
-        amounts = [each for each in remains if _is_count(each) and not self._is_incidental(each)]
-        if not amounts:
-            return Ruling(Ending.UNTOUCHED)
-        return Ruling(Ending.HALF_DONE, is_certain and any(map(_is_cancellation, new_states)))
-
-    def _is_done_directly(self, unsent: Collection[Route]) -> bool:
+    def _is_done_directly(self) -> bool:
         """Return whether the sender has done the work of the handlers itself."""
-        if self.whole.differences or any(route.is_delayed or route in self._baseline.unread for route in unsent):
+        if self.whole.differences or self._baseline.unread & self.unsent.keys():
             return False
         return bool(self._handled.of(Kind.MISSING))
 
-    def _awaits_confirmation(self) -> bool:
-        """Return whether a row of an outbox is open even after a success, until a handler or a job closes it."""
-        closed_later = {edit.name for edit in self._baseline.handled.edits if edit.action is not Action.INSERT}
-        written = {change.table for change in self._run.own.changes}
-        for edit in self._baseline.own.edits:
-            states = [value for column, value in edit.new.items() if column in vocabulary.STATUS and "." not in column]
-            is_open = edit.name in closed_later or any(state in vocabulary.WAITING for state in states)
-            if _is_outbox(edit) and edit.table in written and is_open:
-                return True
-        return False
+    def _pending(self) -> list[Difference]:
+        """Return the rows by which a job could tell that the message is still to be sent.
 
-    def _handlers_work(self) -> list[Difference]:
-        altered = {each.edit for each in self._handled.of(Kind.OTHER) if each.edit.action is Action.INSERT}
-        return [each for each in self._handled.done if each.edit not in altered and not _is_about_send(each)]
+        They are in a declared outbox, or in a table that has a state during the send which a success clears.
+        """
+        outbox = [each for each in self._own.excused if each.reason is IgnoreReason.OUTBOX]
+        declared = [each for each in outbox if each.kind is not Kind.MISSING or each.column]
+        if self.compensates:
+            return [each for each in declared if each.kind is not Kind.MISSING and not self._reactions]
+        interim = [each for each in self._at_send.differences if each.kind is not Kind.MISSING]
+        tables = {each.edit.name for each in interim if each.edit.lifetime_s is None}
+        rows = [each for each in self._own.differences if each.kind is not Kind.MISSING and each.edit.name in tables]
+        if self._run.answer.status and not self.is_success:  # after an error, unfinished work is no promise to send
+            rows = [each for each in rows if each not in self._altered or each.edit.has_document]
+        return [*declared, *rows]
 
-    def _may_have_skipped(self) -> bool:
-        """Return whether the handlers may only have noted the message, under a name that does not say so."""
-        if any(_is_count(each) or is_valuable(each.edit) for each in self._handlers_work()):
-            return False
-        return bool(self._handled.of(Kind.MISSING))
+    def _remains(self) -> list[Difference]:
+        """Return the work that stays. Of a cancelled row, only the amounts count."""
+        cancelled = {each.edit for each in self._reactions}
+        kept = [each for each in (*self._own.done, *self._altered) if each not in self._reactions]
+        kept = [each for each in kept if each.edit not in cancelled or _moves_amount(each)]
+        return [*kept, *self._handled.done]
 
-    def _is_undone(self, difference: Difference) -> bool:
-        if difference.excuse or _is_about_send(difference):
-            return False
-        return difference.kind is Kind.MISSING or _is_cancellation(difference)
+    def _blame(self, flaw: Flaw, causes: Sequence[Difference], *, may_be_logs: bool) -> Ruling:
+        """Return a ruling that is certain, unless each of its causes behaves like data that is not work.
 
-    def _is_incidental(self, difference: Difference) -> bool:
-        """Return whether a change may be that of an admission counter, a cache or a generator of ids."""
-        edit = difference.edit
-        if edit.lifetime_s is not None and edit.action is not Action.UPDATE:
-            return True
-        if is_valuable(edit) or edit.name in vocabulary.BUYERS:
-            return False
-        if difference.name in vocabulary.ADMISSION and (edit.is_redis or _is_count(difference)):
-            return True
-        return edit.is_redis and (edit.increase(difference.column) or 0) >= 0
+        They ``may_be_logs`` if the sender has treated other work correctly.
+        """
+        places, declarations = set(), set()
+        for each in causes:
+            if _moves_amount(each):
+                places.add(each.name)
+            elif self._baseline.whole.likely_role(each.edit) is DataRole.CACHE:
+                declarations.add(Declaration(DataRole.CACHE, each.edit.container))
+            elif may_be_logs or (each.edit.is_redis and each.edit.increase(each.column) == 1):
+                declarations.add(Declaration(DataRole.IGNORE, each.name))
+            else:
+                places.add(each.name)
+        return Ruling(flaw, places=sorted(places), declarations=sorted(declarations))
 
-    def evidence(self) -> list[str]:
-        """Return what the caller got, which messages were stored, and the rows."""
-        baseline = self._baseline
-        answer = self._run.answer
-        if self.was_told_success:
-            lines = [f"the caller got the same answer as in the baseline ({answer})"]
-        else:
-            lines = [f"the caller got a different answer than in the baseline ({answer})"]
-        stored = count_routes(self._run.sent)
-        for route, count in baseline.routes.items():
+    def evidence(self, flaw: Flaw) -> list[str]:
+        """Return the numbers of messages, what stays, and what differs. Amounts come first."""
+        differences = self.whole.lines("now", expected_label="baseline")
+        if flaw is Flaw.EARLY:
+            late = _first(self._at_send.of(Kind.MISSING))
+            return [*(f"{d.place}   at the send: {d.seen}   later: {d.expected}" for d in late), *differences]
+        lines = []
+        for route, count in self._baseline.routes.items():
             name = f"{SENDS}{route.topic} {route.tag}".strip()
-            lines.append(f"{name}   baseline: {plural(count, 'message')}   now: {stored[route] or 'nothing'}")
-        if not baseline.surplus(self._run.sent):
-            lines += [f"{each.place}   stays: {each.seen}" for each in self._kept[:_MAX_LINES]]
-            lines += [f"{each.place}   by a handler: {each.seen}" for each in self._handlers_work()[:_MAX_LINES]]
-        lines += [f"{d.place}   baseline: {d.usual}   now: {d.seen}" for d in self._traces if d.excuse][:_MAX_LINES]
-        return [*lines, *self.whole.with_suspects().lines("now", usual_label="baseline")]
+            usual = plural(count, "delayed message" if route.is_delayed else "message")
+            lines.append(f"{name}   baseline: {usual}   now: {self._routes[route] or 'nothing'}")
+        if flaw is Flaw.PENDING:
+            lines += [f"{each.place}   not retried: {each.seen}" for each in _first(self._pending())]
+        if flaw is not Flaw.DOUBLED:
+            lines += [f"{each.place}   stays: {each.seen}" for each in _first(self._own.done)]
+            lines += [f"{each.place}   by a handler: {each.seen}" for each in _first(self._handled.done)]
+        return list(dict.fromkeys([*lines, *differences]))
 
 
-def _value_of(difference: Difference) -> str:
-    return difference.edit.new.get(difference.column, "")
+def _names(differences: Iterable[Difference]) -> set[str]:
+    return {each.name for each in differences}
 
 
-def _is_outbox(edit: Edit) -> bool:
-    if edit.action is not Action.INSERT:
-        return False
-    if edit.local_name in vocabulary.MAILBOX:
-        return True
-    if has_amount(edit) or (edit.local_name in vocabulary.BUSINESS and not edit.is_redis):
-        return False
-    return edit.local_name in vocabulary.OUTBOX or "topic" in edit.new
+def _state(difference: Difference) -> tuple[Kind, str, str]:
+    return difference.kind, difference.name, without_times(difference.edit.new.get(difference.column, ""))
 
 
-def _is_about_send(difference: Difference) -> bool:
-    return _is_outbox(difference.edit) or (difference.column or difference.edit.key) in vocabulary.SENT_FLAG
+def _step(difference: Difference) -> Decimal | int:
+    """Return by how much an existing number moves in the baseline."""
+    edit = difference.original or difference.edit
+    if difference.column not in edit.amounts():
+        return 0
+    return edit.increase(difference.column) or 0
 
 
-def _is_trace(difference: Difference) -> bool:
-    """Return whether a job could tell by a difference that something has gone wrong."""
-    if difference.excuse is IgnoreReason.GENERATED or difference.edit.local_name in vocabulary.METRIC:
-        return False
-    if difference.excuse is IgnoreReason.LOG and difference.kind is Kind.MISSING:
-        return False
-    # A column such as last_error is no trace.
-    return difference.column not in vocabulary.GIVEN_UP or difference.column in vocabulary.SENT_FLAG
+def _moves_amount(difference: Difference) -> bool:
+    """A step of one may also be that of a flag, a version or a generator of ids."""
+    return _step(difference) not in (0, 1)
 
 
-def _is_reminder(difference: Difference) -> bool:
-    """Return whether a difference says that a message has not been sent yet."""
-    if _is_outbox(difference.edit):
-        return difference.is_new_state
-    is_usually_sent = any(value in vocabulary.SENT_FLAG for value in difference.usual_values)
-    return _is_about_send(difference) or (bool(difference.column) and is_usually_sent)
-
-
-def _is_endless_claim(difference: Difference) -> bool:
-    """Return whether a relay has claimed a row without noting when, so that the claim cannot expire."""
-    if not _is_reminder(difference) or _value_of(difference) not in vocabulary.CLAIMED:
-        return False
-    edit = difference.edit
-    if edit.action is not Action.INSERT or edit.lifetime_s is not None:
-        return False
-    times = {column: value for column, value in edit.new.items() if "." not in column and time_of(column, value)}
-    if any(column in vocabulary.LEASE or column in vocabulary.LAST_CHANGE for column in times):
-        return False
-    created = {value for column, value in times.items() if column in vocabulary.CREATION}
-    return created.issuperset(times.values())
-
-
-def _is_cancellation(difference: Difference) -> bool:
-    value = _value_of(difference)
-    return difference.is_new_state and (value in vocabulary.CANCELLED or value.lower() == "failed")
-
-
-def _is_count(difference: Difference) -> bool:
-    return difference.edit.action is Action.UPDATE and difference.column in difference.edit.quantities()
+def _first(differences: Sequence[Difference]) -> list[Difference]:
+    return sorted(differences, key=lambda each: (not _step(each), each.edit.lifetime_s is not None))[:_MAX_LINES]

@@ -196,8 +196,7 @@ class Auditor:
         try:
             if isinstance(step, DeliveryStep):
                 experiments += plan_handler(lab, step)
-            else:
-                experiments += plan_sender(lab, step)
+            experiments += plan_sender(lab, step)
         except (UntestableError, ServiceError) as error:
             self._report(step.gaps("no-baseline", error.what, error.hint))
             if isinstance(error, ServiceError):

@@ -31,6 +31,8 @@ FAST_JOB_S: Final = JOB_S / 10
 """A job that runs every second has run once."""
 LONG_WAIT_S: Final = 3 * JOB_PERIOD_S
 """The default of ``--repair-time``, and the least time before a service counts as hung."""
+SLOW_RETRY_S: Final = 10 * LONG_WAIT_S
+"""The ``--repair-time`` that is proposed for a pending message. A relay may back off for minutes."""
 
 
 def with_margin(measured_s: float) -> float:

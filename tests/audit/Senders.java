@@ -10,6 +10,8 @@ import org.apache.rocketmq.common.message.*;
 
 /**
  * A shop with wrong and correct senders. POST /NAME orders through the producer group NAME, and always answers 200.
+ * A name that ends in "-handler" is a consumer group instead, which orders for each message to the topic "carts".
+ * The outbox is the table daifa, so that no name gives it away.
  * Arguments: the port, a JDBC address, and the names of the senders.
  */
 public class Senders implements TransactionListener {
@@ -22,13 +24,16 @@ public class Senders implements TransactionListener {
         this.name = name;
         producer = new TransactionMQProducer(name);
         producer.setTransactionListener(this);
+        if (name.equals("long-timeout")) {
+            producer.setSendMsgTimeout(300_000);
+        }
         producer.start();
     }
 
     void order(Connection db, String id) throws Exception {
         switch (name) {
             // Wrong
-            case "swallows" -> {
+            case "swallows", "swallows-handler" -> {
                 place(db, id);
                 trySend("ship", id);
             }
@@ -52,7 +57,7 @@ public class Senders implements TransactionListener {
                     public void onException(Throwable error) {}
                 });
             }
-            case "returns-stock" -> {
+            case "returns-stock", "long-timeout" -> {
                 take(db, 1);
                 if (!trySend("ship", id)) {
                     take(db, -1);
@@ -89,17 +94,33 @@ public class Senders implements TransactionListener {
                 place(db, id);
                 enqueue(db, id);
             }
+            case "tx-ignores-rollback" -> producer.sendMessageInTransaction(message("ship", id), null);
+            case "timeout-keeps-stock" -> {
+                take(db, 1);
+                db.setAutoCommit(false);
+                sql(db, "insert into orders values (?, 'PLACED')", id);
+                send("timeout", id);
+                db.commit();
+            }
             // Correct, at least without a crash
+            case "optional-timeout" -> {
+                place(db, id);
+                trySend("timeout", id);
+            }
+            case "resends-handler" -> {
+                sql(db, "insert ignore into orders values (?, 'PLACED')", id);
+                send("ship", id);
+            }
             case "reconciles" -> {
                 sql(db, "insert into booking values (?, unix_timestamp())", id);
                 trySend("ship", id);
             }
             case "tells-caller" -> send("ship", id);
             case "admission" -> {
-                sql(db, "update gate set door_count = door_count - 1");
+                sql(db, "update gate set door_count = door_count + 1");
                 transact(id);
             }
-            case "insists" -> {
+            case "insists", "insists-handler" -> {
                 place(db, id);
                 insist("charge", id);
             }
@@ -131,7 +152,7 @@ public class Senders implements TransactionListener {
     }
 
     void enqueue(Connection db, String id) throws SQLException {
-        sql(db, "insert into outbox values (?, ?, 'NEW', 0)", id, name);
+        sql(db, "insert into daifa values (?, ?, 'NEW', 0, 0)", id, name);
     }
 
     void reconcile() {
@@ -148,32 +169,37 @@ public class Senders implements TransactionListener {
 
     void relay() {
         try (Connection db = DriverManager.getConnection(url)) {
-            String id = sql(db, "select id from outbox where sender = ? and state = 'NEW' and due < unix_timestamp()", name);
+            String id = sql(db, "select id from daifa where sender = ? and state = 'NEW' and due < unix_timestamp()", name);
             if (id == null) {
                 return;
             }
             if (name.equals("outbox-marks-first")) {
-                sql(db, "update outbox set state = 'SENT' where id = ?", id);
+                sql(db, "update daifa set state = 'SENT' where id = ?", id);
                 trySend("ship", id);
+            } else if (name.equals("outbox-ignores-status-handler")) {
+                producer.send(message("ship", id));
+                sql(db, "update daifa set state = 'SENT' where id = ?", id);
             } else if (name.startsWith("outbox-claims")) {
-                sql(db, "update outbox set state = 'SENDING' where id = ?", id);
-                sql(db, "update outbox set state = ? where id = ?", trySend("ship", id) ? "SENT" : "NEW", id);
+                sql(db, "update daifa set state = 'SENDING' where id = ?", id);
+                sql(db, "update daifa set state = ? where id = ?", trySend("ship", id) ? "SENT" : "NEW", id);
             } else if (name.equals("outbox-new-id")) {
                 if (trySend("ship", UUID.randomUUID().toString())) {
-                    sql(db, "delete from outbox where id = ?", id);
+                    sql(db, "delete from daifa where id = ?", id);
                 } else {
-                    sql(db, "update outbox set due = unix_timestamp() + 4 where id = ?", id);
+                    sql(db, "update daifa set due = unix_timestamp() + 4 where id = ?", id);
                 }
             } else if (name.endsWith("deletes")) {
                 if (trySend("ship", id)) {
-                    sql(db, "delete from outbox where id = ?", id);
+                    sql(db, "delete from daifa where id = ?", id);
                 }
             } else if (trySend("ship", id)) {
-                sql(db, "update outbox set state = 'SENT' where id = ?", id);
+                sql(db, "update daifa set state = 'SENT' where id = ?", id);
             } else if (name.equals("outbox-backs-off")) {
-                sql(db, "update outbox set due = unix_timestamp() + 600 where id = ?", id);
+                sql(db, "update daifa set due = unix_timestamp() + 20 where id = ?", id);
+            } else {
+                sql(db, "update daifa set cishu = cishu + 1 where id = ?", id);
             }
-        } catch (SQLException error) {
+        } catch (Exception error) {
             error.printStackTrace();
         }
     }
@@ -215,7 +241,11 @@ public class Senders implements TransactionListener {
 
     static Message message(String tag, String id) {
         String topic = tag.equals("unread") ? "senders-unread" : "senders";
-        return new Message(topic, tag, id, ("{\"order\": \"" + id + "\"}").getBytes());
+        Message message = new Message(topic, tag, id, ("{\"order\": \"" + id + "\"}").getBytes());
+        if (tag.equals("timeout")) {
+            message.setDelayTimeLevel(16);
+        }
+        return message;
     }
 
     void send(String tag, String id) throws Exception {
@@ -283,6 +313,24 @@ public class Senders implements TransactionListener {
         }
     }
 
+    ConsumeConcurrentlyStatus checkOut(List<MessageExt> messages, ConsumeConcurrentlyContext context) {
+        try (Connection db = DriverManager.getConnection(url)) {
+            order(db, name);
+        } catch (SQLIntegrityConstraintViolationException duplicate) {
+            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        } catch (Exception error) {
+            return ConsumeConcurrentlyStatus.RECONSUME_LATER;
+        }
+        return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+    }
+
+    static void consume(String group, String topic, MessageListenerConcurrently listener) throws Exception {
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
+        consumer.subscribe(topic, "*");
+        consumer.registerMessageListener(listener);
+        consumer.start();
+    }
+
     public static void main(String[] args) throws Exception {
         url = args[1];
         try (Connection db = DriverManager.getConnection(url)) {
@@ -290,19 +338,16 @@ public class Senders implements TransactionListener {
                     "orders (id char(36) primary key, state text)",
                     "booking (id char(36) primary key, created bigint)",
                     "shipment (order_id char(36) primary key)",
-                    "outbox (id char(36) primary key, sender text, state text, due bigint)",
+                    "daifa (id char(36) primary key, sender text, state text, due bigint, cishu int)",
                     "payment (id int primary key, state text) select 1 id, 'OPEN' state union select 2, 'OPEN'",
                     "stock (id int primary key) select 1 id, 100 units",
                     "gate (id int primary key) select 1 id, 500 door_count",
                     "account (id int primary key) select 1 id, 1000 balance")) {
                 sql(db, "create table if not exists " + table);
             }
-            sql(db, "update outbox set state = 'NEW' where state = 'SENDING' and sender = 'outbox-claims-until-start'");
+            sql(db, "update daifa set state = 'NEW' where state = 'SENDING' and sender = 'outbox-claims-until-start'");
         }
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("warehouse");
-        consumer.subscribe("senders", "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) Senders::handle);
-        consumer.start();
+        consume("warehouse", "senders", Senders::handle);
         HttpServer server = HttpServer.create();
         for (String name : Arrays.copyOfRange(args, 2, args.length)) {
             Senders sender = new Senders(name);
@@ -311,6 +356,9 @@ public class Senders implements TransactionListener {
             }
             if (name.equals("reconciles")) {
                 Executors.newScheduledThreadPool(1).scheduleWithFixedDelay(sender::reconcile, 0, 1, TimeUnit.SECONDS);
+            }
+            if (name.endsWith("-handler")) {
+                consume(name, "carts", sender::checkOut);
             }
             server.createContext("/" + name, exchange -> {
                 String id = UUID.randomUUID().toString();

@@ -79,7 +79,8 @@ def sql(statement: str, **values: object) -> Any:
 def send(**body: object) -> None:
     message = client.Message("charges")
     message.set_body(json.dumps({**body, "sentAt": time.time()}))
-    producer.send_sync(message)
+    if producer.send_sync(message).status != client.SendStatus.OK:
+        raise LaterError
 
 
 @dataclass

@@ -14,7 +14,6 @@ from official_clients import JAVA, QUICK_START, command_of
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
-from rmqkit.services.assessment import Outcome
 from rmqkit.services.sandbox import open_sandbox
 from rmqkit.settings import SERVICE_VERSION
 
@@ -28,7 +27,7 @@ EXPECTED = {
     "ignores-status": ["FAILED replica-timeout"],
     "oneway": ["FAILED busy"],
     "async": ["FAILED busy"],
-    "returns-stock": ["FAILED lost-ack"],
+    "returns-stock": ["FAILED lost-ack", "review crash"],
     "new-id": ["FAILED lost-ack"],
     "second-send": ["FAILED busy"],
     "early": ["FAILED slow-ack"],
@@ -40,7 +39,7 @@ EXPECTED = {
     "tx-always-unknown": ["FAILED lost-commit"],
     "tx-memory": ["FAILED restart"],
     "admission": ["review busy"],
-    "once-only": ["not tested"],
+    "once-only": [],
     "tells-caller": [],
     "insists": ["FAILED crash"],
     "cancels": ["review crash"],
@@ -50,9 +49,18 @@ EXPECTED = {
     "outbox-after-failure": ["FAILED crash"],
     "outbox-apart-deletes": ["FAILED failed-write"],
     "outbox-deletes": [],
-    "outbox-claims": ["FAILED crash"],
+    "outbox-claims": ["review crash"],
     "outbox-claims-until-start": [],
     "outbox-new-id": ["FAILED lost-ack"],
+    "long-timeout": ["FAILED lost-ack", "review crash"],
+    "tx-ignores-rollback": ["FAILED replica-timeout"],
+    "timeout-keeps-stock": ["FAILED busy", "FAILED lost-ack"],
+    "optional-timeout": ["review busy"],
+    "swallows-handler": ["FAILED busy"],
+    "insists-handler": ["FAILED crash"],
+    "outbox-ignores-status-handler": ["FAILED replica-timeout"],
+    "outbox-handler": [],
+    "resends-handler": [],
 }
 """The findings of each sender, with the first experiment that shows them."""
 
@@ -76,28 +84,33 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
         port = listener.getsockname()[1]
     jdbc = f"jdbc:mariadb://127.0.0.1:{mysql.port}/{mysql.name}?user={mysql.user}&password={mysql.password}"
     java = ["java", *QUICK_START, f"-Duser.home={tmp_path}", "-cp", class_path, "Senders", str(port), jdbc]
+    carts = tmp_path / "carts.jsonl"
+    carts.write_text('{"topic": "carts", "body": {"item": 1}}')
 
     def run(
         *names: str, experiments: tuple[str, ...] = (), curl: Iterable[str] = (), repair_time_s: float | None = 3
     ) -> dict[str, list[str]]:
         service = shlex.join([*java, *names])
+        requests = [f"http://127.0.0.1:{port}/{name}" for name in names if not name.endswith("-handler")]
         plan = AuditPlan(
+            messages=str(carts),
             service=(service,),
             db=(mysql.url,),
             only=names,
             experiment=experiments,
             repair_time_s=repair_time_s,
         )
-        argv = ["curl", "-sf", "-d", "item=1", *curl, *(f"http://127.0.0.1:{port}/{name}" for name in names)]
+        argv = ["curl", "-sf", "-d", "item=1", *curl, *requests] if requests else []
         with closing(Auditor(plan=plan, argv=argv, folder=tmp_path)) as auditor:
             auditor.check()
             with open_sandbox(rmq_cluster) as sandbox:
                 auditor.run(sandbox)
         assessment = assess(auditor.results)
-        found = {row.party.group: [] if row.was_tested else [str(Outcome.NOT_TESTED)] for row in assessment.rows}
+        found: dict[str, list[str]] = {row.party.group: [] for row in assessment.rows}
         for finding in assessment.findings:
             print(finding.title, *finding.evidence, sep="\n  ")
-            found[finding.parties[0].group].append(f"{finding.outcome} {finding.faults[0]}")
+            group = finding.parties[0].group if finding.parties else finding.title
+            found.setdefault(group, []).append(" ".join([finding.outcome, *finding.faults[:1]]))
         print(*assessment.notes, sep="\n")
         return found
 
@@ -106,7 +119,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
 
 @pytest.mark.short
 def test_wrong_senders_are_told_from_correct_ones(audit: Audit) -> None:
-    names = ("ignores-status", "early", "tx-always-rollback", "outbox")
+    names = ("outbox-ignores-status-handler", "early", "tx-always-rollback", "outbox")
     found = audit(*names, experiments=("replica-timeout", "slow-ack", "lost-commit"))
     assert found == {name: EXPECTED[name] for name in names}
 
@@ -119,15 +132,20 @@ def test_each_mistake_is_one_finding_and_nothing_correct_fails(audit: Audit, fir
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("repair_time_s", "expected"), [(None, []), (3, ["FAILED busy"])])
-def test_a_slow_job_gets_the_repair_time(audit: Audit, repair_time_s: float | None, expected: list[str]) -> None:
-    assert audit("reconciles", experiments=("busy",), repair_time_s=repair_time_s) == {"reconciles": expected}
+@pytest.mark.parametrize(
+    ("name", "repair_time_s", "expected"),
+    [("reconciles", None, []), ("reconciles", 3, ["FAILED busy"]), ("outbox-backs-off", 300, [])],
+)
+def test_a_slow_job_gets_the_repair_time(
+    audit: Audit, name: str, repair_time_s: float | None, expected: list[str]
+) -> None:
+    assert audit(name, experiments=("busy",), repair_time_s=repair_time_s) == {name: expected}
 
 
 @pytest.mark.long
-def test_a_crash_loses_a_message_unless_the_next_start_repairs_it(audit: Audit) -> None:
-    names = ("outbox-claims", "outbox-claims-until-start", "cancels")
-    assert audit(*names, experiments=("crash",)) == {name: EXPECTED[name] for name in names}
+def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
+    found = audit("tx-ignores-rollback", "tx", experiments=("failed-write",))
+    assert found == {"tx-ignores-rollback": ["FAILED failed-write"], "tx": []}
 
 
 @pytest.mark.long

@@ -14,7 +14,6 @@ from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind
 from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, written_per_delivery
-from rmqkit.audit.roles import DataRole
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -29,6 +28,7 @@ from rmqkit.audit.experiments.experiment import (
 )
 from rmqkit.audit.lab import JOB_S, QUIET_S, Lab
 from rmqkit.audit.results import Mistake, Result
+from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.checks import Party
@@ -51,8 +51,6 @@ _SECOND_COPY_S: Final = 1.5
 """The longest wait for a client to fetch a duplicate while a table is blocked, and again for that copy's checks."""
 _REDIS_OUTAGE_S: Final = 1.5
 """How long a Redis command fails if its client keeps repeating it."""
-_REFUSAL_S: Final = 3.0
-"""How long sends are refused if the handler keeps trying."""
 _CONFIRMING_S: Final = 4.0
 """The extra time that missing work gets in the run that confirms a finding."""
 
@@ -243,7 +241,7 @@ class SameId(HandlerExperiment):
     def judge(self, observations: Sequence[Observation]) -> Result:
         result = super().judge(observations)
         created = {change.key for each in observations for change in each.effect.changes if change.before is None}
-        expired = [mark for mark in _short_marks(self.step.effect) if mark.key in created]
+        expired = [mark for mark in short_lived(self.step.effect) if mark.key in created]
         if result.outcome is not Outcome.FAILED or not expired:
             return result
         mark = edits_of(replace(self.step.effect, changes=expired))[0]
@@ -274,11 +272,11 @@ class LateCopy(SameId):
         return bool(self._evicted())
 
     def checkpoint(self) -> State:
-        return _without(self.step.after, self._evicted())
+        return without_keys(self.step.after, self._evicted())
 
     def _evicted(self) -> list[Change]:
         effect = self.step.effect
-        evicted = _short_marks(effect)
+        evicted = short_lived(effect)
         for change in effect.changes:
             roles = map(self.usual.roles.of, edits_of(replace(effect, changes=[change])))
             if change.before is None and DataRole.CACHE in roles:
@@ -295,13 +293,13 @@ class AfterRestart(SameId):
     if_doubled = "Remember handled messages in the database, not in memory."
 
 
-def _short_marks(effect: Effect) -> list[Change]:
+def short_lived(effect: Effect) -> list[Change]:
     """Return the new Redis keys that expire in less than an hour."""
     later = effect.began_at + _SHORT_MARK_S
     return [change for change in effect.changes if change.before is None and has_expired(change.after, later)]
 
 
-def _without(state: State, marks: Sequence[Change]) -> State:
+def without_keys(state: State, marks: Sequence[Change]) -> State:
     for mark in marks:
         rows = {key: row for key, row in state.tables[mark.table].items() if key != mark.key}
         state = state.with_tables({mark.table: rows})
@@ -377,11 +375,11 @@ class Disturbance(HandlerExperiment):
         """Return whether a retry succeeds once abandoned Redis leases are gone. A broker retries for hours."""
         state = lab.settle(self.step)
         effect = _effect(lab, self.start, state)
-        leases = _short_marks(effect)
+        leases = short_lived(effect)
         if not leases or not any(trace.edit.lifetime_s for trace in self.usual.compare(effect).traces):
             return False
         self.has_ended_lease = True
-        lab.restore(_without(state, leases))
+        lab.restore(without_keys(state, leases))
         return lab.finish(lab.deliver(self.step, message_id))
 
     def judge(self, observations: Sequence[Observation]) -> Result:
@@ -547,30 +545,6 @@ class FailedWrite(WriteDisturbance):
             lab.until(lambda: not block.waiters(), _REACTION_S)
 
 
-class RefusedSend(Disturbance):
-    """Refuse the handler's sends until it returns."""
-
-    name = "busy"
-    column = "failure"
-    condition = "its send is refused"
-    label = "with the refusal"
-    if_different = _FINISH
-    if_doubled = _ONE_TRANSACTION
-    if_lost = "Store the message in an outbox with the work. Or return the error, and send again on a duplicate."
-
-    def fits(self) -> bool:
-        return _has_sends(self.usual)
-
-    def run(self, lab: Lab) -> Observation:
-        with lab.gate.deciding(lambda _: Fate.REFUSE) as sends:
-            copy = lab.deliver(self.step)
-            is_refused = lab.until(lambda: any(map(self.is_own, sends)), _arrival_s(self.step))
-            lab.until(lambda: copy.has_ended, _REFUSAL_S)
-            if copy.is_acked:
-                time.sleep(_REACTION_S)  # the client may still repeat an asynchronous send
-        return self.observe(lab, copy, missed="" if is_refused else NO_SEND)
-
-
 class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
@@ -632,7 +606,6 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
     Batch,
     Overtake,
     FailedWrite,
-    RefusedSend,
     Crash,
     AfterRestart,
 )

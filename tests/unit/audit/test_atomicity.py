@@ -1,20 +1,20 @@
-"""All or nothing: the judgement of what a disturbed request leaves behind. The cases come from real applications."""
+"""All or nothing: the judgement of what a disturbed sender leaves behind. The cases come from real applications."""
 
 import json
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from unittest.mock import Mock
 
 import pytest
 
-from rmqkit.audit.atomicity import Aftermath, Baseline, Ending, Ruling, Run, content_of
+from rmqkit.audit.atomicity import Flaw, Route, Run, SenderBaseline, SenderOutcome, without_resends
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.experiments.senders import LostRollback, RefusedSend, RequestObservation, SenderExperiment, Target
+from rmqkit.audit.experiments.senders import RefusedSend, SendObservation, Target
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.roles import Roles
+from rmqkit.audit.results import Result
+from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.audit.state import Change, RedisRow
-from rmqkit.history import TransactionEnd
-from rmqkit.interceptor.gate import Message, Transaction
+from rmqkit.interceptor.gate import Message
 from rmqkit.services.assessment import Outcome
 
 NOW = 1_800_000_000.0
@@ -42,16 +42,21 @@ def redis(key: str, old: object, new: object, *, expires: bool = False) -> Chang
 
 SUCCESS = answer(code=0)
 ERROR = answer(code=500)
-STOCK = redis("seckill:stock:7", "5", "4")
-BUYER = redis("seckill:order:7", None, frozenset({"42"}))
-QUEUED = redis("seckill:result:7", None, "QUEUED", expires=True)
-DOOR = redis("promo_door_count_7", "50", "49")
-PAID = updated("payment", "status", "OPEN", "PAID")
-ORDER = inserted("orders", status="PLACED")
-CANCELLED = inserted("orders", status="CANCELLED")
-ITEM = inserted("order_item", quantity=1)
-SHIPMENT = inserted("shipment", order_no="A1")
-SENT = inserted("outbox", status="SENT")
+CRASH = Answer()
+STOCK = redis("kucun:7", "5", "4")
+BUYER = redis("maijia:7", None, frozenset({"42"}))
+LIKES = redis("xiangkan:7", "8", "9")
+CACHED = redis("yonghu:7", None, "Li", expires=True)
+PAID = updated("zhifu", "zt", "OPEN", "PAID")
+ORDER = inserted("dingdan", zt=1, mima="hunter")
+DRAFT = inserted("dingdan", zt=0, mima="hunter")
+CANCELLED = inserted("dingdan", zt=2, mima="hunter")
+NOTE = inserted("jilu", neirong="a request")
+SHIPMENT = inserted("fahuo", danhao="A1")
+NEW = inserted("daifa", zt=0, cishu=0)
+SENT = inserted("daifa", zt=1, cishu=0)
+GIVEN_UP = inserted("daifa", zt=2, cishu=1)
+HALF = replace(EVENT, properties={"TRAN_MSG": "true"})
 
 
 def run(*own: Change, handled: Sequence[Change] = (), sent: Sequence[Message] = (), told: Answer = SUCCESS) -> Run:
@@ -61,170 +66,168 @@ def run(*own: Change, handled: Sequence[Change] = (), sent: Sequence[Message] = 
     return Run(answer=told, sent=sent, own=effect(*own), handled=effect(*handled), whole=effect(*own, *handled))
 
 
-def usual(*own: Change, handled: Sequence[Change] = (SHIPMENT,), sent: Sequence[Message] = (EVENT,)) -> Baseline:
-    return Baseline([run(*own, handled=handled, sent=sent)] * 2, Roles(), recorded=SUCCESS)
+def shipped(*own: Change, told: Answer = SUCCESS) -> Run:
+    return run(*own, handled=[SHIPMENT], sent=[EVENT], told=told)
+
+
+def unanswered(disturbed: Run) -> Run:
+    return replace(disturbed, answer=ERROR, lacks_ack=True)
+
+
+@dataclass
+class Case:
+    """By default, the sender has done all its work when it sends."""
+
+    usual: Run
+    disturbed: Run
+    flaw: Flaw | None = None
+    at_send: Run | None = None
+    roles: Roles = field(default_factory=Roles)
+
+    def baseline(self) -> SenderBaseline:
+        return SenderBaseline(
+            [self.usual] * 2, self.roles, recorded=SUCCESS, unread=[Route.of(TIMEOUT)] * (TIMEOUT in self.usual.sent)
+        )
+
+    def outcome(self) -> SenderOutcome:
+        return SenderOutcome(self.baseline(), (self.at_send or self.usual).own, [self.disturbed])
+
+    def result(self, repair_time_s: float = 30) -> Result:
+        target = Target(EVENT, 0)
+        target.at_send = (self.at_send or self.usual).own
+        seen = SendObservation(effect=self.disturbed.whole, run=self.disturbed, repair_time_s=repair_time_s)
+        result = RefusedSend(Mock(), Mock(), self.baseline(), target).judge([seen])
+        assert result.text.startswith(self.flaw.value.format(topic="orders") if self.flaw else "")
+        return result
 
 
 TWICE = run(
-    sent=[EVENT, replace(EVENT, body=b'{"order": "A2"}')], handled=[SHIPMENT, inserted("shipment", 2, order_no="A2")]
+    sent=[EVENT, replace(EVENT, body=b'{"order": "A2"}')], handled=[SHIPMENT, inserted("fahuo", 2, danhao="A2")]
 )
-CERTAIN = {
-    "a payment without its event": (usual(PAID, handled=()), run(PAID), Ending.HALF_DONE),
-    "an error, and the stock stays taken": (usual(STOCK, BUYER), run(STOCK, BUYER, told=ERROR), Ending.HALF_DONE),
-    "success without an order": (usual(STOCK, BUYER), run(STOCK, BUYER), Ending.HALF_DONE),
-    "success without anything": (usual(), run(), Ending.FALSE_SUCCESS),
-    "the stock is back, but the order exists": (
-        usual(STOCK, QUEUED, handled=[ORDER]),
-        run(sent=[EVENT], handled=[ORDER], told=ERROR),
-        Ending.ORPHAN,
+CORRECT = {
+    "a rollback": Case(shipped(ORDER, STOCK), run(told=ERROR)),
+    "a compensation": Case(shipped(ORDER, STOCK), run(CANCELLED, told=ERROR)),
+    "a compensation of a draft": Case(shipped(ORDER), run(CANCELLED, told=ERROR), at_send=run(DRAFT)),
+    "cancelled, and the handler notices": Case(shipped(ORDER), unanswered(run(CANCELLED, sent=[EVENT]))),
+    "cancelled by a job": Case(shipped(ORDER), run(CANCELLED, told=CRASH)),
+    "the sender does the work itself": Case(shipped(ORDER), run(ORDER, SHIPMENT)),
+    "an outbox counts its attempts": Case(
+        shipped(ORDER, SENT), shipped(ORDER, inserted("daifa", zt=1, cishu=3)), at_send=run(ORDER, NEW)
     ),
-    "the stock is back, and the caller knows": (
-        usual(STOCK, QUEUED),
-        run(redis("seckill:result:7", None, "FAILED", expires=True), told=ERROR),
-        Ending.UNTOUCHED,
-    ),
-    "a cancelled order": (usual(ORDER, ITEM, STOCK), run(CANCELLED, ITEM, told=ERROR), Ending.UNTOUCHED),
-    "cancelled after the answer": (usual(ORDER, STOCK), run(CANCELLED), Ending.UNTOUCHED),
-    "cancelled without its stock": (usual(ORDER, STOCK), run(CANCELLED, STOCK, told=ERROR), Ending.HALF_DONE),
-    "cancelled, but shipped": (usual(ORDER), run(CANCELLED, sent=[EVENT], handled=[SHIPMENT]), Ending.ORPHAN),
-    "cancelled, and the handler notices": (usual(ORDER), run(CANCELLED, sent=[EVENT], told=ERROR), Ending.UNTOUCHED),
-    "a pending row": (usual(ORDER, SENT), run(ORDER, inserted("outbox", status="NEW")), Ending.PENDING),
-    "a row that is usually deleted": (usual(ORDER), run(ORDER, inserted("local_message", state=0)), Ending.PENDING),
-    "a flag in the order": (usual(inserted("orders", sent=1)), run(inserted("orders", sent=0)), Ending.PENDING),
-    "a row that the handler closes": (
-        usual(ORDER, SENT, handled=[SHIPMENT, updated("outbox", "status", "SENT", "DONE")]),
-        run(ORDER, SENT),
-        Ending.PENDING,
-    ),
-    "no outbox, despite its name": (
-        usual(inserted("event_orders", status="NEW")),
-        run(inserted("event_orders", status="NEW")),
-        Ending.HALF_DONE,
-    ),
-    "marked before the send": (usual(ORDER, SENT), run(ORDER, SENT), Ending.HALF_DONE),
-    "the sender does the work itself": (usual(ORDER), run(ORDER, SHIPMENT), Ending.COMPLETE),
-    "a new business id": (usual(), TWICE, Ending.DOUBLED),
 }
-DOUBTFUL = {
-    "doubled work that is named like a lock": (
-        usual(handled=[PAID, inserted("seat_lock")]),
-        run(sent=TWICE.sent, handled=[PAID, inserted("seat_lock"), inserted("seat_lock", 2)]),
-        Ending.DOUBLED,
+WRONG = {
+    "a swallowed error": Case(run(PAID, sent=[EVENT]), run(PAID), Flaw.UNSENT),
+    "a swallowed and logged error": Case(shipped(ORDER), run(ORDER, NOTE), Flaw.UNSENT),
+    "an error after the commit": Case(shipped(ORDER, NOTE), run(ORDER, told=ERROR), Flaw.UNSENT, run(ORDER)),
+    "an error leaves a draft": Case(shipped(ORDER), run(DRAFT, told=ERROR), Flaw.UNSENT, run(DRAFT)),
+    "success without anything": Case(shipped(), run(), Flaw.FALSE_SUCCESS),
+    "success after a rollback": Case(run(PAID, sent=[HALF]), run(), Flaw.FALSE_SUCCESS, run()),
+    "cancelled without its stock": Case(shipped(ORDER, STOCK), run(CANCELLED, STOCK, told=ERROR), Flaw.UNSENT),
+    "cancelled, but shipped": Case(shipped(ORDER), unanswered(shipped(CANCELLED)), Flaw.ORPHAN),
+    "a swallowed write": Case(run(ORDER, sent=[EVENT]), run(sent=[EVENT]), Flaw.ORPHAN),
+    "marked before the send": Case(shipped(ORDER, SENT), run(ORDER, SENT), Flaw.UNSENT),
+    "marked in a declared outbox": Case(shipped(SENT), run(SENT), Flaw.FALSE_SUCCESS, roles=Roles(outbox=("daifa",))),
+    "an outbox apart": Case(shipped(ORDER, SENT), run(ORDER, told=ERROR), Flaw.UNSENT, run(ORDER, NEW)),
+    "a new business id": Case(shipped(), TWICE, Flaw.DOUBLED),
+    "a crash after a set and a counter": Case(shipped(BUYER, LIKES), run(BUYER, LIKES, told=CRASH), Flaw.UNSENT),
+    "half the work, with its timeout": Case(
+        run(STOCK, ORDER, sent=[TIMEOUT]), unanswered(run(STOCK, sent=[TIMEOUT])), Flaw.PARTIAL, run(STOCK)
     ),
-    "the handler may only have noted the message": (
-        usual(ORDER, handled=[inserted("guard", order_no="A1"), SHIPMENT]),
-        run(CANCELLED, sent=[EVENT], handled=[inserted("guard", order_no="A1")], told=ERROR),
-        Ending.ORPHAN,
+}
+TO_DECLARE = {
+    "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.UNSENT, run(CACHED)),
+    "a crash after a counter": Case(shipped(LIKES), run(LIKES, told=CRASH), Flaw.UNSENT),
+    "a log and a compensation": Case(shipped(NOTE, ORDER, STOCK), run(NOTE, CANCELLED, told=ERROR), Flaw.UNSENT),
+    "a log before a transaction": Case(run(NOTE, ORDER, sent=[HALF]), run(NOTE, told=ERROR), Flaw.UNSENT, run(NOTE)),
+    "a log that may be missing": Case(shipped(ORDER, NOTE), shipped(ORDER), Flaw.ORPHAN),
+    "the handler only notes the message": Case(
+        run(ORDER, sent=[EVENT], handled=[NOTE, SHIPMENT]),
+        unanswered(run(CANCELLED, sent=[EVENT], handled=[NOTE])),
+        Flaw.ORPHAN,
     ),
-    "an admission counter": (usual(DOOR, ORDER), run(DOOR, told=ERROR), Ending.HALF_DONE),
-    "a timeout will cancel it": (
-        usual(ORDER, sent=[TIMEOUT, EVENT]),
-        run(ORDER, sent=[TIMEOUT], told=ERROR),
-        Ending.HALF_DONE,
+}
+TO_ACCEPT = {
+    "only a delayed message is missing": Case(run(ORDER, STOCK, sent=[TIMEOUT]), run(ORDER, STOCK), Flaw.UNSENT),
+    "a timeout will cancel it": Case(
+        run(ORDER, sent=[TIMEOUT, EVENT]), run(ORDER, sent=[TIMEOUT], told=ERROR), Flaw.UNSENT
     ),
-    "the relay has given up": (usual(ORDER, SENT), run(ORDER, inserted("outbox", status="FAILED")), Ending.HALF_DONE),
-    "no handler to ask": (usual(ORDER, handled=()), run(sent=[EVENT], told=ERROR), Ending.ORPHAN),
-    "the handler doubles any copy": (usual(), replace(TWICE, handler_doubles=True), Ending.DOUBLED),
+    "cancelled after the answer": Case(shipped(ORDER, STOCK), run(CANCELLED), Flaw.FALSE_SUCCESS),
+    "no handler to ask": Case(run(ORDER, sent=[EVENT]), unanswered(run(sent=[EVENT])), Flaw.ORPHAN),
+    "a new id, and no handler to ask": Case(run(sent=[EVENT]), run(sent=TWICE.sent), Flaw.DOUBLED),
 }
 
 
-@pytest.mark.parametrize("case", CERTAIN | DOUBTFUL)
-def test_the_ending_of_a_request(case: str) -> None:
-    baseline, disturbed, ending = (CERTAIN | DOUBTFUL)[case]
-    assert Aftermath(baseline, [disturbed]).ruling() == Ruling(ending, case in CERTAIN)
+@pytest.mark.parametrize("name", CORRECT)
+def test_all_or_nothing_survives(name: str) -> None:
+    assert CORRECT[name].result().outcome is Outcome.SURVIVED
 
 
-@pytest.mark.parametrize(
-    ("complete", "left", "ruling"),
-    [
-        ([ORDER], [], Ruling(Ending.UNTOUCHED)),
-        ([DOOR, ORDER], [DOOR], Ruling(Ending.UNTOUCHED)),
-        ([ORDER], [CANCELLED], Ruling(Ending.UNTOUCHED)),
-        ([ORDER], [ORDER], Ruling(Ending.HALF_DONE)),
-        ([ORDER, SENT], [ORDER, SENT], Ruling(Ending.HALF_DONE)),
-        ([ORDER, SENT], [ORDER, inserted("outbox", status="NEW")], Ruling(Ending.PENDING)),
-        ([ORDER], [inserted("orders", status="DRAFT")], Ruling(Ending.HALF_DONE, is_certain=False)),
-    ],
-)
-def test_the_ending_after_a_crash(complete: list[Change], left: list[Change], ruling: Ruling) -> None:
-    assert Aftermath(usual(*complete), [run(*left, told=Answer())]).crash_ruling() == ruling
+@pytest.mark.parametrize("name", WRONG)
+def test_an_ordinary_bug_fails(name: str) -> None:
+    assert WRONG[name].result().outcome is Outcome.FAILED
 
 
-@pytest.mark.parametrize(
-    ("column", "later_s", "is_certain"), [("due", 0, True), ("due", 300, False), ("updated_at", 0, False)]
-)
-def test_a_claim_with_a_time_may_still_expire(column: str, later_s: int, is_certain: bool) -> None:
-    times = {"created_at": int(NOW), column: int(NOW) + later_s}
-    baseline = usual(ORDER, inserted("outbox", status="SENT", **times))
-    crashed = run(ORDER, inserted("outbox", status="SENDING", **times))
-    assert Aftermath(baseline, [crashed]).crash_ruling() == Ruling(Ending.HALF_DONE, is_certain)
+@pytest.mark.parametrize("name", TO_DECLARE)
+def test_the_proposed_roles_answer_a_question(name: str) -> None:
+    result = TO_DECLARE[name].result()
+    assert result.outcome is Outcome.REVIEW
+    declared = {role.value: tuple(d.place for d in result.declarations if d.role is role) for role in DataRole}
+    assert replace(TO_DECLARE[name], roles=Roles(**declared), flaw=None).result().outcome is Outcome.SURVIVED
 
 
-def test_a_watched_counter_is_work() -> None:
-    baseline = Baseline([run(DOOR, sent=[EVENT])], Roles(watch=("promo_door_*",)), recorded=SUCCESS)
-    assert Aftermath(baseline, [run(DOOR, told=ERROR)]).ruling() == Ruling(Ending.HALF_DONE)
+@pytest.mark.parametrize("name", TO_ACCEPT)
+def test_a_design_that_cannot_be_seen_is_a_question(name: str) -> None:
+    result = TO_ACCEPT[name].result()
+    assert result.outcome is Outcome.REVIEW
+    assert "accept this finding" in result.advice
+
+
+@pytest.mark.parametrize("roles", [Roles(), Roles(outbox=("daifa",))])
+@pytest.mark.parametrize("usual", [shipped(ORDER, SENT), shipped(ORDER)])
+@pytest.mark.parametrize("left", [run(ORDER, NEW), run(ORDER, NEW, told=CRASH), run(ORDER, GIVEN_UP)])
+def test_a_row_that_nothing_retries_fails_after_the_proposed_time(roles: Roles, usual: Run, left: Run) -> None:
+    case = Case(usual, left, Flaw.PENDING, run(ORDER, NEW), roles)
+    result = case.result()
+    assert result.outcome is Outcome.REVIEW
+    assert result.advice.startswith("Nothing retried")
+    assert any(line.startswith("daifa") and "not retried" in line for line in result.evidence)
+    assert result.repair_time_s
+    assert case.result(result.repair_time_s).outcome is Outcome.FAILED
+
+
+@pytest.mark.parametrize(("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(ORDER), False)])
+def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: bool) -> None:
+    usual = shipped(CACHED, ORDER, NOTE)
+    ruling = Case(usual, usual, at_send=at_send).outcome().early_ruling()
+    assert ruling
+    assert ruling.is_certain is is_certain
+
+
+def test_the_evidence_has_amounts_first_and_no_contents() -> None:
+    own = [*(redis(f"{name}:7", None, "hunter", expires=True) for name in "abcde"), ORDER, STOCK]
+    evidence = Case(shipped(*own), run(*own, told=ERROR)).result().evidence
+    assert next(line for line in evidence if "stays" in line) == "redis:kucun:*   stays: 5 -> 4"
+    assert not [line for line in evidence if "hunter" in line or "A1" in line]
 
 
 def test_an_answer_is_a_success_if_it_has_what_the_usual_ones_share() -> None:
-    baseline = Baseline([run(told=answer(code=0, data="A17"))], Roles(), recorded=answer(code=0, data="A16"))
+    baseline = SenderBaseline([run(told=answer(code=0, data="A17"))], Roles(), recorded=answer(code=0, data="A16"))
     assert baseline.is_success(answer(code=0, data="A18"))
     assert not baseline.is_success(answer(code=1, data="A18"))
     assert not baseline.is_success(answer(code=0, data=None))
     assert not baseline.is_success(replace(answer(code=0, data="A18"), status=503))
 
 
-def test_a_resend_may_have_a_new_time_but_no_new_business_id() -> None:
-    def content(order: int, at: int) -> object:
-        return content_of(Message("orders", json.dumps({"orderId": order, "at": at}).encode()))
-
-    snowflake = 1_873_000_000_000_000_001  # looks like a time in nanoseconds
-    assert content(snowflake, 1_800_000_000_000) == content(snowflake, 1_800_000_003_000)
-    assert content(snowflake, 1_800_000_000_000) != content(snowflake + 1, 1_800_000_000_000)
+def test_a_message_id_among_the_keys_is_no_new_business_key() -> None:
+    messages = [replace(EVENT, id=keys[:2], properties={"KEYS": keys}) for keys in ("M1 A1", "M2 A1", "M3 A2")]
+    assert without_resends(messages) == messages[1:]
 
 
 @pytest.mark.parametrize(
-    ("body", "days", "is_time"),
-    [
-        ('{"order": %d}', 0, False),
-        ("%d", 0, False),
-        ('{"items": [%d]}', -900, False),
-        ("A1|%d", 0, True),
-        ("A1|%d", 30, True),
-        ('{"orderTime": %d}', 0, True),
-        ('{"expires": %d}', 365, True),
-    ],
+    ("number", "outcome"),
+    [(EVENT.born_ms, Outcome.SURVIVED), (1_273_000_000_000_000_001, Outcome.REVIEW)],
+    ids=["time", "id"],
 )
-def test_a_number_that_looks_like_a_time_may_tell_messages_apart(body: str, days: int, is_time: bool) -> None:
-    number = EVENT.born_ms + days * 86_400_000
-    contents = {content_of(replace(EVENT, body=(body % each).encode())) for each in (number, number + 3000)}
-    assert (len(contents) == 1) is is_time
-
-
-def test_handlers_must_run_only_after_unusual_data_or_messages() -> None:
-    baseline = usual(ORDER)
-    assert baseline.predict(run(ORDER, sent=[EVENT])) == run(ORDER, sent=[EVENT], handled=[SHIPMENT])
-    for unusual in (run(ORDER), run(sent=[EVENT]), run(CANCELLED, sent=[EVENT]), run(ORDER, sent=TWICE.sent)):
-        assert baseline.predict(unusual) is None
-
-
-def test_a_message_that_stays_pending_is_for_review() -> None:
-    baseline, left, _ = CERTAIN["a pending row"]
-    experiment = RefusedSend(Mock(), baseline.own, baseline, Target(EVENT, 0))
-    result = experiment.judge([RequestObservation(effect=left.whole, run=left)])
-    assert result.outcome is Outcome.REVIEW
-    assert "--repair-time" in result.advice
-
-
-@pytest.mark.parametrize(
-    ("transactions", "is_missed"),
-    [([], True), ([Transaction(EVENT)], True), ([Transaction(EVENT, answers=(TransactionEnd.ROLLBACK,))], False)],
-)
-def test_a_lost_rollback_needs_a_check_back(
-    transactions: list[Transaction], is_missed: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    untouched = RequestObservation(effect=run().whole, run=run(told=ERROR))
-    monkeypatch.setattr(SenderExperiment, "observe", Mock(return_value=untouched))
-    lab = Mock()
-    lab.gate.transactions.return_value = transactions
-    experiment = LostRollback(Mock(), Mock(), usual(ORDER), Target(EVENT, 0))
-    assert bool(experiment.observe(lab, Mock()).missed) is is_missed
+def test_a_resend_may_have_a_new_time_but_no_new_id(number: int, outcome: Outcome) -> None:
+    sent = [replace(EVENT, body=b"A1|%d" % each) for each in (number, number + 3000)]
+    assert Case(run(sent=sent[:1]), run(sent=sent)).result().outcome is outcome

@@ -18,7 +18,6 @@ from rmqkit.audit.experiments.handlers import (
     FailedWrite,
     Overtake,
     Race,
-    RefusedSend,
     SameId,
 )
 from rmqkit.audit.judgement import assess
@@ -87,8 +86,6 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
         (Overtake, [CopyState.RUNNING, CopyState.ACKED], "paid", False),
         (Overtake, [CopyState.RUNNING, CopyState.WAITING], "paid", True),
         (Overtake, [CopyState.RUNNING, CopyState.ACKED], "heartbeats", True),
-        (RefusedSend, [CopyState.RETRY], "paid", False),
-        (RefusedSend, [CopyState.RETRY], "heartbeats", True),
         (Crash, [CopyState.RUNNING], "paid", False),
         (Crash, [CopyState.WAITING], "paid", True),
     ],

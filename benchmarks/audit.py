@@ -27,7 +27,7 @@ from _pairs import ratio, row
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.append(str(ROOT / "tests" / "support"))
 
-from database_servers import PASSWORD, USER, Account, start_mysql, start_redis  # noqa: E402
+from database_accounts import PASSWORD, USER, Account, start_mysql, start_redis  # noqa: E402
 
 SERVICE = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -jar target/shop.jar --fixed=true"
 ORDER = 'curl -fsS -d item=1 "127.0.0.1:$SERVER_PORT/orders"'

@@ -24,8 +24,20 @@ class AuditPlan:
     db: Annotated[
         tuple[str, ...],
         Option(
-            "a database of the service, such as mysql://app@127.0.0.1/shop; repeatable", metavar="URL", in_file=False
+            "a database of the service, such as mysql://app@127.0.0.1/shop; a private one takes its place; repeatable",
+            metavar="URL",
+            in_file=False,
         ),
+    ] = ()
+    db_init: Annotated[
+        tuple[str, ...],
+        Option(
+            "fill the database from this SQL file, not from a copy; repeatable", metavar="[NAME=]FILE", in_file=False
+        ),
+    ] = ()
+    disposable_db: Annotated[
+        tuple[str, ...],
+        Option("use this empty or marked database itself, and reset it; repeatable", metavar="URL", in_file=False),
     ] = ()
     messages: Annotated[
         str | None, Option("also deliver these messages: JSON lines with topic, body, tag and keys", metavar="FILE")
@@ -68,6 +80,10 @@ class AuditPlan:
             if not _is_port_or_url(address):
                 hint = "for example 8080 or http://localhost:8080/health"
                 raise UsageError("--ready takes a port or an HTTP address", hint=hint)
+
+    @property
+    def databases(self) -> tuple[str, ...]:
+        return (*self.db, *self.disposable_db)
 
     def includes(self, experiment: str) -> bool:
         """Return whether an experiment is to run."""

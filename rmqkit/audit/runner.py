@@ -8,14 +8,14 @@ import shutil
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
 from rmqkit.audit.coverage import Coverage, idle_handlers, unexplained_writes
-from rmqkit.audit.databases import Databases
+from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, plan_handler
@@ -36,6 +36,7 @@ from rmqkit.services.findings import listed
 from rmqkit.services.passwords import Passwords
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
+from rmqkit.spec.layout import LOOPBACK
 
 logger = logging.getLogger(__name__)
 
@@ -57,17 +58,20 @@ class Auditor:
     argv: Sequence[str] = ()
     traffic: Callable[[], object] | None = None
     folder: Path
+    advertise: str = LOOPBACK
 
     def __post_init__(self) -> None:
         self.results: list[Result] = []
         self.notes: list[str] = []
         self._earlier: dict[tuple[Step, Party], list[Result]] = defaultdict(list)
-        self.passwords = Passwords(urls=self.plan.db, commands=[*self.plan.service, *self.argv], environ=os.environ)
+        self.passwords = Passwords(
+            urls=self.plan.databases, commands=[*self.plan.service, *self.argv], environ=os.environ
+        )
         self._messages: list[Message] = []
         self._resources = ExitStack()
 
     def check(self) -> None:
-        """Read the files and connect to the databases, before anything slow starts. Raises UsageError."""
+        """Read the files and begin to start the databases. Raises UsageError."""
         plan = self.plan
         if not plan.service:
             raise UsageError("there is no service to audit", hint="add --service 'java -jar shop.jar'")
@@ -84,8 +88,8 @@ class Auditor:
                 raise UsageError(f"there is no experiment {name!r}", hint=f"choose from {', '.join(names)}")
         if plan.messages:
             self._messages = read_messages(Path(plan.messages))
-        databases = Databases(plan.db)
-        self._databases = self._resources.enter_context(databases)
+        databases = OwnedDatabases(plan, advertise=self.advertise)
+        self._owned = self._resources.enter_context(databases)
 
     def close(self) -> None:
         self._resources.close()
@@ -96,11 +100,13 @@ class Auditor:
         If the command fails, the steps until then are examined first.
         """
         plan = self.plan
-        env = os.environ | sandbox.environment() | dict.fromkeys(plan.namesrv_env, sandbox.namesrv_addr)
+        owned = self._owned
+        databases = owned.open()
+        self.notes += owned.notes
+        env = owned.environment() | sandbox.environment() | dict.fromkeys(plan.namesrv_env, sandbox.namesrv_addr)
         with open_gate(sandbox.interceptor) as gate, ExitStack() as stack:
-            stack.callback(lambda: self.notes.extend(self._databases.notes))
             services = Services(
-                plan=plan,
+                plan=replace(plan, service=tuple(map(owned.redirect, plan.service))),
                 gate=gate,
                 env=env,
                 folder=self.folder,
@@ -108,13 +114,17 @@ class Auditor:
                 expected_ports=named_ports(self.argv),
             )
             stack.callback(services.close)
+            stack.enter_context(owned.guarding(services.pids))
             traffic = Traffic(
-                argv=self.argv, function=self.traffic, env=env, log=Log(self.folder / OUTPUT, self.passwords)
+                argv=list(map(owned.redirect, self.argv)),
+                function=self.traffic,
+                env=env,
+                log=Log(self.folder / OUTPUT, self.passwords),
             )
             stack.callback(traffic.stop)
-            lab = Lab(plan=plan, gate=gate, databases=self._databases, services=services, traffic=traffic)
+            lab = Lab(plan=plan, gate=gate, databases=databases, services=services, traffic=traffic)
             logger.info("starting the service")
-            self._databases.release_files()
+            databases.release_files()
             services.start()
             recorder = self._record(lab)
             stack.callback(lab.kill)
@@ -153,14 +163,18 @@ class Auditor:
     def _check_setup(self, lab: Lab, recorder: Recorder) -> None:
         """Check that the traffic changed data. With a wrong database, a faulty service would pass."""
         if recorder.failure:
+            try:
+                self._owned.check_used()
+            except UsageError:
+                raise recorder.failure from None
             return
         lab.services.check_connected()
-        self._databases.check_tables()
+        self._owned.check_used()
         steps = recorder.steps
         if recorder.unexplained or any(isinstance(step, DeliveryStep) and step.failed for step in steps):
             return
         tables = {change.table for step in steps for change in step.effect.changes}
-        if self.plan.db and steps and all(table.startswith(SENDS) for table in tables):
+        if self.plan.databases and steps and all(table.startswith(SENDS) for table in tables):
             raise UsageError(
                 "the traffic changed no database",
                 hint="check that --db names the service's database; if the service only sends messages, leave --db out",

@@ -20,6 +20,7 @@ from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX, add_accepted, 
 from rmqkit.services.assessment import Assessment, Outcome
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
+from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
@@ -39,6 +40,7 @@ class AuditSession:
         traffic: Sequence[str] | Callable[[], object],
         *,
         folder: Path,
+        advertise: str = LOOPBACK,
         test: str = "",
     ) -> None:
         self._plan = plan
@@ -50,7 +52,7 @@ class AuditSession:
         self._accepted_file = Path(plan.accepted or ACCEPTED_FILE)
         self._accepted = read_accepted(self._accepted_file, missing_ok=plan.accept or not plan.accepted, for_audit=True)
         function = traffic if callable(traffic) else None
-        self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder)
+        self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder, advertise=advertise)
         self._passwords = self._auditor.passwords
 
     def run(self, opening: AbstractContextManager[Sandbox]) -> None:

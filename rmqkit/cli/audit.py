@@ -54,7 +54,7 @@ def audit(
         guarded_folder() as folder,
         showing_details("rmqkit.audit", enabled=verbose),
     ):
-        session = AuditSession(plan, command or (), folder=folder)
+        session = AuditSession(plan, command or (), folder=folder, advertise=sandbox_plan.advertise)
         try:
             with showing_time_left():
                 session.run(start_sandbox(sandbox_plan))

@@ -5,45 +5,51 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from database_servers import PASSWORD, USER, Account, start_mysql, start_postgresql, start_redis
+from database_accounts import PASSWORD, USER, Account, start_server
 
 
 @pytest.fixture(scope="session")
 def mysql_server() -> Iterator[Account]:
-    with start_mysql() as admin:
+    with start_server("mysql") as admin:
+        admin.run(f"CREATE USER {USER} IDENTIFIED BY '{PASSWORD}'")
         yield admin
 
 
 @pytest.fixture(scope="session")
 def postgresql_server() -> Iterator[Account]:
-    with start_postgresql() as admin:
+    with start_server("postgresql") as admin:
+        admin.run(f"CREATE USER {USER} PASSWORD '{PASSWORD}'")
         yield admin
+
+
+def account_on(server: Account, name: str) -> Account:
+    admin_url = server.url.removesuffix(server.name) + name
+    return Account(admin_url.replace(server.user, USER), server.port, name, admin_url=admin_url)
 
 
 @pytest.fixture
 def mysql(mysql_server: Account) -> Account:
     name = f"shop{secrets.token_hex(4)}"
     mysql_server.run(f"CREATE DATABASE {name} CHARACTER SET utf8mb4", f"GRANT ALL ON {name}.* TO {USER}")
-    return Account(f"mysql://{USER}:{PASSWORD}@127.0.0.1:{mysql_server.port}/{name}", mysql_server.port, name)
+    return account_on(mysql_server, name)
 
 
 @pytest.fixture
 def postgresql(postgresql_server: Account) -> Account:
     name = f"shop{secrets.token_hex(4)}"
-    port = postgresql_server.port
     postgresql_server.run(f"CREATE DATABASE {name} OWNER {USER}")
-    return Account(f"postgresql://{USER}:{PASSWORD}@127.0.0.1:{port}/{name}", port, name)
+    return account_on(postgresql_server, name)
 
 
 @pytest.fixture
 def sqlite(tmp_path: Path) -> Account:
     path = tmp_path / "shop.db"
-    return Account(f"sqlite:///{path}", name=str(path))
+    return Account(f"sqlite:///{path}", name=str(path), admin_url=f"sqlite:///{path}")
 
 
 @pytest.fixture
 def redis_db() -> Iterator[Account]:
-    with start_redis() as account:
+    with start_server("redis") as account:
         yield account
 
 

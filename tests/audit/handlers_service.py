@@ -45,6 +45,7 @@ engine = sa.create_engine(
     connect_args={"timeout": 2} if SQL_URL.startswith("sqlite") else {},
 )
 cache = redis.Redis.from_url(REDIS_URL, retry=Retry(NoBackoff(), 2))
+cache.ping()
 producer = client.Producer("shop")
 local = threading.local()
 remembered: set[str] = set()

@@ -48,7 +48,7 @@ def findings(result: dict) -> list[str]:
     return sorted(f"{finding['parties'][0]['group']} {finding['outcome']}" for finding in result["findings"])
 
 
-def test_the_documented_command_finds_both_mistakes(sqlite_shop, sqlite) -> None:
+def test_the_documented_command_finds_both_mistakes(sqlite_shop) -> None:
     page = (EXAMPLES.parent / "docs" / "audit.md").read_text()
     command = next(line for line in page.splitlines() if line.startswith("rmqkit audit"))
     result = run_audit(*shlex.split(command)[2:])
@@ -57,6 +57,7 @@ def test_the_documented_command_finds_both_mistakes(sqlite_shop, sqlite) -> None
         assert finding["title"] in page
     (saved,) = Path("rmqkit-runs").glob("*/index.html")
     assert "balance" in saved.read_text()
+    assert not list(Path().glob("shop.db*"))
 
 
 @pytest.mark.long
@@ -96,21 +97,5 @@ def test_the_spring_boot_shop(jar, mysql, redis_db, port, tmp_path, monkeypatch,
     order = ["curl", "-f", "-d", "item=1", f"localhost:{port}/orders"]
     result = run_audit("--backend=process", "--report=out", "--service", service, *databases, "--", *order)
     assert findings(result) == expected
-    assert mysql.run("SELECT balance, quantity FROM account, stock") == [(90, 49)]
-    assert redis_db.run("GET points") == "5"
+    assert mysql.run("SHOW TABLES") == redis_db.run("KEYS *") == []
     assert [path for path in Path("out").iterdir() if mysql.password in path.read_text()] == []
-
-
-def test_the_compose_file_has_the_databases_of_the_spring_boot_shop() -> None:
-    config = subprocess.check_output(["docker", "compose", "config", "--format=json"], cwd=SPRING)
-    services = json.loads(config)["services"]
-    account = services["mysql"]["environment"]
-    (mysql,) = services["mysql"]["ports"]
-    (redis,) = services["redis"]["ports"]
-    assert set((SPRING / "src/main/resources/application.properties").read_text().splitlines()) >= {
-        f"spring.datasource.url=jdbc:mysql://{mysql['host_ip']}:{mysql['published']}/{account['MYSQL_DATABASE']}",
-        f"spring.datasource.username={account['MYSQL_USER']}",
-        f"spring.datasource.password={account['MYSQL_PASSWORD']}",
-        f"spring.data.redis.host={redis['host_ip']}",
-        f"spring.data.redis.port={redis['published']}",
-    }

@@ -98,7 +98,7 @@ def test_a_service_that_does_not_start_gets_one_error_with_its_output(shop: Shop
 
 def test_an_audit_of_the_wrong_database_cannot_pass(shop: Shop, redis_db) -> None:
     shop.database = redis_db.url
-    with pytest.raises(UsageError, match="the traffic changed no database"):
+    with pytest.raises(UsageError, match="did not use the audit's database"):
         shop.audit("twice", shop.order)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from database_servers import Account
+from database_accounts import Account
 
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
@@ -62,7 +62,9 @@ def check(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
     def audit(database: Account, expected: dict[str, str], **options: Any) -> None:
         urls = (database.url, redis_db.url)
         service = shlex.join([sys.executable, str(SERVICE), *urls, *expected])
-        plan = AuditPlan(service=(service,), db=urls, messages="messages.jsonl", **options)
+        files = () if database.port else (database.url,)
+        servers = tuple(each.admin_url for each in (database, redis_db) if each.port)
+        plan = AuditPlan(service=(service,), db=files, disposable_db=servers, messages="messages.jsonl", **options)
         session = AuditSession(plan, (), folder=tmp_path)
         session.run(open_sandbox(rmq_cluster))
         assessment = session.summary().assessment

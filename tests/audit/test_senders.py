@@ -95,7 +95,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
         plan = AuditPlan(
             messages=str(carts),
             service=(service,),
-            db=(mysql.url,),
+            disposable_db=(mysql.admin_url,),
             only=names,
             experiment=experiments,
             repair_time_s=repair_time_s,

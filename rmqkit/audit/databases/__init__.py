@@ -1,5 +1,6 @@
-"""The databases of an audit: read them, put checkpoints back, and make writes wait or fail."""
+"""The databases of an audit: provide them, read them, restore checkpoints, and make writes wait or fail."""
 
 from rmqkit.audit.databases.facade import Block, Databases
+from rmqkit.audit.databases.ownership import OwnedDatabases
 
-__all__ = ["Block", "Databases"]
+__all__ = ["Block", "Databases", "OwnedDatabases"]

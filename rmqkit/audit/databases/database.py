@@ -2,23 +2,44 @@
 
 from __future__ import annotations
 
+import pkgutil
+import re
+import time
 from abc import abstractmethod
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
-from typing import ClassVar, Final
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from typing import ClassVar, Final, NamedTuple, Self
 
+from rmqkit.audit.databases.address import Address
 from rmqkit.audit.state import State, Table
-from rmqkit.errors import DatabaseError, error_summary
-from rmqkit.resources import Closing
+from rmqkit.errors import DatabaseError, MachineError, error_summary
+from rmqkit.resources import Closing, install_extra_command
 
 LOCK_TIMEOUT_S: Final = 3
+
+
+class Version(NamedTuple):
+    """A release series of a server. ``product`` is the name of its image."""
+
+    product: str
+    numbers: tuple[int, ...]
+
+    @classmethod
+    def parse(cls, product: str, text: str) -> Version:
+        """Read what a server or its program says about itself."""
+        numbers = tuple(map(int, re.findall(r"\d+", text)))
+        return cls("mariadb" if "MariaDB" in text else product, numbers[: 1 if product == "postgres" else 2])
+
+    @property
+    def image(self) -> str:
+        return f"{self.product}:{'.'.join(map(str, self.numbers))}"
 
 
 class Database(Closing):
     """One ``--db``. To add a kind, write a subclass and list it in ``KINDS``. Calls come one at a time."""
 
     error_hint: ClassVar[str] = (
-        "check that the server runs, and that --db has its address and the service's own account; "
+        "check the address and the account, or start from SQL files (--db-init); "
         "the password can be in MYSQL_PWD, PGPASSWORD or REDISCLI_AUTH"
     )
     errors: ClassVar[tuple[type[Exception], ...]]
@@ -27,10 +48,12 @@ class Database(Closing):
     """Whether ``waiters`` and ``kill`` work."""
     has_tables: ClassVar[bool] = True
     """If not, ``read`` returns one table, which is shown under ``name``."""
-    label: str
-    """The address without its login."""
-    name: str
-    """Tells the tables of several databases apart."""
+
+    def __init__(self, address: Address) -> None:
+        self.address = address
+        self.label = str(address)
+        self.name = address.name
+        """Tells the tables of several databases apart."""
 
     @abstractmethod
     def connect(self) -> None:
@@ -47,6 +70,14 @@ class Database(Closing):
     @abstractmethod
     def blocked(self, table: str) -> AbstractContextManager[None]:
         """Make writes to the table wait. Raises LockBusyError."""
+
+    @abstractmethod
+    def use_count(self) -> int:
+        """Return a number that changes when another client connects, or in SQLite when it writes."""
+
+    def neighbours(self) -> set[str]:
+        """Return the databases of the server that have data without having been created."""
+        return set()
 
     def release_file(self) -> None:
         """Close the database's file, if it is one, until the next ``read``."""
@@ -78,3 +109,67 @@ class Database(Closing):
                 f"cannot {action} {self.label}: {error_summary(getattr(error, 'orig', error))}",
                 hint=self.error_hint,
             ) from None
+
+
+class ServerDatabase(Database):
+    """What it takes to set up a private server, or to take one over."""
+
+    @abstractmethod
+    def version(self) -> Version:
+        """Return the server's release series."""
+
+    def settings(self) -> list[str]:
+        """Return the options that make another server behave like this one."""
+        return []
+
+    @abstractmethod
+    def create(self, addresses: Sequence[Address]) -> None:
+        """Create these databases, and their accounts as administrators."""
+
+    def copy_from(self, original: Self) -> None:
+        """Fill this empty database."""
+        self.restore(State(original.read(thorough=True), time.time()))
+
+    @abstractmethod
+    def is_administrator(self) -> bool:
+        """Another account may not see all contents."""
+
+    @abstractmethod
+    def claim(self) -> bool:
+        """Keep other audits out for as long as this session lasts. Returns False if one is there."""
+
+    @abstractmethod
+    def contents(self) -> set[str]:
+        """Return the names of all keys, or of all tables, views and routines."""
+
+    @abstractmethod
+    def clear(self) -> None:
+        """Remove all contents."""
+
+    @abstractmethod
+    def mark(self, name: str) -> None:
+        """Create a table or a key."""
+
+    def drop(self, table: str) -> None:
+        """Remove a table."""
+
+
+def database_at(address: Address) -> Database:
+    """Return a database that is not connected yet. Raises MachineError if its driver is not installed."""
+    try:
+        database: Database = pkgutil.resolve_name(f"{__package__}.{address.kind.name}:{address.kind.class_name}")(
+            address
+        )
+    except ImportError as error:
+        raise MachineError(f"an audit needs the package {error.name}", hint=install_extra_command("audit")) from None
+    return database
+
+
+def connect(address: Address) -> ServerDatabase:
+    """Connect to a database on a server. Raises DatabaseError."""
+    database = database_at(address)
+    assert isinstance(database, ServerDatabase)
+    with ExitStack() as undo, database.explained("connect to", TypeError, ValueError):  # a bad option or host name
+        undo.enter_context(database).connect()
+        undo.pop_all()
+    return database

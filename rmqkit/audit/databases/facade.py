@@ -2,59 +2,17 @@
 
 from __future__ import annotations
 
-import pkgutil
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import Final
-from urllib.parse import quote, unquote, urlsplit
 
-from rmqkit.audit.databases.database import Database
+from rmqkit.audit.databases.address import Address
+from rmqkit.audit.databases.database import Database, database_at
 from rmqkit.audit.state import State, Table
-from rmqkit.errors import DatabaseError, MachineError
-from rmqkit.resources import Closing, install_extra_command
+from rmqkit.errors import DatabaseError
+from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
-
-KINDS: Final = {
-    "mysql": "mysql:MySql",
-    "mariadb": "mysql:MySql",
-    "postgresql": "postgresql:PostgreSql",
-    "postgres": "postgresql:PostgreSql",
-    "redis": "redis:Redis",
-    "rediss": "redis:Redis",
-    "sqlite": "sqlite:Sqlite",
-}
-"""The module and class for each scheme. They are imported on first use, because their drivers are an extra."""
-
-_PASSWORD: Final = re.compile(r"(://[^:/]*:)(?!\d+(?:/[^@]*)?\?\w+=)(.*)@")
-"""It does not match a port that is followed by options."""
-
-
-def _database_at(url: str) -> Database:
-    invalid = DatabaseError(
-        "the address of a database is invalid",
-        hint=f"write --db KIND://USER@HOST:PORT/NAME, without jdbc:, where KIND is one of {', '.join(KINDS)}",
-    )
-    scheme, separator, _ = url.partition("://")
-    path = KINDS.get(scheme.partition("+")[0])
-    if path is None or not separator:
-        raise invalid
-    try:
-        kind: Callable[[str], Database] = pkgutil.resolve_name(f"{__package__}.{path}")
-    except ImportError as error:
-        raise MachineError(f"an audit needs the package {error.name}", hint=install_extra_command("audit")) from None
-    # Otherwise a part of a password with @ or / would pass for the host, and appear in messages.
-    url = _PASSWORD.sub(lambda match: f"{match[1]}{quote(unquote(match[2]), safe='')}@", url)
-    address, mark, options = url.partition("?")
-    try:
-        parts = urlsplit(address)
-        if parts.port == 0 or (parts.netloc and "=" in parts.path):
-            raise invalid
-        return kind(address + mark + options.replace("@", "%40"))
-    except ValueError:
-        raise invalid from None
 
 
 class Block:
@@ -86,19 +44,22 @@ class Block:
 class Databases(Closing):
     """The tables of several databases under one set of names. Thread-safe. Raises DatabaseError."""
 
-    def __init__(self, urls: Sequence[str]) -> None:
-        self.notes: list[str] = []
+    def __init__(self, addresses: Sequence[Address]) -> None:
+        self.all = list(map(database_at, addresses))
+        self.failure: DatabaseError | None = None
+        """Once it is set, each snapshot raises it."""
         self._mutex = threading.RLock()
         self._places: dict[str, tuple[Database, str]] = {}
         self._names: dict[Database, str] = {}
         with ExitStack() as undo:
-            for database in map(_database_at, dict.fromkeys(urls)):
+            for database in self.all:
                 undo.enter_context(database)
-                with database.explained("connect to", TypeError, ValueError):  # from a bad option or host name
+                with database.explained("connect to"):
                     database.connect()
                 earlier = sum(other.name == database.name for other in self._names)
                 self._names[database] = f"{database.name}-{earlier + 1}" if earlier else database.name
             self.snapshot(thorough=True)
+            self._use_counts = {database: database.use_count() for database in self.all}
             self._undo = undo.pop_all()
 
     def close(self) -> None:
@@ -110,10 +71,10 @@ class Databases(Closing):
             for database in self._names:
                 database.release_file()
 
-    def check_tables(self) -> None:
-        """Call after the traffic, because a service may create its tables. Raises DatabaseError if there are none."""
-        for database in self._names.keys() - {database for database, _ in self._places.values()}:
-            raise DatabaseError(f"found no table in {database.label}", hint="check --db")
+    def was_used(self, database: Database) -> bool:
+        """Return whether a database has tables, and has had another client."""
+        with self._mutex:
+            return bool(database.read(thorough=True)) and database.use_count() != self._use_counts[database]
 
     def snapshot(self, *, thorough: bool = False) -> State:
         """Return all rows. Only ``thorough`` is sure to see new tables and columns."""
@@ -130,6 +91,8 @@ class Databases(Closing):
         return self._state_from("restore rows in", restore_one)
 
     def _state_from(self, action: str, tables_of: Callable[[Database], dict[str, Table]]) -> State:
+        if self.failure:
+            raise self.failure
         tables = {}
         for database in self._names:
             with self._mutex, database.explained(action):

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import os
+import logging
 import re
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import Final
+from typing import Final, Self
 
 import sqlalchemy as sa
 from pymysql.constants import FIELD_TYPE
 from pymysql.converters import conversions
 
-from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
-from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase
+from rmqkit.audit.databases.address import Address
+from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
+from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, SqlDatabase
+
+logger = logging.getLogger(__name__)
 
 # As text, zero dates and negative times survive.
 _AS_TEXT: Final = (FIELD_TYPE.DATE, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIME, FIELD_TYPE.NEWDECIMAL)
@@ -27,25 +30,27 @@ _SETTINGS: Final = (
 )
 _TABLES: Final = """FROM information_schema.tables
     WHERE table_schema = DATABASE() AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"""
+_OBJECTS: Final = """
+    SELECT routine_type, routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()
+    UNION ALL SELECT 'VIEW', table_name FROM information_schema.views WHERE table_schema = DATABASE()
+    UNION ALL SELECT 'EVENT', event_name FROM information_schema.events WHERE event_schema = DATABASE()"""
 _TRIGGERS: Final = """
     SELECT event_object_table, trigger_name, CONCAT(action_timing, ' ', event_manipulation), sql_mode, action_statement
     FROM information_schema.triggers WHERE trigger_schema = DATABASE() ORDER BY action_order"""
 
 
-class MySql(SqlDatabase):
+class MySql(SqlDatabase, ServerDatabase):
     def connect(self) -> None:
-        url = self.url.set(drivername="mysql+pymysql").update_query_dict({"charset": "utf8mb4"})
-        url = url.set(password=url.password or os.environ.get("MYSQL_PWD"))
         converters = {kind: convert for kind, convert in conversions.items() if kind not in _AS_TEXT}
-        self.open(url, _SETTINGS, conv=converters, connect_timeout=10, read_timeout=60)
+        self.open("mysql+pymysql", _SETTINGS, conv=converters, connect_timeout=10, read_timeout=60)
 
     def describe(self) -> dict[str, Layout]:
         layouts = {name: Layout(self.quote(name)) for (name,) in self.query(f"SELECT table_name {_TABLES}")}
         columns = self.query(
-            """SELECT table_name, column_name, data_type, column_key, LOWER(extra), generation_expression
+            """SELECT table_name, column_name, data_type, column_key, generation_expression
             FROM information_schema.columns WHERE table_schema = DATABASE() ORDER BY ordinal_position"""
         )
-        for table, name, kind, key, extra, expression in columns:
+        for table, name, kind, key, expression in columns:
             if table not in layouts:
                 continue
             # The server prints only six digits of a FLOAT.
@@ -54,8 +59,6 @@ class MySql(SqlDatabase):
             layouts[table].columns.append(column)
             if key == "PRI":
                 layouts[table].key.append(name)
-            if "auto_increment" in extra:
-                layouts[table].generated_key = name
         return layouts
 
     def stamps(self) -> dict[str, Hashable]:
@@ -76,12 +79,12 @@ class MySql(SqlDatabase):
 
     def without_triggers(self, tables: Collection[str]) -> AbstractContextManager[None]:
         """No setting turns triggers off, so each gets a condition that skips it in rmqkit's sessions."""
-        for table, triggers in self._triggers().items():
+        for table, triggers in self.triggers().items():
             if table in tables and any("@rmqkit" not in body for *_, body in triggers):
                 self._define_triggers(table, triggers)
         return self.transaction("BEGIN")
 
-    def _triggers(self) -> dict[str, list[Sequence[str]]]:
+    def triggers(self) -> dict[str, list[Sequence[str]]]:
         triggers = defaultdict(list)
         for table, *trigger in self.query(_TRIGGERS):
             triggers[table].append(trigger)
@@ -122,3 +125,82 @@ class MySql(SqlDatabase):
     def kill(self, session: int) -> None:
         with suppress(sa.exc.OperationalError):  # it has ended
             self.query(f"KILL QUERY {session}")
+
+    def use_count(self) -> int:
+        return int(self.query("SHOW GLOBAL STATUS LIKE 'Connections'")[0][1])
+
+    # ---- the server --------------------------------------------------------------------------------------------------
+
+    def version(self) -> Version:
+        return Version.parse("mysql", self.query("SELECT VERSION()")[0][0])
+
+    def settings(self) -> list[str]:
+        variables = dict(map(tuple, self.query("SHOW GLOBAL VARIABLES")))
+        variables.setdefault("transaction_isolation", variables.get("tx_isolation"))
+        names = ("sql_mode", "transaction_isolation", "lower_case_table_names", "explicit_defaults_for_timestamp")
+        [(charset, collation, minutes)] = self.query(
+            """SELECT @@character_set_database, @@collation_database,
+            TIMESTAMPDIFF(MINUTE, NOW(), CONVERT_TZ(NOW(), '+00:00', @@global.time_zone))"""
+        )
+        return [
+            *(f"--{name}={variables[name]}" for name in names),
+            f"--character-set-server={charset}",
+            f"--collation-server={collation}",
+            f"--default-time-zone={int(minutes / 60):+03}:{abs(minutes) % 60:02}",
+        ]
+
+    def create(self, addresses: Sequence[Address]) -> None:
+        for address in addresses:
+            self.query(f"CREATE DATABASE IF NOT EXISTS {self.quote(address.name)}")
+            self.query("CREATE USER IF NOT EXISTS %s", address.user)
+            self.query("ALTER USER %s IDENTIFIED BY %s", address.user, address.password)
+            self.query("GRANT ALL ON *.* TO %s WITH GRANT OPTION", address.user)
+
+    def copy_from(self, original: Self) -> None:
+        """mysqldump would round each FLOAT, and keep definers that do not exist here."""
+        if not re.search("ALL PRIVILEGES|TRIGGER", str(original.query("SHOW GRANTS"))):
+            logger.warning("the copy of %s has no triggers: the account lacks the TRIGGER privilege", original.label)
+        original.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        with original.transaction("START TRANSACTION READ ONLY, WITH CONSISTENT SNAPSHOT"):
+            for layout in original.describe().values():
+                original.check_size(layout)
+                self._define(original.query(f"SHOW CREATE TABLE {layout.source}")[0][1], "")
+                for rows in original.stream(layout, ROWS_PER_PART):
+                    self.insert(layout, list(map(layout.row, rows)))
+        for table, triggers in original.triggers().items():
+            self._define_triggers(table, triggers)
+        pending = original.definitions()
+        for _ in range(len(pending)):  # a view can depend on a later one
+            for definition in list(pending):
+                with suppress(sa.exc.DBAPIError):
+                    self._define(*definition)
+                    pending.remove(definition)
+        for definition in pending:
+            self._define(*definition)
+
+    def definitions(self) -> list[tuple[str, str]]:
+        """Return the statement and the SQL mode of each routine, view and event."""
+        definitions = []
+        for kind, name in self.query(_OBJECTS):
+            row = self.session.exec_driver_sql(f"SHOW CREATE {kind} {self.quote(name)}").mappings().one()
+            if statement := row[f"Create {kind.title()}"]:
+                definitions.append((re.sub(r" DEFINER=\S+", "", statement, count=1), row.get("sql_mode", "")))
+            else:
+                logger.warning("the copy of %s lacks %s: the account may not read its definition", self.label, name)
+        return definitions
+
+    def is_administrator(self) -> bool:
+        return re.search(r"(ALL PRIVILEGES|SELECT.*PROCESS.*) ON \*\.\*", self.query("SHOW GRANTS")[0][0]) is not None
+
+    def claim(self) -> bool:
+        return bool(self.query("SELECT GET_LOCK(%s, 1)", f"rmqkit {self.name}"[:64])[0][0])
+
+    def contents(self) -> set[str]:
+        return {row[-1] for row in (*self.query("SHOW TABLES"), *self.query(_OBJECTS))}
+
+    def clear(self) -> None:
+        for kind, name in self.query(_OBJECTS):
+            self.query(f"DROP {kind} {self.quote(name)}")
+        tables = [self.quote(name) for name in self.contents()]
+        if tables:
+            self.query(f"DROP TABLE {', '.join(tables)}")

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import socket
 import zlib
-from collections.abc import Collection, Hashable, Iterator
+from collections.abc import Collection, Hashable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
-from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
+from rmqkit.audit.databases.address import Address
+from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
 from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase
 
 _AUDIT_LOCK: Final = zlib.crc32(b"rmqkit audit")
@@ -24,23 +25,23 @@ _NATIVE_TYPES: Final = frozenset({"smallint", "integer", "bigint", "boolean", "b
 _COLUMNS: Final = """
     SELECT nspname, relname, attname, format_type(atttypid, atttypmod), attgenerated <> '',
         EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' AND attnum = ANY (conkey)),
-        attidentity <> '' OR atthasdef,
         atttypmod < 0 AND (SELECT typoutput = 'bpcharout'::regproc AND typtypmod < 0 FROM pg_type WHERE oid = atttypid)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
     WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema$)' AND attnum > 0 AND NOT attisdropped
     ORDER BY c.oid, attnum"""
+_SCHEMAS: Final = "SELECT oid, nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'"
 
 
-class PostgreSql(SqlDatabase):
+class PostgreSql(SqlDatabase, ServerDatabase):
     insert_option = "OVERRIDING SYSTEM VALUE"
 
     def connect(self) -> None:
         # Host and port are always given, so that PGHOST, PGHOSTADDR, PGPORT and PGSERVICE have no say.
-        host = self.url.host or "localhost"
-        port = self.url.port or 5432
+        host = self.address.host
+        port = self.address.port
         addresses = [str(address[0]) for *_, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         self.open(
-            self.url.set(drivername="postgresql+psycopg", port=port),
+            "postgresql+psycopg",
             _SETTINGS,
             host=",".join([host] * len(addresses)),
             hostaddr=",".join(addresses),
@@ -50,7 +51,7 @@ class PostgreSql(SqlDatabase):
 
     def describe(self) -> dict[str, Layout]:
         layouts: dict[str, Layout] = {}
-        for schema, table, name, kind, is_computed, is_key, has_default, has_spaces in self.query(_COLUMNS):
+        for schema, table, name, kind, is_computed, is_key, has_spaces in self.query(_COLUMNS):
             label = table if schema == "public" else f"{schema}.{table}"
             layout = layouts.setdefault(label, Layout(f"ONLY {self.quote(schema)}.{self.quote(table)}"))
             # Every type can be read back from its text.
@@ -61,8 +62,6 @@ class PostgreSql(SqlDatabase):
             layout.columns.append(Column(name, read, f"%s::{kind}", is_computed=is_computed, is_decimal=is_decimal))
             if is_key:
                 layout.key.append(name)
-            if is_key and has_default and not layout.generated_key:
-                layout.generated_key = name
         return layouts
 
     def stamps(self) -> dict[str, Hashable]:
@@ -112,3 +111,45 @@ class PostgreSql(SqlDatabase):
 
     def kill(self, session: int) -> None:
         self.query(f"SELECT pg_cancel_backend({session})")
+
+    def use_count(self) -> int:
+        return int(self.query("SELECT sessions FROM pg_stat_database WHERE datname = current_database()")[0][0])
+
+    # ---- the server --------------------------------------------------------------------------------------------------
+
+    def version(self) -> Version:
+        return Version.parse("postgres", self.query("SHOW server_version")[0][0])
+
+    def settings(self) -> list[str]:
+        names = ("default_transaction_isolation", "search_path", "timezone")
+        return [f"--{name}={self.query(f'SHOW {name}')[0][0]}" for name in names]
+
+    def create(self, addresses: Sequence[Address]) -> None:
+        for address in addresses:
+            verb = "ALTER" if self.query("SELECT 1 FROM pg_roles WHERE rolname = %s", address.user) else "CREATE"
+            password = address.password.replace("'", "''").replace("%", "%%")
+            self.query(f"{verb} USER {self.quote(address.user)} SUPERUSER PASSWORD '{password}'")
+            if not self.query("SELECT 1 FROM pg_database WHERE datname = %s", address.name):
+                self.query(f"CREATE DATABASE {self.quote(address.name)}")
+
+    def is_administrator(self) -> bool:
+        return bool(self.query("SHOW is_superuser")[0][0] == "on")
+
+    def claim(self) -> bool:
+        return bool(self.query("SELECT pg_try_advisory_lock(%s)", _AUDIT_LOCK)[0][0])
+
+    def contents(self) -> set[str]:
+        rows = self.query(
+            f"""SELECT relname FROM pg_class JOIN ({_SCHEMAS}) own ON own.oid = relnamespace WHERE relkind <> 'i'
+            UNION SELECT proname FROM pg_proc JOIN ({_SCHEMAS}) own ON own.oid = pronamespace"""
+        )
+        return {name for (name,) in rows}
+
+    def clear(self) -> None:
+        with self.transaction("BEGIN"):
+            for _, schema in self.query(_SCHEMAS):
+                self.query(f"DROP SCHEMA {self.quote(schema)} CASCADE")
+            self.query("CREATE SCHEMA public")
+            self.query("GRANT ALL ON SCHEMA public TO PUBLIC")
+            for objects in ("TABLES", "SEQUENCES"):  # the service may have an account of its own
+                self.query(f"ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT ALL ON {objects} TO PUBLIC")

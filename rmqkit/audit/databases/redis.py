@@ -6,17 +6,18 @@ import copy
 import hashlib
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
-from urllib.parse import urlsplit
+from urllib.parse import urlencode
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from rmqkit.audit.databases.database import Database
+from rmqkit.audit.databases.address import Address
+from rmqkit.audit.databases.database import ServerDatabase, Version
 from rmqkit.audit.state import Key, RedisRow, State, Table, is_identical
 from rmqkit.errors import DatabaseError
 
@@ -36,25 +37,22 @@ _READ_COMMANDS: Final = {
 _BLOCKING_COMMANDS: Final = ("bl", "br", "bz", "xread", "wait")
 
 
-class Redis(Database):
+class Redis(ServerDatabase):
     errors = (redis.RedisError,)
     has_tables = False
-    name = "redis"
 
-    def __init__(self, url: str) -> None:
-        self._url = urlsplit(url)
-        self.label = f"{self._url.scheme}://{self._url.hostname}:{self._url.port or 6379}{self._url.path}"
-        self._number = int(self._url.path.strip("/") or 0)
-        self._client = self._new_client(url)
-        self._pauser = self._new_client(url)
+    def __init__(self, address: Address) -> None:
+        super().__init__(address)
+        self.name = "redis"
+        self._number = int(address.name)
+        self._client = self._new_client()
+        self._pauser = self._new_client()
         self._rows: dict[Key, RedisRow] = {}
         self._stamp: object = None
 
-    @staticmethod
-    def _new_client(url: str) -> Any:
-        client = redis.Redis.from_url(
-            url, password=os.environ.get("REDISCLI_AUTH"), protocol=2, socket_timeout=10, retry=Retry(NoBackoff(), 0)
-        )
+    def _new_client(self) -> Any:
+        url = f"{self.address.url}?{urlencode(self.address.tls)}"
+        client = redis.Redis.from_url(url, protocol=2, socket_timeout=10, retry=Retry(NoBackoff(), 0))
         for command, *_ in _READ_COMMANDS.values():
             client.set_response_callback(str(command), lambda answer, **_: answer)
         return client
@@ -174,6 +172,44 @@ class Redis(Database):
 
     def kill(self, session: int) -> None:
         self._client.client_kill_filter(_id=session)
+
+    def use_count(self) -> int:
+        return int(self._client.info()["total_connections_received"])
+
+    def neighbours(self) -> set[str]:
+        return {name.removeprefix("db") for name in self._client.info("keyspace")}
+
+    # ---- the server --------------------------------------------------------------------------------------------------
+
+    def version(self) -> Version:
+        return Version.parse("redis", self._client.info()["redis_version"])
+
+    def create(self, addresses: Sequence[Address]) -> None:
+        for address in addresses:
+            login = f">{address.password}" if address.password else "nopass"
+            rules = ("on", "resetpass", login, "allkeys", "allchannels", "allcommands")
+            self._client.execute_command("ACL SETUSER", address.user or "default", *rules)
+
+    def is_administrator(self) -> bool:
+        return "+@all" in self._client.acl_getuser(self.address.user or "default")["categories"]
+
+    def claim(self) -> bool:
+        """A pause holds the whole server, and outlives an audit that was killed."""
+        name = f"{_CLIENT_NAME}-{os.getpid()}"
+        self._pauser.client_setname(name)
+        if any(each["name"].startswith(_CLIENT_NAME) and each["name"] != name for each in self._client.client_list()):
+            return False
+        self._client.client_unpause()
+        return True
+
+    def contents(self) -> set[str]:
+        return set(map(_text, self._client.scan_iter(count=5000)))
+
+    def clear(self) -> None:
+        self._client.flushdb()
+
+    def mark(self, name: str) -> None:
+        self._client.set(name, 1)
 
 
 def _postponed(row: RedisRow, delay_s: float) -> RedisRow:

@@ -17,13 +17,14 @@ from typing import Any, ClassVar, Final
 import sqlalchemy as sa
 import tenacity
 
+from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import Database
 from rmqkit.audit.state import Change, Key, Row, State, StoredRow, Table, diff, hidden_part, is_identical
-from rmqkit.errors import DatabaseError, LockBusyError
+from rmqkit.errors import LockBusyError
 
 MAX_ROWS: Final = 3_000_000
 MAX_PACKED_BYTES: Final = 250_000_000
-_ROWS_PER_PART: Final = 2_000
+ROWS_PER_PART: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,6 @@ class Layout:
     source: str
     columns: list[Column] = field(default_factory=list)
     key: list[str] = field(default_factory=list)
-    generated_key: str = ""
     hidden: str = ""
     """The name of a hidden column, which is read after the others."""
 
@@ -133,13 +133,8 @@ class SqlDatabase(Database):
     errors: ClassVar[tuple[type[Exception], ...]] = (sa.exc.SQLAlchemyError,)
     insert_option: ClassVar[str] = ""
 
-    def __init__(self, url: str) -> None:
-        self.url = sa.make_url(url)
-        self.name = self.url.database or ""
-        address = sa.URL.create(self.url.get_backend_name(), host=self.url.host, port=self.url.port, database=self.name)
-        self.label = str(address)
-        if not self.name:
-            raise DatabaseError(f"{self.label} names no database", hint="add /NAME to the address")
+    def __init__(self, address: Address) -> None:
+        super().__init__(address)
         self.layouts: dict[str, Layout] = {}
         self.closing = ExitStack()
         self._readings: dict[str, _Reading] = {}
@@ -156,8 +151,12 @@ class SqlDatabase(Database):
     def checksum(self, layout: Layout) -> Hashable:
         """Return a digest of all rows."""
 
-    def open(self, url: sa.URL, settings: Sequence[str], **options: Any) -> None:
+    def open(self, driver: str, settings: Sequence[str], **options: Any) -> None:
         """Open one session for reading and writing, and one for blocking."""
+        at = self.address
+        url = sa.URL.create(
+            driver, at.user or None, at.password or None, at.host or None, at.port or None, at.name, at.tls
+        )
         self.engine = sa.create_engine(url, poolclass=sa.NullPool, isolation_level="AUTOCOMMIT", connect_args=options)
         self.quote: Callable[[str], str] = self.engine.dialect.identifier_preparer.quote_identifier
 
@@ -177,6 +176,12 @@ class SqlDatabase(Database):
         """Run a statement, and return its rows."""
         result = self.session.exec_driver_sql(statement, values)
         return result.all() if result.returns_rows else []
+
+    def mark(self, name: str) -> None:
+        self.query(f"CREATE TABLE {name} (id INT PRIMARY KEY)")
+
+    def drop(self, table: str) -> None:
+        self.query(f"DROP TABLE IF EXISTS {self.layouts.pop(table).source.removeprefix('ONLY ')} CASCADE")
 
     def read(self, *, thorough: bool) -> dict[str, Table]:
         if self.session.invalidated:  # by Ctrl-C during a statement
@@ -199,7 +204,7 @@ class SqlDatabase(Database):
         reading = self._readings.get(name)
         if reading is None or reading.table.layout != layout:
             self._readings.pop(name, None)
-            self._check_size(layout)
+            self.check_size(layout)
             checksum = self.checksum(layout)
             self._readings[name] = _Reading(self._load(name, layout, {}), stamp, checksum)
         elif reading.stamp != stamp:
@@ -210,7 +215,7 @@ class SqlDatabase(Database):
                 reading.checksum = checksum if self.checksum(layout) == checksum else None
             reading.stamp = stamp
 
-    def _check_size(self, layout: Layout) -> None:
+    def check_size(self, layout: Layout) -> None:
         [(count,)] = self.query(f"SELECT count(*) FROM (SELECT 1 FROM {layout.source} LIMIT {MAX_ROWS + 1}) AS t")
         if count + sum(len(reading.table) for reading in self._readings.values()) > MAX_ROWS:
             raise self.too_large(f"{MAX_ROWS:,} rows")
@@ -219,7 +224,7 @@ class SqlDatabase(Database):
         size = sum(len(part) for other in self._readings.keys() - {name} for part in self._readings[other].table.parts)
         parts = []
         count = 0
-        for rows in self.stream(layout, _ROWS_PER_PART):
+        for rows in self.stream(layout, ROWS_PER_PART):
             parts.append(zlib.compress(serialized(rows), 1))
             count += len(rows)
             size += len(parts[-1])

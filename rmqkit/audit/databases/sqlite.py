@@ -13,9 +13,7 @@ from typing import Final
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase, serialized
 from rmqkit.audit.state import Table
-from rmqkit.errors import DatabaseError
 
-_ADDRESS_HINT: Final = "write sqlite:///relative/path or sqlite:////absolute/path"
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'"
 
 
@@ -24,19 +22,15 @@ class Sqlite(SqlDatabase):
     error_hint = "check that --db names a SQLite file that you may read and write, with text in UTF-8"
     can_fail = False
 
-    def __init__(self, url: str) -> None:
-        if ":///" not in url:
-            raise DatabaseError("the address of a SQLite file needs three slashes", hint=_ADDRESS_HINT)
-        super().__init__(url)
-
     def connect(self) -> None:
         self._path = Path(self.name).resolve()
         self.name = self._path.stem
         self._inode: int | None = None
         self._openings = 0
         self._version: Hashable = None
-        if not self._path.parent.is_dir():
-            raise DatabaseError(f"the folder of {self.label} does not exist", hint=_ADDRESS_HINT)
+
+    def use_count(self) -> int:
+        return hash(tuple(map(self.checksum, self.layouts.values())))
 
     def release_file(self) -> None:
         """An open session keeps the old write-ahead log in use, and a new file of the same name then fails."""
@@ -50,8 +44,7 @@ class Sqlite(SqlDatabase):
         inode = self._path.stat().st_ino
         if inode != self._inode:
             self.closing.close()
-            url = self.url.set(drivername="sqlite", database=str(self._path))
-            self.open(url, ["PRAGMA foreign_keys = OFF"], timeout=30, check_same_thread=False)
+            self.open("sqlite", ["PRAGMA foreign_keys = OFF"], timeout=30, check_same_thread=False)
             self._inode = inode
             self._openings += 1
             thorough = True
@@ -79,9 +72,7 @@ class Sqlite(SqlDatabase):
             ]
             key = {name: kind for name, kind, is_key, _ in columns if is_key}
             layout.key = list(key)
-            if list(key.values()) == ["INTEGER"]:
-                layout.generated_key = layout.key[0]
-            elif self._has_rowid(table, layout):
+            if list(key.values()) != ["INTEGER"] and self._has_rowid(table, layout):
                 layout.hidden = "_rowid_"
             layouts[table] = layout
         return layouts

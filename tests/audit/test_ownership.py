@@ -1,0 +1,234 @@
+"""An audit writes only to databases that it owns."""
+
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+from database_accounts import PASSWORD, Account, free_port
+
+from rmqkit.audit.databases import OwnedDatabases
+from rmqkit.audit.databases.address import parse_address
+from rmqkit.audit.plan import AuditPlan
+from rmqkit.audit.session import AuditSession
+from rmqkit.errors import DatabaseError
+from rmqkit.services.sandbox import open_sandbox
+from rmqkit.waiting import Pending, wait_until
+
+SERVERS = ["mysql", "postgresql", "redis_db"]
+SCHEMA = ["CREATE TABLE account (id INT PRIMARY KEY, balance INT)", "INSERT INTO account VALUES (1, 0)"]
+SERVICE = """
+import os, sys
+from database_accounts import Account
+from rmqkit import GroupConsumer
+
+with GroupConsumer(os.environ["NAMESRV_ADDR"], "crediting", topics={"credits": "*"}) as consumer:
+    while True:
+        for message in consumer.poll(timeout_s=1):
+            for url in sys.argv[1:]:
+                is_redis = url.startswith("redis")
+                Account(url).run("INCR balance" if is_redis else "UPDATE account SET balance = balance + 1")
+            with open("deliveries", "a") as file:
+                file.write(".")
+            consumer.commit()
+"""
+AUDIT = """
+def test_audit(rmq_audit):
+    rmq_audit(service={service!r}, db={urls!r}, messages="messages.jsonl", experiment="redeliver")
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1] / "support"))
+    Path("schema.sql").write_text(";\n".join(SCHEMA))
+    Path("service.py").write_text(SERVICE)
+    Path("messages.jsonl").write_text('{"topic": "credits", "body": "1"}')
+    Path("deliveries").touch()
+
+
+def own(advertise="127.0.0.1", **options):
+    return OwnedDatabases(AuditPlan(**options), advertise=advertise)
+
+
+def either(db, statements, command):
+    return db.run(command) if db.url.startswith("redis") else db.run(*statements)
+
+
+def fill(db):
+    either(db, SCHEMA, "SET balance 0")
+
+
+def credit(db):
+    either(db, ["UPDATE account SET balance = balance + 1"], "INCR balance")
+
+
+def balance(db):
+    return int(db.run("GET balance")) if db.url.startswith("redis") else db.run("SELECT balance FROM account")[0][0]
+
+
+def until(condition):
+    wait_until(lambda: condition() or Pending("not yet"), label="the condition", timeout_s=150)
+
+
+@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
+def test_a_free_port_gets_one_server_with_all_databases_and_their_files(kind):
+    port = free_port()
+    urls = (f"{kind}://root:p%25'w@localhost:{port}/orders", f"{kind}://app:{PASSWORD}@127.0.0.1:{port}/stock")
+    with own("127.0.0.2", db=urls, db_init=("stock=schema.sql",)) as owned:
+        databases = owned.open()
+        fill(Account(urls[0]))
+        assert list(databases.snapshot(thorough=True).tables) == ["orders.account", "stock.account"]
+        advertised = owned.environment()["AUDIT_DB2_URL"]
+        assert f"@127.0.0.2:{port}/" in advertised
+        assert balance(Account(advertised)) == 0
+        owned.check_used()
+    assert parse_address(urls[0]).is_vacant()
+
+
+def test_several_redis_numbers_are_copied_and_another_must_be_named(redis_db, monkeypatch):
+    redis_db.run("SET a 1", "SELECT 2", "SET b 1 EX 900")
+    monkeypatch.setenv("CACHE", redis_db.url.replace("127.0.0.1", "localhost"))
+    with own(db=(redis_db.url, redis_db.url[:-1] + "2")) as owned:
+        assert list(map(list, owned.open().snapshot().tables.values())) == [[("a",)], [("b",)]]
+        copy = Account(owned.environment()["CACHE"])
+        assert copy.run("SELECT 2", "TTL b") > 0
+        copy.run("SELECT 3", "SET c 1")
+        with pytest.raises(DatabaseError, match="/3 has data"):
+            owned.check_used()
+
+
+def test_a_new_file_is_removed_and_an_existing_one_must_be_named_to_the_service(sqlite):
+    for _ in range(2):
+        with own(db=(sqlite.url,), db_init=("schema.sql",)):
+            credit(sqlite)
+            assert balance(sqlite) == 1
+    fill(sqlite)
+    with pytest.raises(DatabaseError, match="does not name the file"):
+        own(db=(sqlite.url,), service=("./shop old/shop.db",))
+    with own(db=(sqlite.url,), service=("./shop --db=./shop.db",)) as owned:
+        owned.open()
+        with pytest.raises(DatabaseError, match="did not use"):
+            owned.check_used()
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+def test_a_server_is_taken_over_only_if_it_is_empty_or_marked(kind, request):
+    db = request.getfixturevalue(kind)
+    files = () if kind == "redis_db" else ("schema.sql",)
+    for _ in range(2):
+        with own(disposable_db=(db.admin_url,), db_init=files) as owned:
+            owned.open()
+            with pytest.raises(DatabaseError, match="did not use"):
+                owned.check_used()
+            credit(db)
+            assert balance(db) == 1
+    fill(db)
+    with pytest.raises(DatabaseError, match="neither empty nor marked") as refusal:
+        own(disposable_db=(db.admin_url,))
+    db.run(refusal.value.hint.partition("mark it: ")[2])
+    for _ in range(2):
+        with own(disposable_db=(db.admin_url,)):
+            credit(db)
+            either(db, ["CREATE TABLE migrated (id INT)"], "SET migrated 1")
+        assert balance(db) == 0
+
+
+@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
+def test_taking_over_needs_an_administrator_and_excludes_other_audits(kind, request):
+    db = request.getfixturevalue(kind)
+    with pytest.raises(DatabaseError, match="administrator"):
+        own(disposable_db=(db.url,))
+    with own(disposable_db=(db.admin_url,)), pytest.raises(DatabaseError, match="another audit"):
+        own(disposable_db=(db.admin_url,))
+
+
+def test_an_empty_original_is_not_taken_over(redis_db):
+    with own(db=(redis_db.url,)) as owned:
+        owned.open()
+        credit(Account(owned.environment()["REDIS_URL"]))
+        assert redis_db.run("KEYS *") == []
+
+
+def test_the_next_audit_starts_afresh_after_kill_9(redis_db, sqlite):
+    options = {"db": (sqlite.url,), "db_init": ("schema.sql",), "disposable_db": (redis_db.url,)}
+    script = f"""if True:
+        import os, redis
+        from rmqkit.audit.databases import OwnedDatabases
+        from rmqkit.audit.plan import AuditPlan
+        owned = OwnedDatabases(AuditPlan(**{options}))
+        redis.from_url({redis_db.url!r}).incr("balance")
+        with owned.open().block("redis"):
+            os.kill(os.getpid(), 9)
+    """
+    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == -9
+    until(lambda: not Path(sqlite.name).exists())
+    with own(**options):
+        credit(redis_db)
+        assert balance(redis_db) == 1
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("stays_connected", [True, False])
+def test_a_service_that_ignores_the_private_address_gets_no_experiment(stays_connected, rmq_cluster, redis_db, sqlite):
+    prelude = f"import socket, sys, time; sys.argv.append({redis_db.url!r})"
+    if stays_connected:
+        prelude += f"; pool = socket.create_connection(('localhost', {redis_db.port})); time.sleep(100)"
+    Path("service.py").write_text(prelude + SERVICE)
+    service = shlex.join([sys.executable, "service.py", sqlite.url])
+    plan = AuditPlan(
+        service=(service,), db=(sqlite.url, redis_db.url), db_init=("schema.sql",), messages="messages.jsonl"
+    )
+    fill(redis_db)
+    with pytest.raises(DatabaseError, match="killed it" if stays_connected else "AUDIT_DB2_PORT"):
+        AuditSession(plan, (), folder=Path()).run(open_sandbox(rmq_cluster))
+    assert balance(redis_db) <= (0 if stays_connected else 1)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    "ending", [signal.SIGKILL, *(pytest.param(each, marks=pytest.mark.long) for each in (signal.SIGINT, None))]
+)
+def test_a_client_of_the_originals_loses_nothing_and_no_server_is_left(ending, rmq_cluster, request):
+    """The client changes the very rows that the service changes, as a colleague behind a tunnel would."""
+    originals = [request.getfixturevalue(kind) for kind in (*SERVERS, "sqlite")]
+    urls = [db.url for db in originals]
+    for db in originals:
+        fill(db)
+    Path("test_it.py").write_text(AUDIT.format(service=shlex.join([sys.executable, "service.py", *urls]), urls=urls))
+    writes = 0
+
+    def write():
+        nonlocal writes
+        for db in originals:
+            credit(db)
+        writes += 1
+
+    argv = [sys.executable, "-m", "pytest", "test_it.py", f"--rmq-cluster={rmq_cluster.name}"]
+    with Path("output").open("w") as output, subprocess.Popen(argv, stdout=output) as audit:
+        try:
+            until(lambda: write() or len(Path("deliveries").read_text()) > 1 or audit.poll() is not None)
+            assert audit.poll() is None, Path("output").read_text()
+            children = psutil.Process(audit.pid).children(recursive=True)
+            guards = psutil.Process(audit.pid).children()
+            folders = {Path(guard.cwd()) for guard in guards} - {Path.cwd()}
+            if ending:
+                audit.send_signal(ending)
+            until(lambda: write() or audit.poll() is not None)
+        finally:
+            audit.kill()
+    until(lambda: not any(map(is_alive, children)))
+    assert [folder.exists() for folder in folders] == [False] * len(SERVERS)
+    assert list(map(balance, originals)) == [writes] * len(originals)
+    assert ending or "FAILED: crediting" in Path("output").read_text()
+
+
+def is_alive(process):
+    try:
+        return process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False

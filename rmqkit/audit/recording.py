@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from rmqkit.audit import waits
 from rmqkit.audit.edits import SENDS, Effect, edits_of, places_of
-from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.programs import named_ports
 from rmqkit.audit.requests import Answer, Call, Relay, open_relay
@@ -139,8 +139,8 @@ class Recorder:
         """The kinds of step that did all their work before the answer or the commit."""
         self._outboxes: set[str] = set()
         """The tables from which a job has sent."""
-        self._late: dict[AnyStep, set[str]] = {}
-        """What changed after a step's answer or commit, and may be the work of an earlier step."""
+        self._unverified: list[AnyStep] = []
+        """The steps that may include the late work of an earlier one."""
         self._shared: dict[AnyStep, set[str]] = {}
         """What changed during a step, but also changes without traffic."""
 
@@ -351,8 +351,8 @@ class Recorder:
             self._outboxes |= served
         if not late.changes:
             self._prompt_kinds.add(kind)
-        elif self.steps and not served and not self.is_patient:
-            self._late[step] = self._work_in(late)
+        if self.steps and step.effect.changes and not served and not self.is_patient:
+            self._unverified.append(step)
         self._shared[step] = self._background_in(step.before, answered)
         if step.effect.changes or isinstance(step, DeliveryStep):
             self.steps.append(step)
@@ -370,10 +370,11 @@ class Recorder:
 
     def verify(self) -> None:
         """Repeat the steps during which something changed that may not be their work."""
-        for step, names in self._late.items():
-            # After the first run, a job that is too slow for the recording has just run, and misses the second.
-            if names and not (self._repeats(step, names) and self._repeats(step, names)):
-                self.unexplained |= names
+        for step in {step.kind: step for step in self._unverified}.values():
+            # After one run, a job that is too slow for the recording has just run, and misses the next.
+            for _ in range(2 if step.late_s else 1):
+                if not self.unexplained:
+                    self.unexplained = self._unrepeated(step)
         for step, names in self._shared.items():
             for _ in range(_COINCIDENCES):
                 if names and (start := self._repeat(step)):
@@ -383,16 +384,23 @@ class Recorder:
             remedy = "Turn off the job that changes it. If this data does not matter, declare it with --ignore."
             self.gaps += [gap("shared-with-job", reason, remedy, subject=name) for name in sorted(names)]
 
-    def _repeats(self, step: AnyStep, names: set[str]) -> bool:
-        """Return whether a step changes these places again, as soon as in a quick recording."""
+    def _unrepeated(self, step: AnyStep) -> set[str]:
+        """Repeat a step, and return where its recorded work does not come again within a short wait."""
         lab = self._lab
         start = self._repeat(step)
         if start is None:
-            return False
-        expected = names & self._work_in(step.effect)
-        has_repeated = lab.until(lambda: expected <= self._work_in(lab.effect(start)), waits.MIN_WAIT_S)
+            return set()
+        recorded = BaselineEffect([step.effect], lab.roles)
+
+        def missing() -> set[str]:
+            differences = recorded.compare(lab.effect(start)).of(Kind.MISSING)
+            return {each.edit.name for each in differences if each.edit.lifetime_s is None}
+
+        lab.until(lambda: not missing(), waits.MIN_WAIT_S)
+        is_remembered = not step.late_s and not lab.effect(start).changes
+        names = set() if is_remembered else missing()
         lab.wait_quiet(waits.QUIET_S)
-        return has_repeated
+        return names
 
     def _repeat(self, step: AnyStep) -> State | None:
         """Repeat a step until its answer or commit. Return the state before it, or None if that is not possible."""

@@ -477,7 +477,8 @@ class Batch(Race):
     condition = "a message is delivered twice in one batch"
 
     def fits(self) -> bool:
-        return self.write == self.writes[0] and not self.step.handler.can_race
+        handler = self.step.handler
+        return self.write == self.writes[0] and not (handler.can_race and handler.is_push)
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
@@ -649,7 +650,8 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     if warm.is_repeatable:
         return warm
     step.is_remembered = True
-    fresh = BaselineEffect([step.effect, _undisturbed(lab, step)], lab.roles)
+    after_restart = _undisturbed(lab, step)
+    fresh = BaselineEffect([step.effect, after_restart], lab.roles)
     if fresh.is_repeatable:
         logger.info("%s keeps state in memory, so each run needs a restart", step.party)
         return fresh
@@ -657,7 +659,7 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     recorded = BaselineEffect([step.effect], lab.roles)
     repeated = BaselineEffect(runs, lab.roles)
     if repeated.is_repeatable and repeated.work:
-        step.unrepeated = {each.edit.name for each in recorded.compare(*runs).of(Kind.MISSING)}
+        step.unrepeated = {each.edit.name for each in recorded.compare(after_restart).of(Kind.MISSING)}
         return repeated
     recorded.is_repeatable = False
     return recorded

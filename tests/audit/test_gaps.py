@@ -116,4 +116,4 @@ def test_jobs_hide_no_sender_and_no_write(audit: Audit) -> None:
 @pytest.mark.long
 def test_a_race_waits_for_a_slow_check(audit: Audit) -> None:
     summary = audit("slow_check", [("slow_check", {"order": 1})], experiment=("deliver-concurrently", "batch"))
-    assert list(failures(summary)) == ["slow_check"]
+    assert failures(summary) == {"slow_check": "batch"}

@@ -20,12 +20,6 @@ IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in -
 FAILS_WITHOUT_CRASH: Final = "it already fails without a crash"
 NO_SEND: Final = "it sent nothing this time"
 RUNS_DISAGREE: Final = "its runs disagree"
-SEND_HOLD_S: Final = 1.5
-"""How long a send may be held. Clients give up after 3 s."""
-SQLITE_BUSY_S: Final = 6.0
-"""How long SQLite stays locked to fail a write. Most drivers wait for 5 s."""
-MARGIN: Final = 2
-"""A wait allows for this multiple of the time that an undisturbed run needed."""
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
 _MAX_RUNS: Final = 3

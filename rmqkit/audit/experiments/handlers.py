@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
@@ -17,16 +18,13 @@ from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, wri
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
-    MARGIN,
     NO_SEND,
     RESTART,
     RUNS_DISAGREE,
-    SEND_HOLD_S,
-    SQLITE_BUSY_S,
     Experiment,
     Observation,
 )
-from rmqkit.audit.lab import JOB_S, QUIET_S, Lab
+from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
@@ -43,16 +41,6 @@ _MAX_WRITES: Final = 4
 _MAX_LINES: Final = 3
 _SHORT_MARK_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
-_REACTION_S: Final = 0.25
-"""The time that a client gets to act on an answer."""
-_ARRIVAL_S: Final = 3.0
-"""The least time that a handler gets to reach a write or a send."""
-_SECOND_COPY_S: Final = 1.5
-"""The longest wait for a client to fetch a duplicate while a table is blocked, and again for that copy's checks."""
-_REDIS_OUTAGE_S: Final = 1.5
-"""How long a Redis command fails if its client keeps repeating it."""
-_CONFIRMING_S: Final = 4.0
-"""The extra time that missing work gets in the run that confirms a finding."""
 
 _ATOMIC: Final = "Check for a duplicate and do the work in one atomic step."
 _ONE_TRANSACTION: Final = "Store the work and its dedup record in one transaction, or make each write idempotent."
@@ -352,10 +340,12 @@ class Disturbance(HandlerExperiment):
         # The message is acknowledged, but work is missing. A thread or a job may still do it.
         has_backlog = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
         if has_backlog or self.has_missed_work:
-            lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=JOB_S if has_backlog else _CONFIRMING_S)
+            lab.wait_quiet(
+                waits.QUIET_S, expect=is_complete, patience_s=waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S
+            )
             effect = _effect(lab, self.start, lab.state(thorough=True))
         if self.suspicion and lab.plan.repair_time_s:
-            end = lab.wait_quiet(QUIET_S, expect=is_complete, patience_s=lab.plan.repair_time_s)
+            end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, patience_s=lab.plan.repair_time_s)
             if is_complete(end):
                 return Observation(effect=_effect(lab, self.start, end), had_last_chance=True)
         if self.has_missed_work and not self._still_works(lab, copies[0].id):
@@ -421,16 +411,16 @@ class WriteDisturbance(Disturbance):
 
         It need not reach the block, because it may wait for a lock that rmqkit cannot see.
         """
-        if not lab.until(lambda: copy.was_fetched, _SECOND_COPY_S):
+        if not lab.until(lambda: copy.was_fetched, waits.MIN_WAIT_S):
             return False
-        time_s = _REACTION_S + self.step.took_s + min(self.step.took_s, _REACTION_S)
+        time_s = waits.REACTION_S + self.step.took_s + min(self.step.took_s, waits.REACTION_S)
         lab.until(lambda: copy.has_ended or (block is not None and block.waiters() > 1), time_s)
         return True
 
 
 def _arrival_s(step: DeliveryStep) -> float:
     """Return how long the handler gets to reach a write or a send."""
-    return _ARRIVAL_S + MARGIN * (step.took_s + step.late_s)
+    return waits.CLIENT_TIMEOUT_S + waits.with_margin(step.took_s + step.late_s)
 
 
 def _has_sends(usual: BaselineEffect) -> bool:
@@ -459,7 +449,9 @@ class Race(WriteDisturbance):
         """Wait until the first delivery is blocked. In SQLite, both start together, because a write soon times out."""
         if lab.databases.can_fail(self.write.table):
             return self.reach_write(lab, block, first)
-        return lab.until(lambda: first.was_fetched, _arrival_s(self.step))
+        was_fetched = lab.until(lambda: first.was_fetched, _arrival_s(self.step))
+        time.sleep(waits.QUIET_S)  # or a client that polls may take both as one batch
+        return was_fetched
 
     def race(self, lab: Lab, block: Block, first: Copy, second: Copy) -> str:
         """Let the duplicate catch up. Return why the race did not happen, else ""."""
@@ -471,14 +463,13 @@ class Race(WriteDisturbance):
 
 
 class Batch(Race):
-    """Deliver a message twice in one pull. A handler with one thread may check all its messages before it works."""
+    """Deliver a message twice in one pull. A handler may check all its messages first, or run them in parallel."""
 
     name = "batch"
     condition = "a message is delivered twice in one batch"
 
     def fits(self) -> bool:
-        handler = self.step.handler
-        return self.write == self.writes[0] and not (handler.can_race and handler.is_push)
+        return self.write == self.writes[0]
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
@@ -503,9 +494,9 @@ class Overtake(Disturbance):
             first = lab.deliver(self.step)
             is_held = lab.until(lambda: any(map(self.is_own, sends)), _arrival_s(self.step))
             second = lab.deliver(self.step, first.id, lane=1)
-            lab.until(lambda: second.has_ended, SEND_HOLD_S)
+            lab.until(lambda: second.has_ended, waits.MIN_WAIT_S)
             missed = "" if second.was_fetched else _NO_SECOND_COPY
-            if not second.has_ended and self.step.took_s > SEND_HOLD_S:
+            if not second.has_ended and self.step.took_s > waits.MIN_WAIT_S:
                 missed = "it takes longer than a send can be held, so the duplicate did not overtake it"
         return self.observe(lab, first, second, missed=missed if is_held else NO_SEND)
 
@@ -529,7 +520,7 @@ class FailedWrite(WriteDisturbance):
             copy = lab.deliver(self.step)
             if not lab.databases.can_fail(self.write.table):
                 # After an acknowledgement, a background thread may still wait for the lock.
-                lab.until(lambda: copy.has_ended and not copy.is_acked, SQLITE_BUSY_S)
+                lab.until(lambda: copy.has_ended and not copy.is_acked, waits.GIVE_UP_S)
                 missed = "" if copy.has_ended else "SQLite cannot fail a write that keeps waiting for its lock"
             elif self.reach_write(lab, block, copy) and block.fail():
                 missed = ""
@@ -541,9 +532,9 @@ class FailedWrite(WriteDisturbance):
     def _let_fail(self, lab: Lab, block: Block, copy: Copy) -> None:
         """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
         if any(edit.is_redis and edit.table == self.write.table for edit in self.usual.edits):
-            lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=_REDIS_OUTAGE_S)
+            lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
         else:
-            lab.until(lambda: not block.waiters(), _REACTION_S)
+            lab.until(lambda: not block.waiters(), waits.REACTION_S)
 
 
 class Crash(WriteDisturbance):
@@ -572,7 +563,7 @@ class Crash(WriteDisturbance):
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
             missed = "" if self.reach_write(lab, block, copy) else _NO_WRITE
-            was_acked = lab.until(lambda: copy.is_acked, _REACTION_S)
+            was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
             crashed = lab.state()
             stored = _effect(lab, self.start, crashed)
             if diff(crashed, lab.state()):
@@ -647,15 +638,17 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     # The first repetition fills the service's memory, in case it was restarted since the recording.
     runs = [_undisturbed(lab, step), _undisturbed(lab, step)]
     warm = BaselineEffect([step.effect, runs[-1]], lab.roles)
-    if warm.is_repeatable:
+    if warm.is_repeatable and not warm.unsteady:
         return warm
     step.is_remembered = True
     after_restart = _undisturbed(lab, step)
     fresh = BaselineEffect([step.effect, after_restart], lab.roles)
-    if fresh.is_repeatable:
+    if fresh.is_repeatable and (not warm.is_repeatable or fresh.unsteady < warm.unsteady):
         logger.info("%s keeps state in memory, so each run needs a restart", step.party)
         return fresh
     step.is_remembered = False
+    if warm.is_repeatable:
+        return warm
     recorded = BaselineEffect([step.effect], lab.roles)
     repeated = BaselineEffect(runs, lab.roles)
     if repeated.is_repeatable and repeated.work:

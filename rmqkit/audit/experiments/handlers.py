@@ -450,7 +450,7 @@ class Race(WriteDisturbance):
         if lab.databases.can_fail(self.write.table):
             return self.reach_write(lab, block, first)
         was_fetched = lab.until(lambda: first.was_fetched, _arrival_s(self.step))
-        time.sleep(waits.QUIET_S)  # or a client that polls may take both as one batch
+        lab.until(lambda: first.has_ended, waits.QUIET_S)  # or a client that polls may take both as one batch
         return was_fetched
 
     def race(self, lab: Lab, block: Block, first: Copy, second: Copy) -> str:

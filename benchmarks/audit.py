@@ -3,6 +3,8 @@
 handlers: with ten handlers, compared with ``rmqkit run --faults all`` on one test of the same service.
 rows: with a million rows in 100 tables that no handler touches, compared with none.
 
+The time of an audit includes the start of its private database servers, and the copy of the data.
+
 Needs a JDK, Maven, curl, and the servers of MariaDB or MySQL and of Redis. RMQKIT_BACKEND chooses the backend.
 """
 
@@ -12,6 +14,7 @@ import argparse
 import json
 import math
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -110,12 +113,29 @@ def measure(name: str, project: Path, command: str, *arguments: str) -> float:
     return took_s
 
 
+def compare(aim: str, other: Path, *, rounds: int) -> None:
+    """Let two checkouts take turns. Each runs its own benchmark, because options and examples change."""
+    seconds: dict[Path, list[float]] = {other: [], ROOT: []}
+    for checkout in [other, ROOT] * rounds:
+        argv = [sys.executable, "benchmarks/audit.py", aim, "--part=1"]
+        output = subprocess.check_output(argv, cwd=checkout, env=os.environ | {"PYTHONPATH": str(checkout)}, text=True)
+        print(f"{checkout}\n{output}", flush=True)
+        (median_ms,) = re.findall(r"median +([\d.]+)", output)
+        seconds[checkout].append(float(median_ms) / 1000)
+    ratio("this checkout / the other (aim: 1)", seconds[ROOT], seconds[other])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("aim", choices=["handlers", "rows"])
     parser.add_argument("--part", type=int, choices=[1, 2], help="measure only one of the two times")
+    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="compare the first time with other code")
+    parser.add_argument("--rounds", type=int, default=2, help="the number of pairs for --against")
     chosen = parser.parse_args()
     aim = chosen.aim
+    if chosen.against:
+        compare(aim, chosen.against.resolve(), rounds=chosen.rounds)
+        return
     with tempfile.TemporaryDirectory() as folder, start_mysql() as mysql, start_redis() as redis:
         project = shutil.copytree(ROOT / "examples" / "audit-spring-boot", Path(folder, "shop"))
         if aim == "handlers":

@@ -21,6 +21,7 @@ from rmqkit.checks import Party, Role
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import read_accepted
 from rmqkit.services.assessment import Outcome
+from rmqkit.waiting import Pending, wait_until
 
 SECRET = "tr0ub4dor"
 AUDIT = ("audit", "--service", f"DB_PASSWORD={SECRET} ./shop", "--db", "sqlite:///shop.db")
@@ -77,6 +78,23 @@ def test_no_output_or_file_has_the_password(run_rmqkit, scripted, error) -> None
     assert SECRET not in out + err
     assert Path("out/service-1.log").read_bytes() == b"\xff<script> ***"
     assert [path for path in Path().rglob("*.*") if SECRET.encode() in path.read_bytes()] == []
+
+
+def test_no_log_stays_after_rmqkit_was_killed() -> None:
+    script = f"""if True:
+        import os
+        from rmqkit.audit.runner import Auditor
+        from rmqkit.cli import main
+        def die(auditor):
+            (auditor.folder / "service-1.log").touch()
+            print(auditor.folder, flush=True)
+            os.kill(os.getpid(), 9)
+        Auditor.check = die
+        main([*{AUDIT}, "true"])"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert done.returncode == -9
+    folder = Path(done.stdout.strip())
+    wait_until(lambda: not folder.exists() or Pending("it exists"), label="the folder's removal", timeout_s=30)
 
 
 def test_the_command_of_a_finding_repeats_only_that_experiment(run_rmqkit, scripted) -> None:

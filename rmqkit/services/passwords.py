@@ -70,7 +70,7 @@ class Passwords:
     """
 
     def __init__(self, *, urls: Sequence[str], commands: Sequence[str], environ: Mapping[str, str]) -> None:
-        known = {value for name, value in environ.items() if names_password(name)}
+        known = {value for name, value in environ.items() if re.search(f"{_NAME}$", name, re.IGNORECASE)}
         text = "\0".join([*urls, *commands, *environ.values()])
         known.update(match["secret"] for place in _PLACES for match in place.finditer(text))
         ordinary = {"true", "false", "password", "rocketmq"}
@@ -141,11 +141,6 @@ class Passwords:
             raise error from None
         finally:
             logging.setLogRecordFactory(create_record)
-
-
-def names_password(name: str) -> bool:
-    """Return whether a column or field with this name probably holds a password or its hash."""
-    return re.search(rf"{_NAME}(_?(hash|digest|md5|sha\d*|salt))?$", name, re.IGNORECASE) is not None
 
 
 def _hide_in_arguments(words: Sequence[str]) -> list[str]:

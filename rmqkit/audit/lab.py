@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Final
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases import Block, Databases
 from rmqkit.audit.edits import SENDS, Effect, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
@@ -25,25 +25,6 @@ from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)
-
-QUIET_S: Final = 0.1
-"""The silence that ends a run, if the service does all its work before it commits or answers."""
-PATIENCE_S: Final = 1.5
-"""The least time that missing work gets to appear."""
-JOB_S: Final = 11.0
-"""How long a background job, such as the relay of an outbox, gets to do its work."""
-QUIET_MARGIN: Final = 1.5
-"""If work goes on after a commit or an answer, a run ends after a silence of this multiple of that delay."""
-_RETRY_DELAYS_S: Final = (0.0, 0.2, 1.0)
-"""The pause before each retry of a failed delivery."""
-_STARTED_S: Final = 0.3
-"""The silence that ends the work of a restart."""
-_CHECK_BACK_S: Final = 0.5
-"""The interval between check-backs during a wait for quiet."""
-_RESTLESS_S: Final = 10.0
-"""The extra time after which a wait for quiet gives up on data that keeps changing."""
-_MAX_SNAPSHOT_INTERVAL_S: Final = 0.3
-_POLL_S: Final = 0.01
 
 
 def _sends(state: State) -> dict[str, dict[Key, Row]]:
@@ -154,7 +135,7 @@ class Lab:
         latest = list(copies)
         for copy in latest:
             self.wait_for_end(copy)
-        for delay_s in _RETRY_DELAYS_S:
+        for delay_s in (0.0, waits.REACTION_S, waits.FAST_JOB_S):
             for index, copy in enumerate(latest):
                 if copy.state is CopyState.RETRY:
                     time.sleep(delay_s)
@@ -211,7 +192,7 @@ class Lab:
             self._put_back(checkpoint)
         self.databases.release_files()
         self.services.start()
-        self.wait_quiet(_STARTED_S)
+        self.wait_quiet(waits.REACTION_S)
 
     def restart_after_traffic(self) -> None:
         """Restart the services with all work done, and note whether their start resets that work."""
@@ -256,12 +237,12 @@ class Lab:
                 return True
             if is_last:
                 return False
-            time.sleep(min(max(_POLL_S, time.monotonic() - began), deadline.left_s))  # leave the service some CPU
+            time.sleep(min(max(waits.POLL_S, time.monotonic() - began), deadline.left_s))  # leave the service some CPU
 
     def settle(self, step: Step, expect: Callable[[State], bool] | None = None) -> State:
         """Wait until the work of a step has ended, and return the state. Wait longer while ``expect`` is false."""
-        quiet_s = QUIET_S + QUIET_MARGIN * step.late_s
-        patience_s = PATIENCE_S + min(step.took_s, PATIENCE_S) + 3 * step.late_s
+        quiet_s = waits.QUIET_S + waits.with_margin(step.late_s)
+        patience_s = quiet_s + waits.MIN_WAIT_S + min(step.took_s, waits.MIN_WAIT_S)
         return self.wait_quiet(quiet_s, expect=expect, patience_s=patience_s)
 
     def settle_undisturbed(self, step: Step) -> State:
@@ -272,8 +253,10 @@ class Lab:
         def has_ended(state: State) -> bool:
             return not recorded.compare(self.effect(step.before, state)).of(Kind.MISSING)
 
-        patience_s = JOB_S if step.late_s or step.sent else PATIENCE_S
-        state = self.wait_quiet(QUIET_S + min(step.late_s, PATIENCE_S), expect=has_ended, patience_s=patience_s)
+        patience_s = waits.JOB_S if step.late_s or step.sent else waits.MIN_WAIT_S
+        state = self.wait_quiet(
+            waits.QUIET_S + min(step.late_s, waits.MIN_WAIT_S), expect=has_ended, patience_s=patience_s
+        )
         if has_ended(state):
             step.late_s = max(step.late_s, self.changed_at - ended_at)
         return state
@@ -283,7 +266,7 @@ class Lab:
         quiet_s: float,
         *,
         expect: Callable[[State], bool] | None = None,
-        patience_s: float = PATIENCE_S,
+        patience_s: float = waits.MIN_WAIT_S,
         last_seen: State | None = None,
     ) -> State:
         """Return the state once it has not changed for ``quiet_s``. Open transactions get check-backs meanwhile.
@@ -294,10 +277,10 @@ class Lab:
         state = last_seen or self.state()
         since = time.monotonic()
         patience = Deadline.after(patience_s)
-        deadline = Deadline.after(_RESTLESS_S + max(2 * quiet_s, patience_s))
-        check_back = throttled(self._check_back, interval_s=_CHECK_BACK_S)
+        deadline = Deadline.after(waits.JOB_PERIOD_S + max(2 * quiet_s, patience_s))  # the data may never rest
+        check_back = throttled(self._check_back, interval_s=waits.REACTION_S)
         while not deadline.passed:
-            time.sleep(min(QUIET_S + (time.monotonic() - since) / 10, _MAX_SNAPSHOT_INTERVAL_S))
+            time.sleep(min(waits.QUIET_S + (time.monotonic() - since) / 10, waits.REACTION_S))
             self.services.check()
             check_back()
             silent_s = time.monotonic() - since

@@ -160,6 +160,9 @@ class SenderOutcome:
         self._altered = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in tables]
         self._reactions = [each for each in self._altered if _state(each) not in interim and _step(each) >= 0]
         """The states of its work that occur neither at the send nor at the end, such as that of a cancelled order."""
+        stale = [each for each in self._altered if _state(each) in interim]
+        is_waiting = self._run.lacks_ack and not self._handled.of(Kind.MISSING)  # a relay may wait for its next try
+        self._unfinished = self._missing if is_waiting else [*self._missing, *stale]
 
     @property
     def compensates(self) -> bool:
@@ -170,7 +173,7 @@ class SenderOutcome:
         """Return the flaw, if there is one."""
         if self.unsent:
             return None if self._is_done_directly() else self._without_message()
-        if self._missing or (self._reactions and (self._run.lacks_ack or not self.is_success)):
+        if self._unfinished or (self._reactions and (self._run.lacks_ack or not self.is_success)):
             return self._without_work()
         return self._with_surplus()
 
@@ -180,7 +183,7 @@ class SenderOutcome:
             return not self._run.sent and self.ruling() is None
         if self._run.lacks_ack and self._pending():
             return False
-        return not (self._missing and self.is_success)
+        return not (self._unfinished and self.is_success)
 
     def early_ruling(self) -> Ruling | None:
         """Judge the order of writes and send. The handlers got the message while the sender waited for its answer."""
@@ -208,7 +211,7 @@ class SenderOutcome:
         if self.is_success and self.unsent:
             return Ruling(flaw, places=sorted({SENDS + route.topic for route in self.unsent}))
         if self.is_success:
-            return self._blame(flaw, self._missing, may_be_logs=bool(remains))
+            return self._blame(flaw, self._unfinished, may_be_logs=bool(remains))
         has_rolled_back = self._missing and any(each.is_transactional for each in self._baseline.last_run.sent)
         return self._blame(flaw, remains, may_be_logs=self.compensates or bool(has_rolled_back))
 
@@ -229,7 +232,7 @@ class SenderOutcome:
         handled = self._handled.done
         if handled and not self.whole.differences:  # the handlers have made up for it
             return None
-        undone = [*self._missing, *self._reactions]
+        undone = [*self._unfinished, *self._reactions]
         is_kept = bool(self._own.done or self._altered) and not (self.compensates and self._run.lacks_ack)
         if handled and not is_kept and self._handled.of(Kind.MISSING):  # they may only have noted the message
             return self._blame(Flaw.ORPHAN, handled, may_be_logs=True)

@@ -116,6 +116,7 @@ CORRECT = {
     ),
 }
 WRONG = {
+    "the handler skips a draft": Case(shipped(ORDER), unanswered(run(DRAFT, sent=[EVENT])), Flaw.PARTIAL, run(DRAFT)),
     "a swallowed error": Case(run(PAID, sent=[EVENT]), run(PAID), Flaw.UNSENT),
     "a swallowed and logged error": Case(shipped(ORDER), run(ORDER, NOTE), Flaw.UNSENT),
     "an error after the commit": Case(shipped(ORDER, NOTE), run(ORDER, told=ERROR), Flaw.UNSENT, run(ORDER)),
@@ -135,6 +136,7 @@ WRONG = {
     ),
 }
 TO_DECLARE = {
+    "a retry leaves a draft": Case(shipped(ORDER), shipped(DRAFT), Flaw.ORPHAN, run(DRAFT)),
     "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.UNSENT, run(CACHED)),
     "a crash after a counter": Case(shipped(LIKES), run(LIKES, told=CRASH), Flaw.UNSENT),
     "a log and a compensation": Case(shipped(NOTE, ORDER, STOCK), run(NOTE, CANCELLED, told=ERROR), Flaw.UNSENT),

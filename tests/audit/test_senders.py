@@ -93,7 +93,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
         service = shlex.join([*java, *names])
         requests = [f"http://127.0.0.1:{port}/{name}" for name in names if not name.endswith("-handler")]
         plan = AuditPlan(
-            messages=str(carts),
+            messages=str(carts) if len(requests) < len(names) else None,
             service=(service,),
             disposable_db=(mysql.admin_url,),
             only=names,
@@ -125,9 +125,9 @@ def test_wrong_senders_are_told_from_correct_ones(audit: Audit) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", range(0, len(EXPECTED), 3))
+@pytest.mark.parametrize("first", range(0, len(EXPECTED), 5))
 def test_each_mistake_is_one_finding_and_nothing_correct_fails(audit: Audit, first: int) -> None:
-    names = list(EXPECTED)[first : first + 3]
+    names = list(EXPECTED)[first : first + 5]
     assert audit(*names) == {name: EXPECTED[name] for name in names}
 
 

@@ -30,7 +30,7 @@ from _pairs import ratio, row
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.append(str(ROOT / "tests" / "support"))
 
-from database_accounts import PASSWORD, USER, Account, start_mysql, start_redis  # noqa: E402
+from database_accounts import PASSWORD, USER, Account, start_server  # noqa: E402
 
 SERVICE = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -jar target/shop.jar --fixed=true"
 ORDER = 'curl -fsS -d item=1 "127.0.0.1:$SERVER_PORT/orders"'
@@ -136,12 +136,12 @@ def main() -> None:
     if chosen.against:
         compare(aim, chosen.against.resolve(), rounds=chosen.rounds)
         return
-    with tempfile.TemporaryDirectory() as folder, start_mysql() as mysql, start_redis() as redis:
+    with tempfile.TemporaryDirectory() as folder, start_server("mysql") as mysql, start_server("redis") as redis:
         project = shutil.copytree(ROOT / "examples" / "audit-spring-boot", Path(folder, "shop"))
         if aim == "handlers":
             add_handlers(project)
         subprocess.run(["mvn", "-q", "package"], cwd=project, check=True)
-        mysql.run("CREATE DATABASE shop", f"GRANT ALL ON shop.* TO {USER}")
+        mysql.run(f"CREATE USER {USER} IDENTIFIED BY '{PASSWORD}'", f"GRANT ALL ON shop.* TO {USER}")
         shop = Account(f"mysql://{USER}:{PASSWORD}@127.0.0.1:{mysql.port}/shop")
         with socket.create_server(("127.0.0.1", 0)) as listener:
             port = listener.getsockname()[1]

@@ -1,6 +1,8 @@
 """An audit writes only to databases that it owns."""
 
+import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -9,6 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 from database_accounts import PASSWORD, Account, free_port
+from testcontainers.core.config import testcontainers_config
 
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.databases.address import parse_address
@@ -77,6 +80,8 @@ def until(condition):
 
 @pytest.mark.parametrize("kind", ["mysql", "postgresql"])
 def test_a_free_port_gets_one_server_with_all_databases_and_their_files(kind):
+    if kind == "mysql":
+        Path("schema.sql").write_text(";\n".join(["create database stock", "USE stock", *SCHEMA]))
     port = free_port()
     urls = (f"{kind}://root:p%25'w@localhost:{port}/orders", f"{kind}://app:{PASSWORD}@127.0.0.1:{port}/stock")
     with own("127.0.0.2", db=urls, db_init=("stock=schema.sql",)) as owned:
@@ -232,3 +237,26 @@ def is_alive(process):
         return process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
+
+
+@pytest.fixture
+def redis_image():
+    """The installed Redis as an image, so that no registry is needed."""
+    programs = [shutil.which("redis-server"), "/bin/true"]
+    libraries = re.findall(r"(/\S+) \(", subprocess.check_output(["ldd", *programs], text=True))
+    subprocess.run(["tar", "-chf", "image.tar", *programs, *set(libraries)], check=True)
+    argv = ["docker", "import", "--change", f'ENTRYPOINT ["{programs[0]}"]', "image.tar"]
+    image = subprocess.check_output(argv, text=True).strip()
+    yield image
+    subprocess.run(["docker", "rmi", image], check=True)
+
+
+def test_a_server_can_run_in_a_container(redis_db, redis_image, monkeypatch):
+    monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)
+    containers = ["docker", "ps", "--all", "--quiet", f"--filter=ancestor={redis_image}"]
+    credit(redis_db)
+    with own("127.0.0.2", db=(f"{redis_db.url}?image={redis_image}",)) as owned:
+        owned.open()
+        assert balance(Account(owned.redirect(redis_db.url))) == 1
+        assert subprocess.check_output(containers)
+    assert not subprocess.check_output(containers)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
+from rmqkit.audit import waits
 from rmqkit.errors import DatabaseError
 from rmqkit.spec.layout import LOOPBACK
 
@@ -79,7 +80,7 @@ class Address:
             return False
         for host in (LOOPBACK, "::1"):
             try:
-                socket.create_connection((host, self.port), timeout=5).close()
+                socket.create_connection((host, self.port), timeout=waits.LONG_WAIT_S).close()
             except OSError:
                 continue
             return False

@@ -10,12 +10,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import ClassVar, Final, NamedTuple, Self
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.state import State, Table
 from rmqkit.errors import DatabaseError, MachineError, error_summary
 from rmqkit.resources import Closing, install_extra_command
 
-LOCK_TIMEOUT_S: Final = 3
+LOCK_TIMEOUT_S: Final = round(waits.CLIENT_TIMEOUT_S)
 
 
 class Version(NamedTuple):

@@ -13,6 +13,7 @@ import sqlalchemy as sa
 from pymysql.constants import FIELD_TYPE
 from pymysql.converters import conversions
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
 from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, SqlDatabase
@@ -42,7 +43,13 @@ _TRIGGERS: Final = """
 class MySql(SqlDatabase, ServerDatabase):
     def connect(self) -> None:
         converters = {kind: convert for kind, convert in conversions.items() if kind not in _AS_TEXT}
-        self.open("mysql+pymysql", _SETTINGS, conv=converters, connect_timeout=10, read_timeout=60)
+        self.open(
+            "mysql+pymysql",
+            _SETTINGS,
+            conv=converters,
+            connect_timeout=round(waits.LONG_WAIT_S),
+            read_timeout=2 * waits.LONG_WAIT_S,
+        )
 
     def describe(self) -> dict[str, Layout]:
         layouts = {name: Layout(self.quote(name)) for (name,) in self.query(f"SELECT table_name {_TABLES}")}

@@ -9,6 +9,7 @@ from collections.abc import Collection, Hashable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
 from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase
@@ -45,7 +46,7 @@ class PostgreSql(SqlDatabase, ServerDatabase):
             _SETTINGS,
             host=",".join([host] * len(addresses)),
             hostaddr=",".join(addresses),
-            connect_timeout=10,
+            connect_timeout=round(waits.LONG_WAIT_S),
             prepare_threshold=None,
         )
 

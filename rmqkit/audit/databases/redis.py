@@ -16,6 +16,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import ServerDatabase, Version
 from rmqkit.audit.state import Key, RedisRow, State, Table, is_identical
@@ -52,7 +53,7 @@ class Redis(ServerDatabase):
 
     def _new_client(self) -> Any:
         url = f"{self.address.url}?{urlencode(self.address.tls)}"
-        client = redis.Redis.from_url(url, protocol=2, socket_timeout=10, retry=Retry(NoBackoff(), 0))
+        client = redis.Redis.from_url(url, protocol=2, socket_timeout=waits.LONG_WAIT_S, retry=Retry(NoBackoff(), 0))
         for command, *_ in _READ_COMMANDS.values():
             client.set_response_callback(str(command), lambda answer, **_: answer)
         return client

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pkgutil
+import re
 import secrets
 import shutil
 import socket
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 from urllib.parse import quote, urlencode
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.address import LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, Address, Kind
 from rmqkit.audit.databases.database import Version, connect
 from rmqkit.cluster.backends.docker_command import DockerCommand
@@ -55,6 +57,11 @@ def _installed(names: Sequence[str]) -> Iterator[Path]:
                 yield Path(path).absolute()
 
 
+def _environment() -> dict[str, str]:
+    """PGHOSTADDR or PGSERVICE could lead a client to another server."""
+    return {name: value for name, value in DockerCommand("").environment().items() if not name.startswith("PG")}
+
+
 def _is_public(path: Path) -> bool:
     return all(folder.stat().st_mode & stat.S_IXOTH for folder in path.resolve().parents)
 
@@ -76,6 +83,7 @@ class Server(Closing):
         self._stop = stop or threading.Event()
         self._undo = ExitStack()
         self.folder = self._undo.enter_context(guarded_folder())
+        self._own_folder = self._undo.enter_context(guarded_folder())  # the server may run as another user
 
     def close(self) -> None:
         self._undo.close()
@@ -139,17 +147,23 @@ class Server(Closing):
             commands = [[sys.executable, "-I", "-S", "-c", _AS_NOBODY, *argv] for argv in commands]
         for argv in commands[:-1]:
             self.run(argv, f"prepare {program}", cwd=self.folder)
-        log = self.folder / "server.log"
+        self._serve(commands[-1], str(program))
+
+    def _serve(self, argv: Sequence[str], name: str) -> None:
+        """Start a command that lasts as long as the server, and wait until that answers."""
+        log = self._own_folder / "server.log"
         with log.open("xb") as output:
-            server = GuardedProcess(commands[-1], cwd=self.folder, stdout=output, stderr=output, grace_s=self.grace_s)
+            server = GuardedProcess(
+                argv, env=_environment(), cwd=self.folder, stdout=output, stderr=output, grace_s=self.grace_s
+            )
             self._undo.enter_context(server)
 
         def probe() -> None:
             if server.has_exited or self._stop.is_set():
-                raise MachineError(f"{program} did not start", details=read_tail(log))
+                raise MachineError(f"{name} did not start", details=read_tail(log))
             connect(self.admin).close()
 
-        wait_until(probe, label=f"{program} answers", timeout_s=_LIMIT_S, interval_s=0.1, tolerate=(DatabaseError,))
+        wait_until(probe, label=f"{name} answers", timeout_s=_LIMIT_S, interval_s=0.1, tolerate=(DatabaseError,))
 
     def _start_container(self, hosts: Sequence[str], settings: Sequence[str]) -> None:
         from rmqkit.cluster.backends.docker import DockerBackend, client_options  # noqa: PLC0415 - slow to import
@@ -176,8 +190,11 @@ class Server(Closing):
             container.ports = {self.admin.kind.port: [(host, self.admin.port) for host in hosts]}
             if not self.needs_password:
                 container.with_env("POSTGRES_HOST_AUTH_METHOD", "trust")
+            # The modules' own waits notice neither Ctrl-C nor an exit, and may try another address than loopback.
+            container._connect = lambda: None  # noqa: SLF001
+            container._wait_strategy = None  # noqa: SLF001
             container.with_name(name).with_command([*self.options(), *settings]).start()
-            wait_until(lambda: connect(self.admin).close(), label=name, timeout_s=60, tolerate=(DatabaseError,))
+            self._serve(["docker", "logs", "--follow", name], self.image)
         except Exception as error:  # testcontainers raises many kinds
             details = getattr(error, "details", ())
             raise MachineError(f"{what}: {error_summary(error)}", hint=hint, details=details) from error
@@ -210,10 +227,8 @@ class Server(Closing):
         cwd: Path | None = None,
     ) -> None:
         """Run a program to its end. Raises DatabaseError."""
-        log = self.folder / "command.log"
-        # PGHOSTADDR or PGSERVICE could lead a client to another server.
-        env = {name: value for name, value in DockerCommand("").environment().items() if not name.startswith("PG")}
-        env[self._address.kind.password_variable] = password
+        log = self._own_folder / "command.log"
+        env = _environment() | {self._address.kind.password_variable: password}
         try:
             with (
                 stdin.open("rb") as source,
@@ -268,7 +283,9 @@ class MySqlServer(Server):
     def load(self, file: Path, target: Address) -> None:
         options = ["--no-defaults", "--protocol=tcp", "--default-character-set=utf8mb4", f"--user={target.user}"]
         argv = self.client("mariadb" if "mariadb" in self.image else "mysql", target, *options)
-        self.run([*argv, target.name], f"load {file} into {target}", password=target.password, stdin=file)
+        script = self._own_folder / "script.sql"  # many files begin by creating the database, which exists by now
+        script.write_bytes(re.sub(rb"(?im)^(CREATE DATABASE +)(?! |IF |/\*)", rb"\1IF NOT EXISTS ", file.read_bytes()))
+        self.run([*argv, target.name], f"load {file} into {target}", password=target.password, stdin=script)
 
 
 class PostgreSqlServer(Server):
@@ -276,7 +293,7 @@ class PostgreSqlServer(Server):
     default_image = "postgres:17"
     container_class = "testcontainers.postgres:PostgresContainer"
     system_database = "postgres"
-    grace_s = 3  # a killed server leaves a segment of shared memory
+    grace_s = waits.CLIENT_TIMEOUT_S  # a killed server leaves a segment of shared memory
 
     def options(self) -> list[str]:
         return ["--fsync=off"]
@@ -290,7 +307,7 @@ class PostgreSqlServer(Server):
         return [install, [*server, f"--hba_file={self.folder / 'hba.conf'}", *self.options(), *settings]]
 
     def copy(self, original: Address, target: Address) -> None:
-        dump = self.folder / "dump.sql"
+        dump = self._own_folder / "dump.sql"
         options = ["--no-owner", "--no-privileges", "--no-subscriptions", "--no-publications", "--no-tablespaces"]
         argv = self.client("pg_dump", original, *options, _connection_option(original))
         self.run(argv, f"copy {original}", password=original.password, stdout=dump)

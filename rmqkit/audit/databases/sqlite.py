@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from rmqkit.audit import waits
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase, serialized
 from rmqkit.audit.state import Table
@@ -44,7 +45,7 @@ class Sqlite(SqlDatabase):
         inode = self._path.stat().st_ino
         if inode != self._inode:
             self.closing.close()
-            self.open("sqlite", ["PRAGMA foreign_keys = OFF"], timeout=30, check_same_thread=False)
+            self.open("sqlite", ["PRAGMA foreign_keys = OFF"], timeout=waits.LONG_WAIT_S, check_same_thread=False)
             self._inode = inode
             self._openings += 1
             thorough = True

@@ -11,6 +11,7 @@ from typing import Final
 from rmqkit.audit import waits
 from rmqkit.audit.edits import Action, edits_of
 from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.results import Mistake, Result, gap
 from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, party_of
@@ -66,6 +67,9 @@ class Coverage:
             reason = "a message changed nothing that rmqkit checks"
             remedy = "Check that --db names all its databases, and that the test data leaves it something to do."
             self.results += step.gaps("no-effect", reason, remedy)
+        for name in exhausted_amounts(BaselineEffect([step.effect], self._roles)):
+            reason = f"{name} was too low to fall a second time, which alone may stop a duplicate"
+            self.results += step.gaps("too-low", reason, "Raise it in the test data.")
         self._check_sends(step)
         return self._does_work(step)
 

@@ -105,16 +105,6 @@ class Comparison:
         return lines
 
 
-def shape_of(effect: Effect) -> frozenset[str]:
-    """Return the changed tables and columns, which tell the kinds of message on one topic apart."""
-    shape = set()
-    for edit in BaselineEffect([effect], Roles()).edits:
-        shape.add(f"{edit.action.name} {edit.name}")
-        if edit.action is Action.UPDATE:
-            shape.update(map(edit.pattern, edit.new))
-    return frozenset(shape)
-
-
 class BaselineEffect:
     """What the undisturbed runs of a step share. It takes two runs to find generated values."""
 

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from renaming import STYLES, renamer
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SPRING = EXAMPLES / "audit-spring-boot"
@@ -64,6 +65,20 @@ def test_the_documented_command_finds_both_mistakes(sqlite_shop) -> None:
 def test_the_fixed_shop_passes(sqlite_shop, rmq_audit) -> None:
     result = rmq_audit("python order.py", service="python shop.py --fixed", db="sqlite:///shop.db")
     assert [row.was_tested for row in result.rows] == [True] * 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("style", STYLES)
+def test_both_mistakes_are_found_under_other_names(sqlite_shop, rmq_audit, style) -> None:
+    rename = renamer(Path("shop.py").read_text(), style)
+    for script in (Path("shop.py"), Path("order.py")):
+        script.write_text(rename(script.read_text()))
+    options = {"db": "sqlite:///shop.db", "experiment": ["redeliver", "busy"], "repair_time_s": 1}
+    with pytest.raises(pytest.fail.Exception) as failure:
+        rmq_audit("python order.py", service="python shop.py", **options)
+    outcome = "FAILED" if style == "nonsense" else "(FAILED|review)"
+    failure.match(f"{outcome}: billing changes {rename('account.balance')} twice")
+    failure.match(f"{outcome}: order-desk")
 
 
 def test_the_fixture_fails_for_a_finding_until_it_is_fixed(sqlite_shop, rmq_audit, tmp_path, monkeypatch) -> None:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from database_accounts import Account
+from renaming import STYLES, renamer
 
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.session import AuditSession
+from rmqkit.checks import VerdictStatus
+from rmqkit.cli.options_file import read_options_file
 from rmqkit.report.assessment import terminal_lines
+from rmqkit.services.assessment import Assessment, Outcome
 from rmqkit.services.sandbox import open_sandbox
 
 pytestmark = pytest.mark.cluster
@@ -22,17 +27,16 @@ pytestmark = pytest.mark.cluster
 SERVICE = Path(__file__).with_name("handlers_service.py")
 SUITES = {
     "correct": {
-        **dict.fromkeys(("atomic", "noisy", "lease", "lua", "inbox", "outbox", "cached"), "survived"),
+        **dict.fromkeys(("atomic", "lease", "lua", "inbox", "outbox", "cached"), "survived"),
         "invisible": "not tested",
     },
     "unclear": {
-        "receipt": "review redeliver",
         "compensating": "review failed-write",
         "lease_as_mark": "review failed-write",
         "short_mark": "review redeliver-late",
     },
     "doubling": {
-        **dict.fromkeys(("naive", "points", "coupon", "new_payment_id"), "FAILED redeliver"),
+        **dict.fromkeys(("naive", "write_through", "coupon", "new_payment_id"), "FAILED redeliver"),
         "by_message_id": "FAILED duplicate-send-new-id",
         "check_then_act": "FAILED deliver-concurrently",
         "in_memory": "FAILED restart",
@@ -51,17 +55,18 @@ SUITES = {
 ON_SQLITE = {"two_writes": "survived"}
 """Only the first write to an SQLite file can be disturbed."""
 
+Audit = Callable[..., Assessment]
 Check = Callable[..., None]
 
 
 @pytest.fixture
-def check(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Check:
+def audit(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
     monkeypatch.chdir(tmp_path)
     Path("messages.jsonl").write_text('{"topic": "purchases", "body": {"item": 7}}')
 
-    def audit(database: Account, expected: dict[str, str], **options: Any) -> None:
+    def run(database: Account, handlers: Iterable[str], script: Path = SERVICE, **options: Any) -> Assessment:
         urls = (database.url, redis_db.url)
-        service = shlex.join([sys.executable, str(SERVICE), *urls, *expected])
+        service = shlex.join([sys.executable, str(script), *urls, *handlers])
         files = () if database.port else (database.url,)
         servers = tuple(each.admin_url for each in (database, redis_db) if each.port)
         plan = AuditPlan(service=(service,), db=files, disposable_db=servers, messages="messages.jsonl", **options)
@@ -69,14 +74,68 @@ def check(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
         session.run(open_sandbox(rmq_cluster))
         assessment = session.summary().assessment
         print(*terminal_lines(assessment, width=None), sep="\n")
-        seen = {}
-        for row in assessment.rows:
-            own = [f"{each.outcome} {each.faults[0]}" for each in assessment.findings if row.party in each.parties]
-            without_findings = "survived" if row.was_tested else "not tested"
-            seen[row.party.group] = ", ".join(own) or without_findings
-        assert seen == expected
+        return assessment
 
-    return audit
+    return run
+
+
+def outcomes(assessment: Assessment) -> dict[str, str]:
+    seen = {}
+    for row in assessment.rows:
+        own = [" ".join([each.outcome, *each.faults[:1]]) for each in assessment.findings if row.party in each.parties]
+        seen[row.party.group] = ", ".join(own) or "survived"
+    return seen
+
+
+@pytest.fixture
+def check(audit: Audit) -> Check:
+    def run(database: Account, expected: dict[str, str], **options: Any) -> None:
+        assert outcomes(audit(database, expected, **options)) == expected
+
+    return run
+
+
+def test_no_name_and_no_lucky_data_lets_a_wrong_handler_pass(check: Check, sqlite: Account) -> None:
+    expected = {
+        "spends": "FAILED redeliver",
+        "points": "review redeliver",
+        "lottery": "review redeliver",
+        "low_balance": "not tested",
+        "retry_skips": "FAILED baseline",
+    }
+    check(sqlite, expected, experiment=("redeliver",), ignore=("account.version",))
+
+
+@pytest.mark.parametrize(
+    ("kind", "experiments"), [("sqlite", ("redeliver",)), pytest.param("mysql", (), marks=pytest.mark.long)]
+)
+def test_a_correct_service_passes_with_the_printed_lines(
+    audit: Audit, request: pytest.FixtureRequest, kind: str, experiments: tuple[str, ...]
+) -> None:
+    handlers = ("noisy", "receipt", "journal", "callback", "revision", "soft_replace", "best_effort")
+    database = request.getfixturevalue(kind)
+    first = audit(database, handlers, experiment=experiments)
+    assert {finding.outcome for finding in first.findings} == {Outcome.REVIEW}
+    printed = "\n".join(terminal_lines(first, width=80))
+    for file, lines in re.findall(r"put it in (\S+):\n(.*?\n)\n", printed, re.DOTALL):
+        Path(file).write_text(lines)
+    assert all("soft_replace" in line for line in first.answers["rmqkit-accepted.txt"])
+    second = audit(database, handlers, experiment=experiments, **read_options_file(new_cluster=False))
+    assert second.status is VerdictStatus.PASSED
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize("suite", ["doubling", "swallowing", "losing"])
+def test_no_wrong_handler_passes_under_other_names(audit: Audit, mysql: Account, suite: str, style: str) -> None:
+    source = SERVICE.read_text()
+    rename = renamer(source, style, "done", "stock", "lock", "coupon")
+    script = Path("renamed.py")
+    script.write_text(rename(source))
+    expected = {rename(handler): outcome.split()[1] for handler, outcome in SUITES[suite].items()}
+    seen = outcomes(audit(mysql, expected, script, experiment=tuple(expected.values())))
+    for handler, experiment in expected.items():
+        assert re.search(f"({'FAILED' if style == 'nonsense' else 'FAILED|review'}) {experiment}", seen[handler])
 
 
 @pytest.mark.short

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from official_clients import JAVA, QUICK_START, command_of
+from renaming import STYLES, renamer
 
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.plan import AuditPlan
@@ -63,6 +64,7 @@ EXPECTED = {
     "resends-handler": [],
 }
 """The findings of each sender, with the first experiment that shows them."""
+WRONG = {name: found[0].split()[1] for name, found in EXPECTED.items() if found and "FAILED" in found[0]}
 
 Audit = Callable[..., dict[str, list[str]]]
 
@@ -83,6 +85,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     jdbc = f"jdbc:mariadb://127.0.0.1:{mysql.port}/{mysql.name}?user={mysql.user}&password={mysql.password}"
+    class_path = f"{tmp_path}{os.pathsep}{class_path}"  # a test may compile its own variant
     java = ["java", *QUICK_START, f"-Duser.home={tmp_path}", "-cp", class_path, "Senders", str(port), jdbc]
     carts = tmp_path / "carts.jsonl"
     carts.write_text('{"topic": "carts", "body": {"item": 1}}')
@@ -152,3 +155,19 @@ def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
 def test_nothing_fails_if_the_request_cannot_be_told_from_its_set_up(audit: Audit) -> None:
     found = audit("swallows", experiments=("busy",), curl=("--noproxy", "*"))
     assert found == {"swallows": ["review busy"]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize("experiment", sorted(set(WRONG.values())))
+def test_no_wrong_sender_passes_under_other_names(
+    audit: Audit, class_path: str, tmp_path: Path, experiment: str, style: str
+) -> None:
+    source = Path(__file__).with_name("Senders.java").read_text()
+    rename = renamer(source, style)
+    (tmp_path / "Senders.java").write_text(rename(source))
+    subprocess.run(["javac", "-proc:none", "-cp", class_path, "Senders.java"], cwd=tmp_path, check=True)
+    names = [rename(name) for name in WRONG if WRONG[name] == experiment]
+    found = audit(*names, experiments=(experiment,))
+    findings = {f"FAILED {experiment}"} if style == "nonsense" else {f"FAILED {experiment}", f"review {experiment}"}
+    assert {name: found[name] for name in names if findings.isdisjoint(found[name])} == {}

@@ -14,7 +14,7 @@ from uuid import uuid4
 import pytest
 
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.effects import BaselineEffect, shape_of
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId, Write
@@ -348,11 +348,6 @@ def test_the_user_can_ignore_work(pattern: str) -> None:
 def test_runs_must_agree_in_their_work_but_not_in_fleeting_keys() -> None:
     assert not BaselineEffect([effect([CHARGE]), effect([])], Roles()).is_repeatable
     assert BaselineEffect([effect([CHARGE, key("a", None, "1", 2)]), effect([CHARGE])], Roles()).is_repeatable
-
-
-def test_kinds_of_message_differ_in_columns_and_not_in_ids() -> None:
-    assert shape_of(effect([CHARGE, key("a:1", None, "1")])) == shape_of(effect([TWO_CHARGES, key("a:2", None, "1")]))
-    assert shape_of(effect([CHARGE])) != shape_of(effect([update("account", frozen=(0, 1))]))
 
 
 def test_a_value_that_is_nested_too_deeply_is_plain_text() -> None:

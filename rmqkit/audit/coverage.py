@@ -62,7 +62,7 @@ class Coverage:
             remedy = "If the handler checks a deadline, shorten the service's timeout to 5 s."
             self.results += step.gaps("too-early", reason, remedy)
         elif all(each.failed for each in twins):
-            self.results.append(_fails_without_fault(step))
+            self.results.append(fails_without_fault(step))
         elif not any(map(self._does_work, twins)):
             reason = "a message changed nothing that rmqkit checks"
             remedy = "Check that --db names all its databases, and that the test data leaves it something to do."
@@ -113,7 +113,12 @@ def _distinct(steps: Iterable[AnyStep]) -> list[AnyStep]:
     return list(distinct.values())
 
 
-def _fails_without_fault(step: DeliveryStep) -> Result:
+def fails_without_fault(step: DeliveryStep) -> Result:
+    """Return the finding for a handler that fails in undisturbed runs."""
+    if step.failed:
+        seen = f"it failed on each retry of a message from {step.party.topic}, which would become a dead letter"
+    else:
+        seen = f"it failed on each first delivery from {step.party.topic}; its retry may skip the rest of the work"
     return Result(
         experiment=NO_FAULT,
         party=step.party,
@@ -121,7 +126,7 @@ def _fails_without_fault(step: DeliveryStep) -> Result:
         outcome=Outcome.FAILED,
         mistake=Mistake.BREAKDOWN,
         text="fails without any fault",
-        evidence=[f"it failed on each retry of a message from {step.party.topic}, which would become a dead letter"],
+        evidence=[seen],
         advice="Look for its exception in the service's log. Check that it can reach everything that it calls.",
     )
 

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum, auto
 from functools import cached_property
+from hashlib import sha256
 from typing import Any, Final
 
 from rmqkit.audit.state import Change, RedisRow, Row
@@ -27,7 +28,7 @@ _EPOCH: Final = re.compile(r"\b[12]\d{9}(\d{3}){0,3}(\.\d+)?\b")
 _YEAR_S: Final = 366 * 86_400
 _ID: Final = re.compile(rf"{MESSAGE_ID}|[0-9a-fA-F-]{{32,}}|[A-Za-z0-9]{{24,}}|[A-Za-z0-9]*\d[A-Za-z0-9]*")
 _PLAIN_KEY: Final = re.compile(r"\d{1,20}|[\w -]{1,12}")
-"""A longer key may be a token, and is not shown."""
+"""A longer key may be a token, so a digest stands in for it."""
 _NO_KEY: Final = "no key"
 
 Values = Mapping[str, str]
@@ -109,7 +110,7 @@ class Edit:
         """Return a name to show, such as ``account[2].balance``."""
         if self.is_send or self.is_redis:
             return self.pattern(column)
-        key = ", ".join(part if _PLAIN_KEY.fullmatch(part) else "…" for part in self.key.split(", "))
+        key = ", ".join(map(_shown_key, self.key.split(", ")))
         return f"{self.table}[{key}]{self.pattern(column).removeprefix(self.table)}"
 
     def time_of(self, value: str) -> float | None:
@@ -137,6 +138,10 @@ class Edit:
     def only(self, columns: Collection[str]) -> Edit:
         """Return a copy without the other columns."""
         return replace(self, new={column: value for column, value in self.new.items() if column in columns})
+
+
+def _shown_key(key: str) -> str:
+    return key if _PLAIN_KEY.fullmatch(key) else f"#{sha256(ascii(key).encode()).hexdigest()[:6]}"
 
 
 def dotted(*names: str) -> str:

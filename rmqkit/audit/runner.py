@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.coverage import Coverage, idle_handlers, unexplained_writes
+from rmqkit.audit.coverage import Coverage, fails_without_fault, idle_handlers, unexplained_writes
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
@@ -210,6 +210,8 @@ class Auditor:
         try:
             if isinstance(step, DeliveryStep):
                 experiments += plan_handler(lab, step)
+                if step.needs_retry:
+                    self._report([fails_without_fault(step)])
             experiments += plan_sender(lab, step)
         except (UntestableError, ServiceError) as error:
             self._report(step.gaps("no-baseline", error.what, error.hint))

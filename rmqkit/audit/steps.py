@@ -111,6 +111,8 @@ class DeliveryStep(Step):
     message: Message
     failed: bool = False
     """Whether the handler still failed after its retries."""
+    needs_retry: bool | None = None
+    """Whether the first delivery failed in each undisturbed repetition."""
 
     def __str__(self) -> str:
         return f"{self.party} {self.subject}".rstrip()

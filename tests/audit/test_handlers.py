@@ -101,7 +101,7 @@ def test_no_name_and_no_lucky_data_lets_a_wrong_handler_pass(check: Check, sqlit
         "points": "review redeliver",
         "lottery": "review redeliver",
         "low_balance": "not tested",
-        "retry_skips": "FAILED baseline",
+        "retry_skips": "FAILED none",
     }
     check(sqlite, expected, experiment=("redeliver",), ignore=("account.version",))
 

@@ -628,7 +628,9 @@ def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) ->
     """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
     start = lab.rewind(step)
     began = time.monotonic()
-    lab.finish(lab.deliver(step, message_id))
+    first = lab.deliver(step, message_id)
+    lab.finish(first)
+    step.needs_retry = first.state is CopyState.RETRY and step.needs_retry is not False
     step.took_s = time.monotonic() - began
     return _effect(lab, start, lab.settle_undisturbed(step))
 

@@ -76,6 +76,7 @@ def test_an_unreachable_nameserver_is_a_cluster_error(run_load: Callable[..., Re
     code, out, err = run_load("produce", "--namesrv", "127.0.0.1:1", "--count", "1")
     assert (code, out) == (EXIT_CLUSTER, "")
     assert "no NameServer answers" in err
+    assert "cannot connect to 127.0.0.1:1" in err
 
 
 # ---- behaviour

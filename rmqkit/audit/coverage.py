@@ -1,11 +1,9 @@
-"""Account for each recorded step: it is tested, it repeats one that is, or it is a gap. No I/O."""
+"""Account for each recorded step: it is tested, it resembles one that is, or it is a gap. No I/O."""
 
 from __future__ import annotations
 
-import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
-from itertools import compress
 from typing import Final
 
 from rmqkit.audit import waits
@@ -22,12 +20,10 @@ from rmqkit.services.findings import listed
 from rmqkit.services.results import NO_FAULT
 
 _MAX_STEPS: Final = 12
-"""The most steps to test for one party."""
-_CODE: Final = re.compile(r"(?<![\w.])(?<!\d[-:])(?<!\d )\d{1,3}(?![\w.:-])")
-"""A small number on its own. Like a word, it may choose a branch, as in ``"type": 2``."""
-_MAX_CODES: Final = 4
-"""A number that has more values in steps of one kind is an id or an amount."""
-_FASTER_JOB: Final = f"If a job sends these rows, let it run at least every {waits.JOB_PERIOD_S:.0f} s."
+"""The most kinds of step to test for one party."""
+_FASTER_JOB: Final = (
+    f"If a job sends these rows, let it run at least every {waits.JOB_PERIOD_S:.0f} s. If not, accept this."
+)
 
 
 class Coverage:
@@ -38,10 +34,15 @@ class Coverage:
         self.results: list[Result] = []
         self._steps = steps
         self._roles = roles
-        counts: Counter[Hashable] = Counter()
-        for step in _distinct(filter(self._is_testable, steps)):
-            counts[tuple(step.parties)] += 1
-            if counts[tuple(step.parties)] <= _MAX_STEPS:
+        kinds: dict[Hashable, set[Hashable]] = defaultdict(set)
+        for step in filter(self._is_testable, steps):
+            tested = kinds[tuple(step.parties)]
+            step.is_lookalike = step.kind in tested
+            if step.is_lookalike:
+                if isinstance(step, DeliveryStep):
+                    self.chosen.append(step)
+            elif len(tested) < _MAX_STEPS:
+                tested.add(step.kind)
                 self.chosen.append(step)
             else:
                 reason = f"only its first {_MAX_STEPS} kinds of request or message were tested"
@@ -57,7 +58,7 @@ class Coverage:
         if step.handler.obstacle and not step.handler.is_broadcast:
             self.results += step.gaps("no-baseline", step.handler.obstacle, "Test it with `rmqkit run`.")
             return False
-        if all(each.may_be_too_early for each in twins):
+        if all(each.may_be_too_early(self._roles) for each in twins):
             reason = "its delayed message came early, and it failed or changed no existing data"
             remedy = "If the handler checks a deadline, shorten the service's timeout to 5 s."
             self.results += step.gaps("too-early", reason, remedy)
@@ -77,18 +78,21 @@ class Coverage:
         return not step.failed and bool(BaselineEffect([step.effect], self._roles).work)
 
     def _check_sends(self, step: AnyStep) -> None:
-        """Report the rows that may be waiting for a slow job: in an outbox, or of a request that led nowhere."""
+        """Report the rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere."""
         if step.sent:
             return
         baseline = BaselineEffect([step.effect], self._roles)
-        waiting = [
-            edit for edit in baseline.edits if edit.action is Action.INSERT and self._roles.of(edit) is DataRole.OUTBOX
-        ]
+        inserts = [edit for edit in baseline.edits if edit.action is Action.INSERT]
         if isinstance(step, RequestStep):
             later = [each for each in self._steps[self._steps.index(step) :] if each.parties]
             taken_up = {(edit.table, edit.key) for each in later for edit in edits_of(each.effect)}
             lasting = [edit for edit in baseline.work if edit.lifetime_s is None]
-            waiting += [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
+            waiting = [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
+        elif step.late_s:  # a job has done its part, as behind an inbox
+            return
+        else:
+            waiting = [edit for edit in inserts if edit in baseline.work and edit.has_document and not edit.is_redis]
+        waiting += [edit for edit in inserts if self._roles.of(edit) is DataRole.OUTBOX]
         if waiting:
             reason = f"it wrote to {listed(sorted({edit.name for edit in waiting}))}, but no message followed"
             party = step.party if isinstance(step, DeliveryStep) else None
@@ -97,20 +101,6 @@ class Coverage:
 
 def _are_twins(first: DeliveryStep, second: DeliveryStep) -> bool:
     return (first.handler, first.subject, first.content) == (second.handler, second.subject, second.content)
-
-
-def _distinct(steps: Iterable[AnyStep]) -> list[AnyStep]:
-    """Leave out each step that differs from an earlier one only in ids and amounts."""
-    kinds: dict[Hashable, dict[AnyStep, list[str]]] = defaultdict(dict)
-    for step in steps:
-        numbers = _CODE.findall(step.content)
-        kinds[step.kind, len(numbers)][step] = numbers
-    distinct: dict[Hashable, AnyStep] = {}
-    for kind, members in kinds.items():
-        are_codes = [len(set(values)) <= _MAX_CODES for values in zip(*members.values(), strict=True)]
-        for step, numbers in members.items():
-            distinct.setdefault((kind, *compress(numbers, are_codes)), step)
-    return list(distinct.values())
 
 
 def fails_without_fault(step: DeliveryStep) -> Result:

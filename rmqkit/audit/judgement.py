@@ -18,8 +18,8 @@ Accepted = Mapping[str, Collection[str]]
 """The accepted names for each experiment or kind of gap."""
 
 OUTSIDE_CALLS: Final = "outside calls, such as HTTP requests and mail, were not watched: they may be doubled or lost"
-_DOES_NOT_APPLY: Final = "this experiment does not apply to it"
-_OTHER_WAY: Final = "Remove this obstacle and run the audit again, or test this case in another way."
+_DOES_NOT_APPLY: Final = "there is no need, because the experiment does not apply to it"
+_OTHER_WAY: Final = "If you cannot change that, test this case in another way, and accept the gap."
 
 
 def assess(
@@ -66,10 +66,9 @@ def unaccepted(results: Sequence[Result], accepted: Accepted) -> list[Result]:
 
 
 def accepted_name(result: Result) -> str:
-    """Return ``GROUP TOPIC``, ``GROUP TOPIC (review)`` or ``GROUP TOPIC SUBJECT (not tested)``."""
+    """Return ``GROUP TOPIC SUBJECT``, followed by ``(review)`` or ``(not tested)`` unless it is a failure."""
     words = [result.party.group, result.party.topic] if result.party else []
-    if result.outcome is Outcome.NOT_TESTED:
-        words += result.subject.split()
+    words += result.subject.split()
     if result.outcome is not Outcome.FAILED:
         words.append(f"({result.outcome})")
     return " ".join(filter(None, words))
@@ -110,23 +109,37 @@ def _label(result: Result) -> str:
 def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
     """Yield one finding for each mistake in each request or tag. Its first result describes it."""
     mistakes: dict[tuple[Party, Hashable], list[Result]] = defaultdict(list)
+    failures = {(_label(each), each.text) for each in results if each.outcome is Outcome.FAILED}
     for each in results:
-        if each.is_finding and each.party:
+        is_settled = each.outcome is Outcome.REVIEW and (_label(each), each.text) in failures
+        if each.is_finding and each.party and not is_settled:
             mistakes[each.party, (each.subject, each.outcome, each.mistake or each.experiment)].append(each)
     for (party, _), sightings in mistakes.items():
         first = sightings[0]
         tag = [f"tag: {first.subject}"] if first.subject and party.role is Role.HANDLER else []
-        others = dict.fromkeys(f"it also {each.text}" for each in sightings if each.text != first.text)
         yield ServiceFinding(
             outcome=first.outcome,
             title=f"{party.group or 'a producer'} {first.text}",
             parties=[party],
             faults=list(dict.fromkeys(each.experiment for each in sightings)),
             failures=[accepted_name(first)],
-            evidence=[*tag, *first.evidence, *others],
+            evidence=[*tag, *first.evidence, *_variations(sightings)],
             advice=first.advice,
             repeat=repeat(party, first.experiment) if repeat and first.column else "",
         )
+
+
+def _variations(sightings: Sequence[Result]) -> Iterator[str]:
+    """Describe the further results of a finding that are about other data, or need another fix."""
+    seen: set[str] = set()
+    for each in sightings:
+        symptom = each.text.partition(" if ")[0]
+        fix = each.advice.partition(". ")[0] if each.outcome is Outcome.FAILED else ""
+        if seen and fix not in seen:
+            yield f"it also {each.text}. {fix.removesuffix('.')}."
+        elif seen and symptom not in seen:
+            yield f"it also {each.text}"
+        seen |= {symptom, fix}
 
 
 def _gaps(gaps: Sequence[Result]) -> Iterator[ServiceFinding]:

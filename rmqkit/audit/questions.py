@@ -51,9 +51,11 @@ def with_question(result: Result) -> Result:
 def toml_answers(results: Sequence[Result], plan: AuditPlan) -> list[str]:
     """Return the lines that answer all questions. They repeat what is declared, since TOML allows each key once."""
     questions = [result for result in results if result.outcome is Outcome.REVIEW]
+    failed = {place for result in results if result.outcome is Outcome.FAILED for place in result.places}
+    declarations = [each for result in questions for each in result.declarations if each.place not in failed]
     lines = []
     for role in DataRole:
-        places = [each.place for result in questions for each in result.declarations if each.role is role]
+        places = [each.place for each in declarations if each.role is role]
         if places:
             lines.append(f"{role} = {_array([*getattr(plan, role), *places])}")
     repair_time_s = max((result.repair_time_s or 0 for result in questions), default=0)

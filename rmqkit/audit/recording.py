@@ -258,7 +258,7 @@ class Recorder:
             self._delivered.append(held)
             for handler in self._lab.gate.handlers_of(held.message):
                 step = self._record_delivery(handler, held)
-                if step and step.may_be_too_early:
+                if step and step.may_be_too_early(self._lab.roles):
                     self._too_early.append((handler, held))
                 elif step and step.failed:
                     failed.append((step, held))

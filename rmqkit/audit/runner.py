@@ -212,7 +212,8 @@ class Auditor:
                 experiments += plan_handler(lab, step)
                 if step.needs_retry:
                     self._report([fails_without_fault(step)])
-            experiments += plan_sender(lab, step)
+            if not step.is_lookalike:
+                experiments += plan_sender(lab, step)
         except (UntestableError, ServiceError) as error:
             self._report(step.gaps("no-baseline", error.what, error.hint))
             if isinstance(error, ServiceError):

@@ -110,7 +110,7 @@ class AuditSession:
         lines = {
             f"{AUDIT_PREFIX}{each.experiment} {accepted_name(each)}" for each in undeclarable + open_gaps(remaining)
         }
-        answers = {"rmqkit.toml": toml_answers(questions, self._plan), str(self._accepted_file): sorted(lines)}
+        answers = {"rmqkit.toml": toml_answers(remaining, self._plan), str(self._accepted_file): sorted(lines)}
         return {file: lines for file, lines in answers.items() if lines}
 
     def _accept(self) -> None:

@@ -8,10 +8,12 @@ from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from rmqkit.audit.edits import Action, Effect, edits_of, without_ids, without_times
+from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.plan import party_name
 from rmqkit.audit.requests import Answer, Request
 from rmqkit.audit.results import Result, gap
+from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import State
 from rmqkit.checks import Party, Role
 from rmqkit.checks.activity import stable_name
@@ -43,6 +45,8 @@ class Step(ABC):
     """The time until the answer or the commit."""
     late_s: float = 0.0
     """How long the work goes on after that."""
+    is_lookalike: bool = False
+    """Whether an earlier step has its kind. A number may still choose another branch, so it gets duplicates."""
     is_remembered: bool = False
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
     unrepeated: Collection[str] = ()
@@ -66,12 +70,12 @@ class Step(ABC):
     @property
     def kind(self) -> Hashable:
         """What it shares with steps that run the same code: the words of its input, and the shape of its changes."""
-        shape: set[Hashable] = {without_ids(message.tag) for message in self.sent}
+        shape: set[Hashable] = set(map(form_of, self.sent))
         for edit in edits_of(self.effect):
             shape.add((edit.action, edit.name))
             if edit.action is Action.UPDATE:
                 for column, value in edit.new.items():
-                    if without_times(value) == value:  # an update within the same second leaves a time as it is
+                    if edit.time_of(value) is None:  # an update within the same second leaves a time as it is
                         shape.add((edit.name, without_ids(column), (edit.increase(column) or 0) < 0))
         return tuple(self.parties), self.subject, without_ids(self.content), frozenset(shape)
 
@@ -135,12 +139,15 @@ class DeliveryStep(Step):
 
     @property
     def content(self) -> str:
-        return self.message.body.decode(errors="replace")
+        # The names of RocketMQ's own properties are in upper case.
+        properties = sorted(item for item in self.message.properties.items() if not item[0].isupper())
+        return f"{properties} {self.message.body.decode(errors='replace')}"
 
-    @property
-    def may_be_too_early(self) -> bool:
-        """Whether a delayed message changed no existing data. A new row may be only a dedup record or a log."""
-        return self.message.is_delayed and (self.failed or all(each.before is None for each in self.effect.changes))
+    def may_be_too_early(self, roles: Roles) -> bool:
+        """Return whether a delayed message changed no existing work. A new row may be only a dedup record or a log."""
+        if not self.message.is_delayed:
+            return False
+        return self.failed or all(edit.action is Action.INSERT for edit in BaselineEffect([self.effect], roles).work)
 
 
 AnyStep: TypeAlias = RequestStep | DeliveryStep

@@ -172,14 +172,14 @@ def test_two_lanes_lead_to_two_members(
 
 
 @pytest.mark.parametrize("language", [long(JAVA), GO, long(CPP)])
-def test_a_broadcast_reaches_all_members_but_cannot_be_audited(
+def test_a_broadcast_reaches_all_members(
     rmq_sandbox: Sandbox, gate: Gate, start: Start, name: str, language: str
 ) -> None:
     members = [start(language), start(language)]
     for member in members:
         member.consume("broadcast")
     until(lambda: len(rmq_sandbox.members(name)) == 2)
-    assert "broadcast" in wait_ready(gate).obstacle
+    assert wait_ready(gate).is_broadcast
     assert end_of(gate.deliver(name, Message(name, b"order"))) is CopyState.ACKED
     for member in members:
         member.wait_handled("order")

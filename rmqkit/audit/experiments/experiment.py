@@ -22,6 +22,7 @@ NO_SEND: Final = "it sent nothing this time"
 RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
+_IF_MISSED: Final = "Turn off its schedulers, raise its database timeouts, and repeat the audit on an idle machine."
 _MAX_RUNS: Final = 3
 
 
@@ -95,10 +96,10 @@ class Experiment(ABC):
             try:
                 observation = self._complete_run(lab)
             except (LockBusyError, UntestableError) as error:
-                return self._give_up(error.what, observations)
+                return self._give_up(error.what, observations, error.hint)
             except ServiceError as error:
                 lab.kill()
-                return self._give_up(error.what, observations)
+                return self._give_up(error.what, observations, error.hint)
             if observation.missed and missed:
                 return self._give_up(observation.missed, observations)
             if observation.missed:
@@ -134,7 +135,7 @@ class Experiment(ABC):
         lab.kill()
         return self._complete_run(lab)
 
-    def _give_up(self, reason: str, unconfirmed: Sequence[Observation]) -> Result:
+    def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = _IF_MISSED) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.
 
         Work that was doubled or missing in one run may be a rare race. Other differences probably come from a job.
@@ -154,7 +155,7 @@ class Experiment(ABC):
                 advice="Look for the cause in the service's log. If it exits or waits on purpose, accept this finding.",
             )
         notes = [f"showed a difference under {self.name} that no second run confirmed"] if self.suspicion else []
-        return self.result(Outcome.NOT_TESTED, reason, notes=notes)
+        return self.result(Outcome.NOT_TESTED, reason, advice=remedy, notes=notes)
 
     def result(self, outcome: Outcome, text: str = "", **fields: Any) -> Result:
         """Return a result of this experiment."""

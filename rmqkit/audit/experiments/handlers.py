@@ -25,7 +25,7 @@ from rmqkit.audit.experiments.experiment import (
     Observation,
 )
 from rmqkit.audit.lab import Lab
-from rmqkit.audit.results import Mistake, Result
+from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep
@@ -312,13 +312,10 @@ class Disturbance(HandlerExperiment):
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
     def reset(self, lab: Lab) -> None:
+        if not self.usual.is_repeatable:
+            remedy = "Check that --db names all its databases, and that its message does not expire."
+            raise UntestableError(_NOT_REPEATABLE, hint=remedy)
         self.start = lab.rewind(self.step)
-
-    def conduct(self, lab: Lab) -> Result:
-        if self.usual.is_repeatable:
-            return super().conduct(lab)
-        remedy = "Check that --db names all its databases, and that its message does not expire."
-        return self.result(Outcome.NOT_TESTED, _NOT_REPEATABLE, advice=remedy)
 
     def observe(self, lab: Lab, *copies: Copy, missed: str = "") -> Observation:
         """Retry the copies as a broker would, and wait for the end of their work."""
@@ -435,9 +432,12 @@ class Race(WriteDisturbance):
     condition = "a message is delivered twice at the same time"
 
     def fits(self) -> bool:
-        return self.write.number == 0 and self.step.handler.can_race
+        return self.write.number == 0 and not self.step.handler.is_orderly
 
     def run(self, lab: Lab) -> Observation:
+        if not self.step.handler.can_race:
+            remedy = "Start a second instance with another --service, and give the topic at least two queues."
+            raise UntestableError("its client takes only one delivery at a time, so no race happened", hint=remedy)
         with lab.databases.block(self.write.table) as block:
             first = lab.deliver(self.step)
             is_held = self.hold(lab, block, first)
@@ -610,7 +610,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
     """Find the baseline of a delivery, and return the chosen experiments that fit it."""
     # A broadcast is neither acknowledged nor retried, but its sender may send it twice.
-    kinds = (SameId, NewId) if step.handler.is_broadcast else HANDLER_EXPERIMENTS
+    kinds = (SameId, NewId) if step.handler.is_broadcast or step.is_lookalike else HANDLER_EXPERIMENTS
     kinds = [kind for kind in kinds if lab.plan.includes(kind.name)]
     if not kinds:
         return []

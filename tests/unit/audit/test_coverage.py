@@ -29,14 +29,13 @@ def delivery(*changes: Change, failed: bool = False, is_delayed: bool = False, *
 
 CASES = {
     "other id": ([delivery(CHARGE, order=1001), delivery(CHARGE, order=1002)], 1, set()),
-    "other time": ([delivery(CHARGE, at=f"2026-01-0{day} 10:00:0{day}") for day in (1, 2)], 1, set()),
     "other word": ([delivery(CHARGE, type="pay"), delivery(CHARGE, type="fine")], 2, set()),
-    "other code": ([delivery(CHARGE, order=number, type=number // 19) for number in range(20)], 2, set()),
     "other direction": ([delivery(CHARGE), delivery(REFUND)], 2, set()),
     "too many": ([delivery(CHARGE, type=letter) for letter in "abcdefghijklm"], 12, {"too-many"}),
     "duplicate": ([delivery(CHARGE), delivery()], 1, set()),
     "branch without effect": ([delivery(CHARGE), delivery(type="mail")], 1, {"no-effect"}),
     "succeeds later": ([delivery(failed=True), delivery(CHARGE)], 1, set()),
+    "stores a message": ([delivery(Change("letters", (1,), None, {"id": 1, "text": '{"a": 1}'}))], 1, {"no-send"}),
     "always fails": ([delivery(failed=True)], 0, {"none"}),
     "waits for its deadline": ([delivery(failed=True, is_delayed=True)], 0, {"too-early"}),
     "only notes a timeout": ([delivery(NEW_ROW, is_delayed=True)], 1, {"too-early"}),
@@ -46,10 +45,15 @@ CASES = {
 @pytest.mark.parametrize(("steps", "tested", "reported"), CASES.values(), ids=CASES)
 def test_each_branch_is_tested_or_reported(steps: list[DeliveryStep], tested: int, reported: set[str]) -> None:
     coverage = Coverage(steps, Roles())
-    assert len(coverage.chosen) == tested
+    assert sum(not step.is_lookalike for step in coverage.chosen) == tested
     assert {result.experiment for result in coverage.results} == reported
 
 
 def test_a_declared_outbox_does_not_excuse_a_message_that_is_never_sent() -> None:
     (result,) = Coverage([delivery(CHARGE, NEW_ROW)], Roles(outbox=("letters",))).results
     assert result.text == "it wrote to letters, but no message followed"
+
+
+def test_a_branch_that_only_a_number_chooses_gets_duplicates() -> None:
+    steps = [delivery(CHARGE, type=number) for number in range(20)]
+    assert Coverage(steps, Roles()).chosen == steps

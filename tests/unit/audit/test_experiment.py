@@ -19,6 +19,8 @@ from rmqkit.audit.experiments.handlers import (
     Overtake,
     Race,
     SameId,
+    Write,
+    plan_handler,
 )
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.lab import Lab
@@ -140,3 +142,19 @@ def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list
     result = SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
     assert result.outcome is outcome
     assert bool(result.notes) == (outcome is Outcome.SURVIVED)
+
+
+def test_a_client_that_cannot_race_is_a_gap() -> None:
+    handler = Handler("billing", "orders", can_race=False)
+    step = DeliveryStep(before=State(), handler=handler, message=Message("orders", b""))
+    (race,) = Race(step, Mock(), writes=[Write("account")]).variants(Mock())
+    result = race.conduct(Mock())
+    assert result.outcome is Outcome.NOT_TESTED
+    assert "second instance" in result.advice
+
+
+def test_a_broadcast_gets_only_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.audit.experiments.handlers._baseline_of", Mock(return_value=Mock(tables=["account"])))
+    handler = Handler("billing", "orders", is_broadcast=True)
+    step = DeliveryStep(before=State(), handler=handler, message=Message("orders", b""))
+    assert {each.column for each in plan_handler(Mock(plan=AuditPlan()), step)} == {"duplicate"}

@@ -183,6 +183,9 @@ class Auditor:
     def _choose(self, lab: Lab, steps: Sequence[AnyStep]) -> list[AnyStep]:
         coverage = Coverage(steps, lab.roles)
         self._report(each for each in coverage.results if each.party or not self.plan.only)
+        for step in steps:
+            if step.is_lookalike and any(map(self.plan.selects, step.parties)):
+                self.notes.append(f"{step} came again with other numbers or ids; only the first got all experiments")
         return [step for step in coverage.chosen if any(map(self.plan.selects, step.parties))]
 
     def _examine(self, lab: Lab, steps: Sequence[AnyStep]) -> None:

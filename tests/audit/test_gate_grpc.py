@@ -157,5 +157,5 @@ def test_an_audit_finds_the_mistakes(sandbox: Sandbox, tmp_path: Path, monkeypat
     assessment = session.summary().assessment
     print(*terminal_lines(assessment, width=None), sep="\n")
     assert {row.party.group for row in assessment.rows if row.was_tested} == {"atomic", "racy", "batched"}
-    found = {(party.group, *each.faults) for each in assessment.findings for party in each.parties}
-    assert found == {("racy", "deliver-concurrently"), ("batched", "batch")}
+    found = {(each.parties[0].group, each.outcome, each.faults[0]) for each in assessment.findings}
+    assert found == {("racy", "FAILED", "deliver-concurrently"), ("batched", "FAILED", "batch")}

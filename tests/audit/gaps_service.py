@@ -78,6 +78,13 @@ def seen_set(body: Body) -> None:
         charge(body)
 
 
+def cold_start(body: Body) -> None:
+    execute(REWARD)
+    if body["order"] not in seen:
+        seen.add(body["order"])
+        raise TimeoutError
+
+
 def late_reward(body: Body) -> None:
     execute(PAY, body)
     threading.Timer(2, execute, [REWARD]).start()
@@ -133,7 +140,7 @@ def relay() -> None:
             execute("DELETE FROM bendi_xiaoxi WHERE id = :id", {"id": number})
 
 
-HANDLERS = (charge, wallet, seen_set, late_reward, reward, slow_check, throws, expire, notify)
+HANDLERS = (charge, wallet, seen_set, cold_start, late_reward, reward, slow_check, throws, expire, notify)
 JOBS = {"heartbeat": (heartbeat, 1), "relay": (relay, 3), "interest": (lambda: execute(REWARD), 1)}
 REQUESTS: dict[str, Callable[[], object]] = {
     "/buy": buy,

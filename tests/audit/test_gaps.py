@@ -73,6 +73,13 @@ def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -
     assert not gaps(summary)
 
 
+@pytest.mark.long
+def test_work_that_a_cold_service_did_twice_is_not_the_baseline(audit: Audit) -> None:
+    summary = audit("cold_start", [("cold_start", {"order": 1})], experiment=("redeliver",))
+    assert failures(summary) == {"cold_start": "redeliver"}
+    assert "once: 100 -> 110" in summary.assessment.findings[0].evidence[0]
+
+
 def test_gaps_are_inconclusive_until_they_are_accepted(audit: Audit) -> None:
     traffic = ("notify expire charge", [("notify", {"order": 1})], "/slow_outbox /reserve")
     summary = audit(*traffic, experiment=("redeliver",))

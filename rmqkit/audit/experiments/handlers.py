@@ -642,6 +642,15 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     warm = BaselineEffect([step.effect, runs[-1]], lab.roles)
     if warm.is_repeatable and not warm.unsteady:
         return warm
+    repeated = BaselineEffect(runs, lab.roles)
+    surplus = repeated.compare(step.effect).differences
+    if repeated.is_repeatable and {each.kind for each in surplus} == {Kind.DOUBLED}:
+        # The recording did the work twice: a call of the cold service may have timed out, and been retried.
+        step.unrepeated = {each.edit.name for each in surplus}
+        step.message = replace(step.message, id=new_id())
+        step.effect = _undisturbed(lab, step, step.message.id)
+        step.after, step.sent = lab.state(), lab.sent()
+        return repeated
     step.is_remembered = True
     after_restart = _undisturbed(lab, step)
     fresh = BaselineEffect([step.effect, after_restart], lab.roles)
@@ -652,7 +661,6 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     if warm.is_repeatable:
         return warm
     recorded = BaselineEffect([step.effect], lab.roles)
-    repeated = BaselineEffect(runs, lab.roles)
     if repeated.is_repeatable and repeated.work:
         step.unrepeated = {each.edit.name for each in recorded.compare(after_restart).of(Kind.MISSING)}
         return repeated

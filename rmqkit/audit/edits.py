@@ -44,6 +44,8 @@ class Effect:
     message_ids: Collection[str] = frozenset()
     background: Collection[str] = frozenset()
     """The places (:func:`places_of`) that jobs change. They cause no edits."""
+    has_duplicate: bool = False
+    """Whether it is the net effect of the run that it is compared with, and a duplicate."""
 
     def followed_by(self, later: Effect) -> Effect:
         """Return the net effect of this run and one that began where it ended."""
@@ -75,7 +77,7 @@ class Edit:
     new: Values
     made_at: float
     redis_key: str = ""
-    """The whole key, with ``*`` for its ids. ``key`` also has the field of a hash."""
+    """The whole key, with ``{id}`` for its ids. ``key`` also has the field of a hash."""
     lifetime_s: float | None = None
 
     @property
@@ -88,7 +90,7 @@ class Edit:
 
     @cached_property
     def name(self) -> str:
-        """The table, or the Redis key with ``*`` for its ids."""
+        """The table, or the Redis key with ``{id}`` for its ids."""
         return f"{self.table}:{without_ids(self.key)}" if self.is_redis else self.table
 
     @property
@@ -149,8 +151,8 @@ def dotted(*names: str) -> str:
 
 
 def without_ids(text: str) -> str:
-    """Replace each word that has a digit, or is very long, with ``*``."""
-    return _ID.sub("*", text)
+    """Replace each word that has a digit, or is very long, with ``{id}``."""
+    return _ID.sub("{id}", text)
 
 
 def without_times(text: str) -> str:

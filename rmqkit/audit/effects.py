@@ -26,7 +26,7 @@ _FLEETING_S: Final = 10
 """A Redis key with a shorter life may be gone before a run ends."""
 _LEAST_ID: Final = 10**12
 """A number that jumps by more in an undisturbed run is taken for an id."""
-_NEIGHBOURS: Final = 50
+_NEIGHBOURS: Final = 20
 """In a bulk write, a row is compared only with those near its position."""
 _MAX_LINES: Final = 6
 _NUMBER_OR_STATE: Final = re.compile(
@@ -116,8 +116,9 @@ class BaselineEffect:
         self.unsteady: set[str] = set()
         """The numbers that moved by another amount in each run. The service may keep them in memory."""
         self.per_delivery: set[str] = set()
-        """What a plain redelivery writes again, perhaps on purpose. That experiment fills it in."""
-        self._generated: set[str] = set()
+        """What a duplicate writes again, perhaps on purpose. The first experiments fill it in."""
+        self.generated: set[str] = set()
+        """The other columns whose values differ between the runs."""
         self._clocks = {name for effect in effects for name in _clocks(effect)}
         self._fleeting = {edit.name for edit in edits_of(effects[0]) if _expires_within(edit, _FLEETING_S)}
 
@@ -125,6 +126,7 @@ class BaselineEffect:
         last = self._edits_of(effects[-1])
         pairs = _paired(first, last)
         self.edits = [edit for edit in first if edit in pairs]
+        self._fixed_rows = {(edit.name, edit.key) for edit, partner in pairs.items() if edit.key == partner.key}
         self.work = [edit for edit in self.edits if is_work(edit, roles)]
         """The edits without a declared role."""
         written = {edit.table for edit in edits_of(effects[-1]) if not edit.is_send}
@@ -142,7 +144,7 @@ class BaselineEffect:
                 if is_amount and not roles.of(edit, column) and not _is_new_key(edit, partner, column, pairs):
                     self.unsteady.add(name)
                 else:
-                    self._generated.add(name)
+                    self.generated.add(name)
                     self.ignored[name] = IgnoreReason.GENERATED.value
 
     def compare(self, *effects: Effect) -> Comparison:
@@ -151,7 +153,9 @@ class BaselineEffect:
 
     def compare_duplicate(self, first: Effect, *effects: Effect) -> Comparison:
         """Compare runs that began where ``first`` ended, and so should have changed nothing."""
-        return self._compare(self._edits_of(first), [first.followed_by(effect) for effect in effects])
+        return self._compare(
+            self._edits_of(first), [replace(first.followed_by(effect), has_duplicate=True) for effect in effects]
+        )
 
     def is_complete(self, effect: Effect) -> bool:
         """Return whether nothing is missing or half done, so that there is no reason to wait longer."""
@@ -165,8 +169,8 @@ class BaselineEffect:
         if edit.is_redis:
             rows = [other for other in self.work if not other.is_redis and not other.is_send]
             mirrors_rows = values <= {value for row in rows for value in row.new.values() if value != row.key}
-            is_temporary = edit.lifetime_s is not None and not edit.amounts()
-            return DataRole.CACHE if mirrors_rows or is_temporary else None
+            is_temporary = edit.lifetime_s is not None or edit.action is Action.DELETE
+            return DataRole.CACHE if is_temporary and (mirrors_rows or not edit.amounts()) else None
         fields = {column.partition(".")[2] for column in edit.new}
         for send in self.edits:
             body = {column.removeprefix("body.") for column in send.new if column.startswith("body.")}
@@ -247,12 +251,18 @@ class BaselineEffect:
 
     def _columns(self, expected: Edit, seen: Edit, effect: Effect, pairs: Mapping[Edit, Edit]) -> Iterator[Difference]:
         differing = _disagreements(expected, seen, effect)
+        is_same_row = expected.key == seen.key
+        # A duplicate goes on from the expected run, so it must leave even the generated values of that run.
+        is_overwritten = effect.has_duplicate and is_same_row and expected.lifetime_s is None
+        is_wrong_row = not is_same_row and expected.amounts() and (expected.name, expected.key) in self._fixed_rows
         for column in {**expected.new, **seen.new}:
             name = expected.pattern(column)
             is_set_in_both = NULL not in (expected.new.get(column, NULL), seen.new.get(column, NULL))
-            is_generated = name in self._generated and is_set_in_both
+            is_generated = name in self.generated and is_set_in_both and not is_overwritten
             if column not in seen.new and expected.action is Action.UPDATE:
                 kind = Kind.MISSING
+            elif is_wrong_row:
+                kind = Kind.OTHER
             elif column not in differing or is_generated or _is_new_key(expected, seen, column, pairs):
                 kind = Kind.SAME
             elif name not in self.unsteady and _is_multiple(expected, seen, column):
@@ -277,9 +287,7 @@ class BaselineEffect:
         """Return the edit that an extra one repeats. Ids and running totals may differ, but not words or signs."""
         candidates = [edit for edit in edits if (edit.action, edit.name) == (extra.action, extra.name)]
         for edit in sorted(candidates, key=lambda edit: _similarity(edit, extra), reverse=True)[:_NEIGHBOURS]:
-            columns = [
-                each for each in _disagreements(edit, extra, effect) if edit.pattern(each) not in self._generated
-            ]
+            columns = [each for each in _disagreements(edit, extra, effect) if edit.pattern(each) not in self.generated]
             if all(_form(edit, column) == _form(extra, column) for column in columns):
                 return edit
         return None

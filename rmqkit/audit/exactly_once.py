@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from rmqkit.audit.edits import MESSAGE_ID, NULL, Action, Edit
+from rmqkit.audit.edits import NULL, Action, Edit
 from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind, is_work
 from rmqkit.audit.roles import DataRole, Declaration, Roles
 
@@ -45,7 +45,7 @@ def outcome_of(
     """
     if not comparison.differences:
         return HandlerOutcome(WorkState.ONCE)
-    proposals = [(each, _proposal(each, baseline, comparison)) for each in comparison.differences]
+    proposals = [(each, _proposal(each, baseline)) for each in comparison.differences]
     declarations = sorted({proposal for _, proposal in proposals if proposal})
     unexplained = [each for each, proposal in proposals if not proposal]
     if not _leaves_work(baseline, [each.place for each in declarations]):
@@ -89,24 +89,38 @@ def _is_record(trace: Difference, *, saw_error: bool) -> bool:
     return trace.reason is IgnoreReason.OUTBOX or (not trace.reason and (saw_error or trace.edit.has_document))
 
 
-def _proposal(difference: Difference, baseline: BaselineEffect, comparison: Comparison) -> Declaration | None:
+def with_stale_cache(comparison: Comparison) -> Comparison:
+    """Count the entries of a cache that keep an old value and never expire. A missing entry does no harm."""
+    lost = [each for each in comparison.excused if each.reason is IgnoreReason.CACHE and each.kind is Kind.MISSING]
+    stale = [replace(each, kind=Kind.OTHER) for each in lost if each.edit.old and each.edit.lifetime_s is None]
+    return comparison if comparison.differences else replace(comparison, differences=stale)
+
+
+def _proposal(difference: Difference, baseline: BaselineEffect) -> Declaration | None:
     """Return the role that the behaviour of some data suggests."""
     edit = difference.edit
-    if edit.is_send:
+    if edit.is_send or difference.reason:
         return None
     role = baseline.likely_role(edit)
     if role is DataRole.OUTBOX or (role and difference.kind is not Kind.DOUBLED):
         return Declaration(role, edit.container)
-    is_version = _counts_up(difference) and len(edit.new) > 1
-    is_receipt = any(MESSAGE_ID in text for text in (edit.key, *edit.new.values())) and not _numbers(edit, baseline)
-    is_outside_work = edit.action is Action.INSERT and all(edit.name != each.name for each in baseline.work)
-    if is_outside_work or edit.name in baseline.per_delivery or (is_receipt and edit.action is Action.INSERT):
+    if edit.name in baseline.per_delivery:
         return Declaration(DataRole.IGNORE, edit.name)
-    is_usually_empty = difference.original and difference.original.new.get(difference.column, NULL) in (NULL, "", "0")
-    is_remark = difference.kind is Kind.OTHER and (is_usually_empty or difference.name in baseline.unsteady)
-    if difference.name in baseline.per_delivery or ((is_version or is_remark) and comparison.done):
+    has_other_work = len({column.partition(".")[0] for column in edit.new}) > 1 and (edit.old or baseline.work[1:])
+    is_version = _counts_up(difference) and has_other_work
+    is_remark = difference.kind is Kind.OTHER and difference.name not in _fixed_places(baseline)
+    if is_version or is_remark or difference.name in baseline.per_delivery:
         return Declaration(DataRole.IGNORE, difference.name)
     return None
+
+
+def _fixed_places(baseline: BaselineEffect) -> set[str]:
+    """Return the tables of the work, and the columns to which each undisturbed run gives the same value."""
+    places = set()
+    for edit in baseline.work:
+        columns = [column for column, value in edit.new.items() if edit.old or value not in (NULL, "", "0")]
+        places.update(map(edit.pattern, ["", *columns]))
+    return places - baseline.generated - baseline.unsteady
 
 
 def _counts_up(difference: Difference) -> bool:
@@ -123,7 +137,7 @@ def _numbers(edit: Edit, baseline: BaselineEffect) -> set[object]:
 
 
 def written_per_delivery(baseline: BaselineEffect, duplicate: Comparison) -> Iterator[str]:
-    """Yield the names of what a plain redelivery repeats in the manner of a log, or of a counter of deliveries.
+    """Yield the names of what a duplicate repeats in the manner of a log, or of a counter of deliveries.
 
     A new row or an amount that is not repeated proves that the handler has recognized the duplicate.
     """
@@ -139,14 +153,9 @@ def written_per_delivery(baseline: BaselineEffect, duplicate: Comparison) -> Ite
         elif has_skipped:
             is_plausible = amounts.isdisjoint(_numbers(edit, baseline))  # else it is the ledger of that amount
         else:
-            is_plausible = _has_text(edit) and not _numbers(edit, baseline)
+            is_plausible = not _numbers(edit, baseline)
         if is_plausible:
             yield each.name
-
-
-def _has_text(edit: Edit) -> bool:
-    others = [value for column, value in edit.new.items() if edit.increase(column) is None and not edit.time_of(value)]
-    return edit.has_document or bool(set(others) - {NULL, edit.key})
 
 
 def exhausted_amounts(baseline: BaselineEffect) -> Iterator[str]:

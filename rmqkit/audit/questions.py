@@ -26,7 +26,7 @@ _HINTS: Final = {
 
 def _propose_role(place: str) -> DataRole | None:
     """Guess a role from a name. Nothing else in the audit reads the words of a name."""
-    words = " ".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[^ -~]+", place)).lower()
+    words = " ".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[^ -~]+", place.replace("{id}", ""))).lower()
     for role, hints in _HINTS.items():
         if re.search(f"(?<![a-z])({hints})s?(?![a-z])", words):
             return DataRole.IGNORE if place.startswith("send:") else role

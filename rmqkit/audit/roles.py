@@ -33,14 +33,19 @@ class Roles:
 
     def of(self, edit: Edit, column: str = "") -> DataRole | None:
         """Return the declared role of a row, or of one of its columns. A message can only be ignored."""
-        tables = [edit.name, edit.table]
-        if edit.is_redis:
-            tables.append(f"{edit.table}:{edit.key}")
-        else:
-            tables.append(edit.table.rpartition(".")[2])  # without its database or schema
         for role in [DataRole.IGNORE] if edit.is_send else DataRole:
-            for pattern in getattr(self, role):
-                glob = pattern.replace("[", "[[]") + ".*"
-                if any(fnmatchcase(f"{table}.{column}.", glob) for table in tables):
-                    return role
+            if any(_matches(pattern, edit, column) for pattern in getattr(self, role)):
+                return role
         return None
+
+
+def _matches(pattern: str, edit: Edit, column: str) -> bool:
+    if edit.is_redis:
+        tables = [edit.name, f"{edit.table}:{edit.key}"]
+    else:
+        tables = [edit.table.rpartition(".")[2]]
+        if "." in pattern:  # it may begin with a database or schema, but one word never means a whole one
+            tables.append(edit.table)
+    columns = (f".{column}", edit.pattern(column).removeprefix(edit.name))
+    glob = pattern.replace("[", "[[]") + ".*"
+    return any(fnmatchcase(f"{table}{each}.", glob) for table in tables for each in columns)

@@ -14,7 +14,7 @@ from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind
-from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, written_per_delivery
+from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, with_stale_cache, written_per_delivery
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -132,7 +132,7 @@ class HandlerExperiment(Experiment):
     def judge(self, observations: Sequence[Observation]) -> Result:
         if any(each.locked_table for each in observations):
             return self._judge_lock(observations)
-        comparison = self.compare([each.effect for each in observations])
+        comparison = with_stale_cache(self.compare([each.effect for each in observations]))
         is_unfinished = any(each.is_unfinished for each in observations)
         outcome = outcome_of(self.usual, comparison, is_unfinished=is_unfinished, saw_error=self.causes_error)
         notes = []
@@ -222,8 +222,8 @@ class SameId(HandlerExperiment):
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Compare the duplicates, and note for later experiments what the handler writes for each delivery."""
         comparison = self.usual.compare_duplicate(self.step.effect, *effects)
-        if self.name == SameId.name:
-            self.usual.per_delivery = set(written_per_delivery(self.usual, comparison))
+        if self.name in (SameId.name, NewId.name):
+            self.usual.per_delivery |= set(written_per_delivery(self.usual, comparison))
         return comparison
 
     def judge(self, observations: Sequence[Observation]) -> Result:

@@ -208,7 +208,7 @@ def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: boo
 def test_the_evidence_has_amounts_first_and_no_contents() -> None:
     own = [*(redis(f"{name}:7", None, "hunter", expires=True) for name in "abcde"), ORDER, STOCK]
     evidence = Case(shipped(*own), run(*own, told=ERROR)).result().evidence
-    assert next(line for line in evidence if "stays" in line) == "redis:kucun:*   stays: 5 -> 4"
+    assert next(line for line in evidence if "stays" in line) == "redis:kucun:{id}   stays: 5 -> 4"
     assert not [line for line in evidence if "hunter" in line or "A1" in line]
 
 

@@ -237,7 +237,7 @@ FAILURES = {
     "left for a repair job": ([PAID, CHARGE], [update("orders", status=("new", "paying"))], REVIEW),
     "a log hides no loss": ([insert("log", n=1), CHARGE], [insert("log", n=1), insert("log", n=1)], FAILED),
     "works without its mark": ([key("MSGDEDUP:app:1", None, "CONSUMED", DAY), CHARGE], [CHARGE], REVIEW),
-    "cache not emptied": ([CHARGE, key("user:2", "x", None)], [CHARGE], REVIEW),
+    "cache not emptied": ([CHARGE, key("user:2", "x", None, DAY)], [CHARGE], REVIEW),
     "cache not updated": ([CHARGE, key("balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
     "named cache": ([CHARGE, key("cache:balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
     "mark that says failed": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="failed")], REVIEW),
@@ -255,7 +255,7 @@ def test_a_loss_shows_the_mark_that_caused_it() -> None:
     mark = key("done:1", None, "1")
     assert judge(Crash, [mark, CHARGE], [mark]).evidence == [
         "account[2].balance   once: 100 -> 90   after the crash: unchanged",
-        "stored: redis:done:*   1 new value",
+        "stored: redis:done:{id}   1 new value",
     ]
 
 
@@ -298,7 +298,7 @@ def test_a_mark_that_expires_soon_is_for_review() -> None:
     mark = key("done:1", None, "1", 60)
     result = judge(LateCopy, [mark, CHARGE], [mark, update("account", balance=(90, 80))])
     assert result.outcome is REVIEW
-    assert result.evidence[-1] == "redis:done:* expires after 60 s"
+    assert result.evidence[-1] == "redis:done:{id} expires after 60 s"
 
 
 def test_only_what_both_runs_show_counts() -> None:
@@ -450,3 +450,25 @@ def test_evidence_has_no_free_text_and_no_new_values(secret: str) -> None:
         results = [judge(FailedWrite, [change], []), judge(FailedWrite, [change, CHARGE], [change])]
         assert all(result.evidence for result in results)
         assert not [text for text in (secret, "4711", "hunter") if text in str(results)]
+
+
+def test_a_declaration_covers_only_its_own_data() -> None:
+    roles = Roles(cache=("redis:user:{id}", "redis:{id}"), ignore=("audit",))
+    assert judge(FailedWrite, [PAID, key("user:7", None, "a", DAY)], [PAID], roles=roles).outcome is SURVIVED
+    for work in (key("user:7:balance", "9", "5"), insert("audit.fees", amount=5)):
+        assert judge(FailedWrite, [PAID, work], [PAID], roles=roles).is_finding
+
+
+@pytest.mark.parametrize(("lifetime_s", "outcome"), [(0, REVIEW), (DAY, SURVIVED)])
+def test_a_cache_must_not_stay_stale_for_ever(lifetime_s: int, outcome: Outcome) -> None:
+    once = [CHARGE, key("user:2", "x", None, lifetime_s)]
+    assert judge(FailedWrite, once, [CHARGE], roles=Roles(cache=("redis:user:*",))).outcome is outcome
+
+
+def test_a_duplicate_must_not_overwrite_a_generated_value() -> None:
+    once, again, duplicate = ([update("orders", waybill=each)] for each in ((None, "S1"), (None, "S2"), ("S1", "S3")))
+    assert judge(SameId, once, duplicate, again=again).is_finding
+
+
+def test_the_same_charge_to_another_account_is_not_the_work() -> None:
+    assert judge(FailedWrite, [CHARGE], [update("account", 3, balance=(50, 40))]).is_finding

@@ -58,6 +58,7 @@ _TRACED_HEADER: Final = re.compile(r"^[<>] [\w-]+: (?P<secret>.+)")
 """A header as ``curl -v`` prints it."""
 _DATABASE: Final = re.compile(r"://(?P<user>[^:/@]*)(?::(?P<secret>.+))?@[^/]*/?(?P<name>[^?]*)")
 _VARIABLE: Final = re.compile(r"\$\{?[A-Z_][A-Z0-9_]*\}?")
+_ASSIGNMENT: Final = re.compile(r"""\b([A-Z_][A-Z0-9_]*)=("[^"]*"|'[^']*'|[^\s;]+)""")
 _MIN_LENGTH: Final = 4
 _UNMISTAKABLE_LENGTH: Final = 8
 
@@ -79,10 +80,11 @@ class Passwords:
             ordinary.update((match["user"], match["name"]))
         known = {word for word in known - ordinary if len(word) >= _MIN_LENGTH and not _VARIABLE.fullmatch(word)}
         self._known = list(map(_pattern_of, sorted(known | set(map(unquote, known)), key=len, reverse=True)))
+        assigned = [pair for command in commands for pair in _ASSIGNMENT.findall(command)]
         self._variables = {
             line: name
-            for name, value in environ.items()
-            for line in map(str.strip, value.splitlines())
+            for name, value in [*environ.items(), *assigned]
+            for line in map(str.strip, value.strip("'\"").splitlines())
             if len(line) >= _UNMISTAKABLE_LENGTH
         }
 

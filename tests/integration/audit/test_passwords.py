@@ -79,7 +79,8 @@ def test_a_long_line_of_addresses_stays_and_takes_little_time() -> None:
 
 
 def test_the_output_of_a_program_has_no_values_of_variables_or_traced_headers() -> None:
-    hidden = passwords(STRIPE="sk_live_1234", PEM="first line\nsecond line", PORT="8080")
+    environ = {"PEM": "first line\nsecond line", "PORT": "8080"}
+    hidden = Passwords(urls=[], commands=["STRIPE='sk_live_1234' ./shop"], environ=environ)
     assert hidden.hide_in_output("sk_live_1234, second line, 8080") == "${STRIPE}, ${PEM}, 8080"
     assert hidden.hide_in_output("> X-Anything: hunter2\n") == "> X-Anything: ***\n"
 

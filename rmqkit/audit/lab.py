@@ -188,6 +188,7 @@ class Lab:
         """Kill the services, and start them again, with the rows of a checkpoint. Their start may change the data."""
         logger.info("killing the service, and starting it again")
         self.kill()
+        self.services.confirm_kill()
         if checkpoint is not None:
             self._put_back(checkpoint)
         self.databases.release_files()

@@ -38,11 +38,11 @@ _LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|\[::1\]):(\d{2,5})\b
 _CONTAINER_CLIENT: Final = re.compile(r"(docker|podman|nerdctl)(-compose|-remote)?(\.\w+)?")
 _BUSY_SHARE: Final = 0.15
 """A service that uses more of one processor is probably still starting."""
-_UNKNOWN_CONTAINER: Final = (
-    "rmqkit cannot kill its container; run the service as a process, or in the foreground of `docker run` or "
-    "`docker compose up`, without sudo or --context"
+_KILL_HINT: Final = (
+    "run the service as a local process, or in the foreground of `docker run` or `docker compose up`, without sudo or "
+    "--context"
 )
-_NAME_SERVICE: Final = "to leave out other containers, name the service, as in `docker compose up app`"
+_NAME_SERVICE: Final = "give each service its own --service, as in `docker compose up app`"
 _ADDRESS_HINT: Final = (
     "check that the service reads the NameServer's address from NAMESRV_ADDR, or use --namesrv-env or "
     "--namesrv-port; a container needs the variable passed on, and --advertise (docs/audit-containers.md)"
@@ -142,10 +142,10 @@ class _Service:
             self.containers.kill()
 
     def stop(self) -> None:
-        if self.containers.foreign:  # Compose would stop them
-            self.process.kill()
-        with self.process, suppress(ServiceError):  # closing the containers tries again
-            self.containers.kill()
+        """End the command. Known containers are left to ``Containers``, because Compose would stop others, too."""
+        with self.process, suppress(ServiceError):
+            if self.containers.foreign or self.containers.foreground():
+                self.process.kill()
         self.log.flush()
 
 
@@ -208,10 +208,10 @@ class Services:
     def _check_can_be_killed(self) -> None:
         for service in self._running:
             names = sorted(service.containers.foreground())
-            if len(names) > 1:
-                logger.warning("each restart will kill all of %s; %s", ", ".join(names), _NAME_SERVICE)
+            if len(names) > 1:  # one may be a database, which must not be killed
+                raise UsageError(f"one command runs several containers: {', '.join(names)}", hint=_NAME_SERVICE)
             if not service.can_be_killed():
-                self.kill_problem = _UNKNOWN_CONTAINER
+                self.kill_problem = f"rmqkit cannot kill its container; {_KILL_HINT}"
 
     def _check_no_foreign_container(self) -> None:
         for containers in self._containers:
@@ -328,6 +328,14 @@ class Services:
             except ServiceError as error:
                 self.kill_problem = f"{error.what}; check the Docker engine"
         self._stop()
+
+    def confirm_kill(self) -> None:
+        """Set ``kill_problem`` if a consumer has outlived ``kill``, as one behind ssh does."""
+        deadline = Deadline.after(waits.GIVE_UP_S)
+        while not self.kill_problem and (groups := self.gate.connected_groups()):
+            if deadline.passed:
+                self.kill_problem = f"{min(groups)} stayed connected after the service was killed; {_KILL_HINT}"
+            time.sleep(waits.POLL_S)
 
     def _stop(self) -> None:
         with ExitStack() as stack:

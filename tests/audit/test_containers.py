@@ -80,7 +80,12 @@ def port() -> int:
 
 def web_server(port: int, *, delay_s: int = 0) -> dict[str, object]:
     script = f"sleep {delay_s}; {sys.executable} -m http.server --directory /mnt 80"
-    return {"command": ["sh", "-c", script], "tmpfs": "/mnt", "ports": [f"127.0.0.1:{port}:80"]}
+    return {
+        "command": ["sh", "-c", script],
+        "tmpfs": "/mnt",
+        "stop_signal": "SIGKILL",
+        "ports": [f"127.0.0.1:{port}:80"],
+    }
 
 
 def test_a_slow_service_is_awaited_and_killed_alone_and_nothing_stays(project: Project, port: int) -> None:
@@ -104,8 +109,16 @@ def test_a_container_that_was_already_running_is_never_stopped(project: Project,
 
 
 @pytest.mark.long
+def test_a_command_that_also_runs_the_database_is_refused(project: Project, port: int) -> None:
+    project.write(app=web_server(port), db=SLEEP | {"init": True})
+    with services_of("docker compose up", port) as services, pytest.raises(UsageError, match="several containers"):
+        services.start()
+    assert docker("inspect", "--format={{.State.ExitCode}}", f"{project.name}-db-1") == ["143"], "stopped, not killed"
+
+
+@pytest.mark.long
 def test_a_script_can_start_a_container_with_the_same_name_again(project: Project, port: int) -> None:
-    options = f"--name {project.name}-app --publish 127.0.0.1:{port}:80 --workdir /mnt"
+    options = f"--name {project.name}-app --publish 127.0.0.1:{port}:80 --workdir /mnt --init"
     Path("start").write_text(f"{project.run} {options} {project.name} {sys.executable} -m http.server 80")
     with services_of("sh start", port) as services:
         services.start()
@@ -142,8 +155,11 @@ def test_no_container_stays_after_rmqkit_was_killed(project: Project) -> None:
             "cannot kill its container",
             marks=pytest.mark.long,
         ),
+        pytest.param(
+            "docker compose up sidecar", VerdictStatus.INCONCLUSIVE, "stayed connected", marks=pytest.mark.long
+        ),
     ],
-    ids=["foreground", "background"],
+    ids=["foreground", "background", "dependency"],
 )
 def test_dedup_records_in_the_memory_of_a_container_never_pass(project, rmq_sandbox, command, status, text) -> None:
     app = {
@@ -154,7 +170,7 @@ def test_dedup_records_in_the_memory_of_a_container_never_pass(project, rmq_sand
         "volumes": [*MOUNTS, ".:/data"],
         "working_dir": "/data",
     }
-    project.write(app=app)
+    project.write(app=app, sidecar=SLEEP | {"depends_on": ["app"]})
     Path("messages").write_text(json.dumps({"topic": project.name, "body": "order 1"}))
     plan = AuditPlan(service=(command,), db=("sqlite:///shop.db",), messages="messages", experiment=("restart",))
     session = AuditSession(plan, (), folder=Path())

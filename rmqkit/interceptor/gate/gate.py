@@ -11,6 +11,7 @@ from rmqkit.errors import ClusterError, NotFoundError
 from rmqkit.interceptor.connection import Frame
 from rmqkit.interceptor.gate.broker import StandInBroker
 from rmqkit.interceptor.gate.model import Copy, Fate, Handler, Message, Send, Transaction
+from rmqkit.interceptor.gate.readers import PullReader
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.protocol.bodies import SQL92, Subscription
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -60,6 +61,11 @@ class Gate:
     def handlers(self) -> list[Handler]:
         """Return all handlers that were ever seen."""
         return self._call(lambda: [reader.handler() for reader in self._broker.readers()])
+
+    def connected_groups(self) -> set[str]:
+        """Return the groups that have a connected consumer. Those behind a proxy have no connection of their own."""
+        readers = [reader for reader in self._call(self._broker.readers) if isinstance(reader, PullReader)]
+        return {reader.group.name for reader in readers if reader.group.members}
 
     def handlers_of(self, message: Message) -> list[Handler]:
         """Return the handlers whose filters let a message pass. Raises ClusterError if the broker refuses a filter."""

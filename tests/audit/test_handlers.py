@@ -36,10 +36,11 @@ SUITES = {
         "short_mark": "review redeliver-late",
     },
     "doubling": {
-        **dict.fromkeys(("naive", "write_through", "coupon", "new_payment_id"), "FAILED redeliver"),
+        **dict.fromkeys(("naive", "write_through", "coupon"), "FAILED redeliver"),
+        "new_payment_id": "FAILED redeliver, review lost-ack",
         "by_message_id": "FAILED duplicate-send-new-id",
         "check_then_act": "FAILED deliver-concurrently",
-        "in_memory": "FAILED restart",
+        "in_memory": "FAILED failed-write, FAILED restart",
     },
     "swallowing": dict.fromkeys(
         ("swallowing", "swallowing_redis", "two_writes", "two_commands"), "FAILED failed-write"
@@ -132,7 +133,7 @@ def test_no_wrong_handler_passes_under_other_names(audit: Audit, mysql: Account,
     rename = renamer(source, style, "done", "stock", "lock", "coupon")
     script = Path("renamed.py")
     script.write_text(rename(source))
-    expected = {rename(handler): outcome.split()[1] for handler, outcome in SUITES[suite].items()}
+    expected = {rename(handler): outcome.split()[1].rstrip(",") for handler, outcome in SUITES[suite].items()}
     seen = outcomes(audit(mysql, expected, script, experiment=tuple(expected.values())))
     for handler, experiment in expected.items():
         assert re.search(f"({'FAILED' if style == 'nonsense' else 'FAILED|review'}) {experiment}", seen[handler])

@@ -53,7 +53,7 @@ class Experiment(ABC):
     """Its column in the table of senders and handlers."""
 
     step: Step
-    usual: BaselineEffect
+    baseline: BaselineEffect
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
     breakdowns: list[str] = field(default_factory=list, init=False)

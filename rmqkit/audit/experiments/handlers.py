@@ -102,13 +102,13 @@ class HandlerExperiment(Experiment):
         return ""
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
-        return self.usual.compare(*effects)
+        return self.baseline.compare(*effects)
 
     def stop_if_locked(self, lab: Lab, *copies: Copy) -> Observation | None:
         """Wait for the copies. Kill the service if they leave a transaction open, which would block later runs."""
         for copy in copies:
             lab.wait_for_end(copy)
-        tables = {edit.table for edit in self.usual.edits if not edit.is_send and not edit.is_redis}
+        tables = {edit.table for edit in self.baseline.edits if not edit.is_send and not edit.is_redis}
         for table in filter(lab.databases.can_fail, sorted(tables)):
             try:
                 with lab.databases.block(table):
@@ -134,13 +134,13 @@ class HandlerExperiment(Experiment):
             return self._judge_lock(observations)
         comparison = with_stale_cache(self.compare([each.effect for each in observations]))
         is_unfinished = any(each.is_unfinished for each in observations)
-        outcome = outcome_of(self.usual, comparison, is_unfinished=is_unfinished, saw_error=self.causes_error)
+        outcome = outcome_of(self.baseline, comparison, is_unfinished=is_unfinished, saw_error=self.causes_error)
         notes = []
         if outcome.state is WorkState.ONCE and is_unfinished:
             notes.append("fails on each retry of a duplicate, which would become a dead letter")
         if any(each.reason is IgnoreReason.RESENT for each in comparison.excused):
             notes.append("can send the same message twice, so its consumers must expect that")
-        result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.usual.ignored | comparison.ignored)
+        result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.baseline.ignored | comparison.ignored)
         if outcome.state is WorkState.ONCE:
             return result
 
@@ -221,9 +221,9 @@ class SameId(HandlerExperiment):
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Compare the duplicates, and note for later experiments what the handler writes for each delivery."""
-        comparison = self.usual.compare_duplicate(self.step.effect, *effects)
+        comparison = self.baseline.compare_duplicate(self.step.effect, *effects)
         if self.name in (SameId.name, NewId.name):
-            self.usual.per_delivery |= set(written_per_delivery(self.usual, comparison))
+            self.baseline.per_delivery |= set(written_per_delivery(self.baseline, comparison))
         return comparison
 
     def judge(self, observations: Sequence[Observation]) -> Result:
@@ -266,7 +266,7 @@ class LateCopy(SameId):
         effect = self.step.effect
         evicted = short_lived(effect)
         for change in effect.changes:
-            roles = map(self.usual.roles.of, edits_of(replace(effect, changes=[change])))
+            roles = map(self.baseline.roles.of, edits_of(replace(effect, changes=[change])))
             if change.before is None and DataRole.CACHE in roles:
                 evicted.append(change)
         return evicted
@@ -312,7 +312,7 @@ class Disturbance(HandlerExperiment):
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
     def reset(self, lab: Lab) -> None:
-        if not self.usual.is_repeatable:
+        if not self.baseline.is_repeatable:
             remedy = "Check that --db names all its databases, and that its message does not expire."
             raise UntestableError(_NOT_REPEATABLE, hint=remedy)
         self.start = lab.rewind(self.step)
@@ -327,10 +327,10 @@ class Disturbance(HandlerExperiment):
             is_acked = self._retry_without_lease(lab, copies[0].id)
 
         def is_complete(state: State) -> bool:
-            return not is_acked or self.usual.is_complete(_effect(lab, self.start, state))
+            return not is_acked or self.baseline.is_complete(_effect(lab, self.start, state))
 
         effect = _effect(lab, self.start, lab.settle(self.step, is_complete))
-        comparison = self.usual.compare(effect)
+        comparison = self.baseline.compare(effect)
         if not is_acked or missed or not comparison.of(Kind.MISSING):
             return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
 
@@ -354,7 +354,7 @@ class Disturbance(HandlerExperiment):
         """Ignore resends of the incoming message, which a job of the sender may make until the work is done."""
         comparison = super().compare(effects)
         incoming = SENDS + self.step.message.topic
-        if incoming in self.usual.tables or comparison.of(Kind.MISSING):
+        if incoming in self.baseline.tables or comparison.of(Kind.MISSING):
             return comparison
         return replace(comparison, differences=[each for each in comparison.differences if each.edit.table != incoming])
 
@@ -363,7 +363,7 @@ class Disturbance(HandlerExperiment):
         state = lab.settle(self.step)
         effect = _effect(lab, self.start, state)
         leases = short_lived(effect)
-        if not leases or not any(trace.edit.lifetime_s for trace in self.usual.compare(effect).traces):
+        if not leases or not any(trace.edit.lifetime_s for trace in self.baseline.compare(effect).traces):
             return False
         self.has_ended_lease = True
         lab.restore(without_keys(state, leases))
@@ -379,11 +379,11 @@ class Disturbance(HandlerExperiment):
         """Return whether an undisturbed delivery still does the work. The message may be known or too old by now."""
         # The imitated crash let the first delivery end, so a store that rmqkit does not watch may know its id.
         effect = _undisturbed(lab, self.step, message_id if isinstance(self, Crash) else None)
-        return not self.usual.compare(effect).of(Kind.MISSING)
+        return not self.baseline.compare(effect).of(Kind.MISSING)
 
     def is_own(self, send: Send) -> bool:
         """Return whether a send goes to one of the handler's usual topics. A scheduler may send at any time."""
-        return SENDS + send.message.topic in self.usual.tables
+        return SENDS + send.message.topic in self.baseline.tables
 
 
 class WriteDisturbance(Disturbance):
@@ -420,8 +420,8 @@ def _arrival_s(step: DeliveryStep) -> float:
     return waits.CLIENT_TIMEOUT_S + waits.with_margin(step.took_s + step.late_s)
 
 
-def _has_sends(usual: BaselineEffect) -> bool:
-    return any(edit.is_send for edit in usual.edits)
+def _has_sends(baseline: BaselineEffect) -> bool:
+    return any(edit.is_send for edit in baseline.edits)
 
 
 class Race(WriteDisturbance):
@@ -486,7 +486,7 @@ class Overtake(Disturbance):
     condition = "a duplicate arrives while the first delivery waits for its send"
 
     def fits(self) -> bool:
-        return _has_sends(self.usual) and self.step.handler.can_race
+        return _has_sends(self.baseline) and self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
         fates = iter([Fate.HOLD])
@@ -531,7 +531,7 @@ class FailedWrite(WriteDisturbance):
 
     def _let_fail(self, lab: Lab, block: Block, copy: Copy) -> None:
         """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
-        if any(edit.is_redis and edit.table == self.write.table for edit in self.usual.edits):
+        if any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits):
             lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
         else:
             lab.until(lambda: not block.waiters(), waits.REACTION_S)
@@ -614,14 +614,14 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
     kinds = [kind for kind in kinds if lab.plan.includes(kind.name)]
     if not kinds:
         return []
-    usual = _baseline_of(lab, step)
+    baseline = _baseline_of(lab, step)
     if SameId not in kinds:
-        SameId(step, usual).conduct(lab)  # the others need to know what a plain redelivery repeats
-    tables = [table for table in usual.tables if not table.startswith(SENDS)]
+        SameId(step, baseline).conduct(lab)  # the others need to know what a plain redelivery repeats
+    tables = [table for table in baseline.tables if not table.startswith(SENDS)]
     writes = [Write(table) for table in tables]
-    if usual.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
-        writes = _writes_of(lab, step, usual, tables)
-    return [variant for kind in kinds for variant in kind(step, usual, writes=writes).variants(lab)]
+    if baseline.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
+        writes = _writes_of(lab, step, baseline, tables)
+    return [variant for kind in kinds for variant in kind(step, baseline, writes=writes).variants(lab)]
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
@@ -668,16 +668,16 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     return recorded
 
 
-def _writes_of(lab: Lab, step: DeliveryStep, usual: BaselineEffect, tables: Sequence[str]) -> list[Write]:
+def _writes_of(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
     in_sqlite = [table for table in tables if not lab.databases.can_fail(table)]
     writes = [Write(table) for table in in_sqlite[:1]]  # it has one lock for all tables
     for table in tables:
         if table not in in_sqlite:
-            writes += [Write(table, number) for number in range(_count_writes(lab, step, usual, table))]
+            writes += [Write(table, number) for number in range(_count_writes(lab, step, baseline, table))]
     return writes
 
 
-def _count_writes(lab: Lab, step: DeliveryStep, usual: BaselineEffect, table: str) -> int:
+def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table: str) -> int:
     """Count the handler's writes to a table by letting them through one by one."""
     start = lab.rewind(step)
     count = 0
@@ -690,5 +690,5 @@ def _count_writes(lab: Lab, step: DeliveryStep, usual: BaselineEffect, table: st
             count += 1
             block.advance()
     lab.recover()
-    lab.settle(step, lambda state: usual.is_complete(_effect(lab, start, state)))
+    lab.settle(step, lambda state: baseline.is_complete(_effect(lab, start, state)))
     return max(count, 1)

@@ -82,10 +82,10 @@ def judge(
     message = Message("orders", b"")
     handler = Handler("billing", "orders")
     step = DeliveryStep(before=State(), after=State(), effect=effect(once), handler=handler, message=message)
-    usual = BaselineEffect([step.effect, effect(again or once, 100)], roles or Roles())
-    assert usual.is_repeatable
+    baseline = BaselineEffect([step.effect, effect(again or once, 100)], roles or Roles())
+    assert baseline.is_repeatable
     observations = [Observation(effect=effect(run, 200), **seen) for run in runs]
-    return with_question(kind(step, usual, Write("account")).judge(observations))
+    return with_question(kind(step, baseline, Write("account")).judge(observations))
 
 
 CHARGE = update("account", balance=(100, 90))

@@ -96,14 +96,14 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     kind: type[Disturbance], states: list[CopyState], sent_to: str, is_missed: bool
 ) -> None:
     step = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
-    usual = BaselineEffect([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Roles())
+    baseline = BaselineEffect([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Roles())
     lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=State)
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy(step.group, step.message, "id", state=state) for state in states]
     lab.databases.can_fail.return_value = False
     lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0))
     lab.gate.deciding.return_value = nullcontext([Send((Message(sent_to, b""),))])
-    assert bool(kind(step, usual).run(lab).missed) is is_missed
+    assert bool(kind(step, baseline).run(lab).missed) is is_missed
 
 
 def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finish(monkeypatch, tmp_path) -> None:

@@ -334,7 +334,8 @@ class Recorder:
         if kind in self._prompt_kinds:
             lab.wait_quiet(waits.QUIET_S, last_seen=answered)
         else:
-            logger.info("recording %s", step if isinstance(step, DeliveryStep) else step.subject)
+            name = step if isinstance(step, DeliveryStep) else step.subject
+            logger.info("waiting for the background work of %s" if self.is_patient else "recording %s", name)
             state = lab.wait_quiet(waits.JOB_S if self.is_patient else waits.FAST_JOB_S, last_seen=answered)
             if not self.is_patient and self._awaits_relay(step) and lab.until(self._has_new_sends, waits.JOB_S):
                 lab.wait_quiet(waits.FAST_JOB_S, last_seen=state)

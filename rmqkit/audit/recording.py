@@ -176,7 +176,11 @@ class Recorder:
             round_began = time.monotonic()
             lab.until(lambda: ended.done() or not relay.calls.empty() or self._has_new_sends(), left_s)
             left_s -= time.monotonic() - round_began + waits.QUIET_S
-            if self._has_new_sends() and len(self.steps) == earlier_steps:
+            # A job may send before the first request of a command that does use the relay.
+            may_bypass = self._has_new_sends() and len(self.steps) == earlier_steps
+            if may_bypass:
+                lab.until(lambda: ended.done() or not relay.calls.empty(), waits.GIVE_UP_S)
+            if may_bypass and relay.calls.empty():
                 self._record_command(ended, before, began)
             elif self._has_new_sends():
                 self._account()

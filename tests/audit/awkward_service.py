@@ -129,6 +129,8 @@ class Desk(BaseHTTPRequestHandler):
         order = "INSERT INTO orders VALUES (1, 'new')"
         if self.path == "/subscribe":
             subscribe("twice")
+        elif self.path == "/job":
+            send(f"ticks-{NAME}")
         elif self.path == "/pay":
             execute("UPDATE orders SET status = 'paid'")
         elif "outbox" in QUIRKS:

@@ -133,6 +133,12 @@ def test_a_command_that_avoids_the_relay_is_one_request(shop: Shop) -> None:
 
 
 @pytest.mark.long
+def test_a_send_before_the_first_request_does_not_hide_the_relay(shop: Shop) -> None:
+    shop.audit("once", f"curl -fsS --noproxy '*' -X POST 127.0.0.1:{shop.port}/job && {shop.order}")
+    assert {each.experiment for each in shop.auditor.results} == {"redeliver", "no-request"}
+
+
+@pytest.mark.long
 def test_endless_chains_and_schedulers_end_and_are_named(shop: Shop) -> None:
     shop.audit("echo once tick", shop.order, only=("once-*",))
     assert Outcome.SURVIVED in shop.outcomes("once")

@@ -275,7 +275,7 @@ class SenderOutcome:
 
         They are in a declared outbox, or in a table that has a state during the send which a success clears.
         """
-        outbox = [each for each in self._own.excused if each.reason is IgnoreReason.OUTBOX]
+        outbox = [each for each in self._own.tolerated if each.reason is IgnoreReason.OUTBOX]
         declared = [each for each in outbox if each.kind is not Kind.MISSING or each.column]
         if self.compensates:
             return [each for each in declared if each.kind is not Kind.MISSING and not self._reactions]

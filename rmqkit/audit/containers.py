@@ -31,7 +31,7 @@ _REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/(?P<name>\w[\w.-]*
 _CLEANUP: Final = f'cd "$0" && test -s started && xargs docker stop -t {GRACE_S:.0f} <started; rm -r "$0"'
 
 
-class Containers(Closing):
+class StartedContainers(Closing):
     """Give the command the variables in ``environment``. Its containers stop at ``close``, or when this process ends.
 
     Without the ``docker`` program, and on Windows, no container is ever seen.

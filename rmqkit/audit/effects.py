@@ -77,10 +77,10 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The ``differences`` that count, the ``excused`` ones, and the parts of the work that were ``done`` once."""
+    """The ``differences`` that count, the ``tolerated`` ones, and the parts of the work that were ``done`` once."""
 
     differences: Sequence[Difference]
-    excused: Sequence[Difference]
+    tolerated: Sequence[Difference]
     done: Sequence[Difference]
 
     def of(self, kind: Kind) -> list[Difference]:
@@ -89,12 +89,12 @@ class Comparison:
     @property
     def traces(self) -> list[Difference]:
         """What the run has stored and an undisturbed one has not, whether it counts or not."""
-        return [each for each in (*self.differences, *self.excused) if each.kind is Kind.OTHER]
+        return [each for each in (*self.differences, *self.tolerated) if each.kind is Kind.OTHER]
 
     @property
     def ignored(self) -> dict[str, str]:
-        """The names of the excused differences, with the reason."""
-        return {each.name: each.reason.value for each in self.excused if each.reason}
+        """The names of the tolerated differences, with the reason."""
+        return {each.name: each.reason.value for each in self.tolerated if each.reason}
 
     def lines(self, label: str, *, expected_label: str = "once") -> list[str]:
         """Return lines such as ``account[2].balance   once: 100 -> 90   LABEL: 100 -> 80``, the worst first."""
@@ -205,17 +205,17 @@ class BaselineEffect:
         for other in others:
             confirmed = {(each.kind, each.name) for each in other}
             found = [each for each in found if (each.kind, each.name) in confirmed]
-        differences, excused, done = [], [], []
+        differences, tolerated, done = [], [], []
         for each in found:
             role = self.roles.of(each.edit, each.column)
             reason = IgnoreReason[role.name] if role else each.reason
             if reason and each.kind is not Kind.SAME:
-                excused.append(replace(each, reason=reason))
+                tolerated.append(replace(each, reason=reason))
             elif each.kind is not Kind.SAME:
                 differences.append(each)
             elif not reason:
                 done.append(each)
-        return Comparison(differences, excused, done)
+        return Comparison(differences, tolerated, done)
 
     def _differences(self, expected: Sequence[Edit], effect: Effect) -> Iterator[Difference]:
         seen = self._edits_of(effect)

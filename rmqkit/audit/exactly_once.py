@@ -91,7 +91,7 @@ def _is_record(trace: Difference, *, saw_error: bool) -> bool:
 
 def with_stale_cache(comparison: Comparison) -> Comparison:
     """Count the entries of a cache that keep an old value and never expire. A missing entry does no harm."""
-    lost = [each for each in comparison.excused if each.reason is IgnoreReason.CACHE and each.kind is Kind.MISSING]
+    lost = [each for each in comparison.tolerated if each.reason is IgnoreReason.CACHE and each.kind is Kind.MISSING]
     stale = [replace(each, kind=Kind.OTHER) for each in lost if each.edit.old and each.edit.lifetime_s is None]
     return comparison if comparison.differences else replace(comparison, differences=stale)
 

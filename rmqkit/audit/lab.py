@@ -13,7 +13,7 @@ from rmqkit.audit.databases import Block, Databases
 from rmqkit.audit.edits import SENDS, Effect, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Services, Traffic
+from rmqkit.audit.programs import Services, TrafficSource
 from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
 from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import Roles
@@ -42,7 +42,7 @@ class Lab:
     gate: Gate
     databases: Databases
     services: Services
-    traffic: Traffic
+    traffic: TrafficSource
 
     def __post_init__(self) -> None:
         self.roles = Roles(self.plan.ignore, self.plan.cache, self.plan.outbox)
@@ -74,7 +74,7 @@ class Lab:
     def state(self, *, thorough: bool = False) -> State:
         """Return the rows of all databases. Each stored message is a row of the table for its topic.
 
-        Only a ``thorough`` look includes the large tables that have never changed.
+        Only a ``thorough`` look is sure to see new tables and columns.
         """
         state = self.databases.snapshot(thorough=thorough)
         sends = _sends(self._checkpoint)
@@ -104,7 +104,7 @@ class Lab:
     def restore(self, checkpoint: State) -> State:
         """Restore the rows, forget later sends, and return the state. No handler or request runs meanwhile."""
         self.recover()
-        return self._put_back(checkpoint)
+        return self._restore_rows(checkpoint)
 
     def rewind(self, step: Step) -> State:
         """Go back to before a step, and return the state. A service that remembers the step is restarted."""
@@ -112,7 +112,7 @@ class Lab:
             self.restart(step.before)
         return self.restore(step.before)
 
-    def _put_back(self, checkpoint: State) -> State:
+    def _restore_rows(self, checkpoint: State) -> State:
         self.traffic.wait_for_function(self.limit_s)
         self.gate.forget_transactions()
         self._checkpoint = checkpoint
@@ -190,7 +190,7 @@ class Lab:
         self.kill()
         self.services.confirm_kill()
         if checkpoint is not None:
-            self._put_back(checkpoint)
+            self._restore_rows(checkpoint)
         self.databases.release_files()
         self.services.start()
         self.wait_quiet(waits.REACTION_S)
@@ -243,8 +243,8 @@ class Lab:
     def settle(self, step: Step, expect: Callable[[State], bool] | None = None) -> State:
         """Wait until the work of a step has ended, and return the state. Wait longer while ``expect`` is false."""
         quiet_s = waits.QUIET_S + waits.with_margin(step.late_s)
-        patience_s = quiet_s + waits.MIN_WAIT_S + min(step.took_s, waits.MIN_WAIT_S)
-        return self.wait_quiet(quiet_s, expect=expect, patience_s=patience_s)
+        expect_within_s = quiet_s + waits.MIN_WAIT_S + min(step.took_s, waits.MIN_WAIT_S)
+        return self.wait_quiet(quiet_s, expect=expect, expect_within_s=expect_within_s)
 
     def settle_undisturbed(self, step: Step) -> State:
         """Wait for the recorded work of a step that was just repeated, and note how late it came."""
@@ -254,9 +254,9 @@ class Lab:
         def has_ended(state: State) -> bool:
             return not recorded.compare(self.effect(step.before, state)).of(Kind.MISSING)
 
-        patience_s = waits.JOB_S if step.late_s or step.sent else waits.MIN_WAIT_S
+        expect_within_s = waits.JOB_S if step.late_s or step.sent else waits.MIN_WAIT_S
         state = self.wait_quiet(
-            waits.QUIET_S + min(step.late_s, waits.MIN_WAIT_S), expect=has_ended, patience_s=patience_s
+            waits.QUIET_S + min(step.late_s, waits.MIN_WAIT_S), expect=has_ended, expect_within_s=expect_within_s
         )
         if has_ended(state):
             step.late_s = max(step.late_s, self.changed_at - ended_at)
@@ -267,18 +267,18 @@ class Lab:
         quiet_s: float,
         *,
         expect: Callable[[State], bool] | None = None,
-        patience_s: float = waits.MIN_WAIT_S,
+        expect_within_s: float = waits.MIN_WAIT_S,
         last_seen: State | None = None,
     ) -> State:
         """Return the state once it has not changed for ``quiet_s``. Open transactions get check-backs meanwhile.
 
-        While ``expect`` is false or a transaction is open, wait for at least ``patience_s`` in all.
+        While ``expect`` is false or a transaction is open, wait for at least ``expect_within_s`` in all.
         What has changed since ``last_seen`` counts as a change during the wait.
         """
         state = last_seen or self.state()
         since = time.monotonic()
-        patience = Deadline.after(patience_s)
-        deadline = Deadline.after(waits.JOB_PERIOD_S + max(2 * quiet_s, patience_s))  # the data may never rest
+        expected_by = Deadline.after(expect_within_s)
+        deadline = Deadline.after(waits.JOB_PERIOD_S + max(2 * quiet_s, expect_within_s))  # the data may never rest
         check_back = throttled(self._check_back, interval_s=waits.REACTION_S)
         while not deadline.passed:
             time.sleep(min(waits.QUIET_S + (time.monotonic() - since) / 10, waits.REACTION_S))
@@ -294,7 +294,7 @@ class Lab:
                 self.changed_at = since
             elif silent_s >= quiet_s:
                 is_complete = not is_undecided and (expect is None or expect(state))
-                if is_complete or patience.passed:
+                if is_complete or expected_by.passed:
                     break
         return state
 

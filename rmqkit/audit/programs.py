@@ -1,4 +1,4 @@
-"""The user's programs: the services, and the command that makes traffic."""
+"""The user's programs: the services, and the command that generates traffic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.containers import Containers
+from rmqkit.audit.containers import StartedContainers
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
@@ -117,7 +117,7 @@ class Log:
 class _Service:
     """One running command, with the containers that it starts."""
 
-    def __init__(self, command: str, env: Mapping[str, str], *, log: Log, containers: Containers) -> None:
+    def __init__(self, command: str, env: Mapping[str, str], *, log: Log, containers: StartedContainers) -> None:
         self.log = log
         self.containers = containers
         self.process = log.start(shell_command(command), {**env, **containers.environment})
@@ -142,7 +142,7 @@ class _Service:
             self.containers.kill()
 
     def stop(self) -> None:
-        """End the command. Known containers are left to ``Containers``, because Compose would stop others, too."""
+        """End the command. Its known containers are stopped later, because Compose would stop others, too."""
         with self.process, suppress(ServiceError):
             if self.containers.foreign or self.containers.foreground():
                 self.process.kill()
@@ -165,7 +165,7 @@ class Services:
         """Why ``kill`` is no real crash, and what to do about it. Empty if it is one."""
         self._running: list[_Service] = []
         self._resources = ExitStack()
-        self._containers = [self._resources.enter_context(Containers()) for _ in self.plan.service]
+        self._containers = [self._resources.enter_context(StartedContainers()) for _ in self.plan.service]
         self._resources.callback(self._stop)
         numbers = range(1, len(self.plan.service) + 1)
         self._logs = [Log(self.folder / f"service-{number}.log", self.passwords) for number in numbers]
@@ -348,8 +348,8 @@ class Services:
 
 
 @dataclass(kw_only=True)
-class Traffic:
-    """What makes traffic: a command, a function or nothing.
+class TrafficSource:
+    """What generates traffic: a command, a function or nothing.
 
     A function cannot be suspended or killed. It gets no proxy variables: urllib would keep them for later tests.
     """

@@ -22,6 +22,7 @@ from http.server import BaseHTTPRequestHandler
 from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
+from rmqkit.audit import waits
 from rmqkit.spec.layout import LOOPBACK
 
 Headers = tuple[tuple[str, str], ...]
@@ -101,7 +102,7 @@ class Request:
             return host == "localhost"
         return address.is_loopback or address.is_unspecified
 
-    def start(self, *, timeout_s: float = 120.0) -> Future[Answer]:
+    def start(self, *, timeout_s: float = waits.LONG_WAIT_S) -> Future[Answer]:
         """Send the request in a thread. A network error, or silence for ``timeout_s``, gives the status 0."""
         future: Future[Answer] = Future()
 

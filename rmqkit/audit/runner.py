@@ -23,7 +23,7 @@ from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, plan_sender
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Log, Services, Traffic, named_ports
+from rmqkit.audit.programs import Log, Services, TrafficSource, named_ports
 from rmqkit.audit.questions import with_question
 from rmqkit.audit.recording import Recorder, record
 from rmqkit.audit.results import Result, UntestableError, gap
@@ -48,7 +48,7 @@ _RUN_AGAIN: Final = "Run the audit to its end."
 
 @dataclass(kw_only=True)
 class Auditor:
-    """Audits the services of a plan. The command ``argv``, or the function ``traffic``, makes the traffic.
+    """Audits the services of a plan. The command ``argv``, or the function ``traffic``, generates the traffic.
 
     Call ``check``, ``run`` and ``close``. Logs go to ``folder``. ``results`` and
     ``notes`` grow, so they can be shown after an error or an interruption, too.
@@ -115,7 +115,7 @@ class Auditor:
             )
             stack.callback(services.close)
             stack.enter_context(owned.guarding(services.pids))
-            traffic = Traffic(
+            traffic = TrafficSource(
                 argv=list(map(owned.redirect, self.argv)),
                 function=self.traffic,
                 env=env,

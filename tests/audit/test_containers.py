@@ -133,8 +133,8 @@ def test_no_container_stays_after_rmqkit_was_killed(project: Project) -> None:
     command = f"{project.run} --detach --stop-signal SIGKILL {project.name} sleep 600 && kill -9 $PPID"
     owner = f"""if True:
         import os, subprocess
-        from rmqkit.audit.containers import Containers
-        containers = Containers()
+        from rmqkit.audit.containers import StartedContainers
+        containers = StartedContainers()
         print(containers.environment["DOCKER_HOST"], flush=True)
         subprocess.run({command!r}, shell=True, env=os.environ | containers.environment)"""
     done = subprocess.run([sys.executable, "-c", owner], stdout=subprocess.PIPE, text=True, check=False)

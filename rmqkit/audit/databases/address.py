@@ -19,7 +19,7 @@ _PASSWORD: Final = re.compile(r"(://[^:/]*:)(?!\d+(?:/[^@]*)?\?\w+=)(.*)@")
 """It does not match a port that is followed by options."""
 
 
-class Kind(NamedTuple):
+class DatabaseKind(NamedTuple):
     """``name`` is also the module that has the class."""
 
     name: str
@@ -29,10 +29,10 @@ class Kind(NamedTuple):
     password_variable: str = ""
 
 
-MYSQL: Final = Kind("mysql", "MySql", 3306, "root", "MYSQL_PWD")
-POSTGRESQL: Final = Kind("postgresql", "PostgreSql", 5432, "postgres", "PGPASSWORD")
-REDIS: Final = Kind("redis", "Redis", 6379, "", "REDISCLI_AUTH")
-SQLITE: Final = Kind("sqlite", "Sqlite")
+MYSQL: Final = DatabaseKind("mysql", "MySql", 3306, "root", "MYSQL_PWD")
+POSTGRESQL: Final = DatabaseKind("postgresql", "PostgreSql", 5432, "postgres", "PGPASSWORD")
+REDIS: Final = DatabaseKind("redis", "Redis", 6379, "", "REDISCLI_AUTH")
+SQLITE: Final = DatabaseKind("sqlite", "Sqlite")
 KINDS: Final = {
     "mysql": MYSQL,
     "mariadb": MYSQL,
@@ -58,7 +58,7 @@ class Address:
     image: str = ""
 
     @property
-    def kind(self) -> Kind:
+    def kind(self) -> DatabaseKind:
         return KINDS[self.scheme.partition("+")[0]]
 
     @property

@@ -22,7 +22,7 @@ from typing import ClassVar, Final
 from urllib.parse import quote, urlencode
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases.address import LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, Address, Kind
+from rmqkit.audit.databases.address import LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, Address, DatabaseKind
 from rmqkit.audit.databases.database import Version, connect
 from rmqkit.cluster.backends.docker_command import DockerCommand
 from rmqkit.errors import DatabaseError, MachineError, error_summary
@@ -163,7 +163,9 @@ class Server(Closing):
                 raise MachineError(f"{name} did not start", details=read_tail(log))
             connect(self.admin).close()
 
-        wait_until(probe, label=f"{name} answers", timeout_s=_LIMIT_S, interval_s=0.1, tolerate=(DatabaseError,))
+        wait_until(
+            probe, label=f"{name} answers", timeout_s=_LIMIT_S, interval_s=waits.QUIET_S, tolerate=(DatabaseError,)
+        )
 
     def _start_container(self, hosts: Sequence[str], settings: Sequence[str]) -> None:
         from rmqkit.cluster.backends.docker import DockerBackend, client_options  # noqa: PLC0415 - slow to import
@@ -336,4 +338,8 @@ class RedisServer(Server):
         return [[str(program), "--bind", *hosts, "--port", str(self.admin.port), *self.options(), *settings]]
 
 
-SERVERS: Final[dict[Kind, type[Server]]] = {MYSQL: MySqlServer, POSTGRESQL: PostgreSqlServer, REDIS: RedisServer}
+SERVERS: Final[dict[DatabaseKind, type[Server]]] = {
+    MYSQL: MySqlServer,
+    POSTGRESQL: PostgreSqlServer,
+    REDIS: RedisServer,
+}

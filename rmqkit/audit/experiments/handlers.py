@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 _MAX_WRITES: Final = 4
 """How many writes to one table are disturbed."""
 _MAX_LINES: Final = 3
-_SHORT_MARK_S: Final = 3500
+_MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
 
 _ATOMIC: Final = "Check for a duplicate and do the work in one atomic step."
@@ -138,7 +138,7 @@ class HandlerExperiment(Experiment):
         notes = []
         if outcome.state is WorkState.ONCE and is_unfinished:
             notes.append("fails on each retry of a duplicate, which would become a dead letter")
-        if any(each.reason is IgnoreReason.RESENT for each in comparison.excused):
+        if any(each.reason is IgnoreReason.RESENT for each in comparison.tolerated):
             notes.append("can send the same message twice, so its consumers must expect that")
         result = self.result(Outcome.SURVIVED, notes=notes, ignored=self.baseline.ignored | comparison.ignored)
         if outcome.state is WorkState.ONCE:
@@ -229,14 +229,14 @@ class SameId(HandlerExperiment):
     def judge(self, observations: Sequence[Observation]) -> Result:
         result = super().judge(observations)
         created = {change.key for each in observations for change in each.effect.changes if change.before is None}
-        expired = [mark for mark in short_lived(self.step.effect) if mark.key in created]
+        expired = [record for record in short_lived(self.step.effect) if record.key in created]
         if result.outcome is not Outcome.FAILED or not expired:
             return result
-        mark = edits_of(replace(self.step.effect, changes=expired))[0]
+        record = edits_of(replace(self.step.effect, changes=expired))[0]
         return replace(
             result,
             outcome=Outcome.REVIEW,
-            evidence=[*result.evidence, f"{mark.place()} expires after {mark.lifetime_s:.0f} s"],
+            evidence=[*result.evidence, f"{record.place()} expires after {record.lifetime_s:.0f} s"],
             advice="A duplicate can come hours later. Keep the dedup record for days, or store it with the work.",
         )
 
@@ -283,14 +283,14 @@ class AfterRestart(SameId):
 
 def short_lived(effect: Effect) -> list[Change]:
     """Return the new Redis keys that expire in less than an hour."""
-    later = effect.began_at + _SHORT_MARK_S
+    later = effect.began_at + _MIN_DEDUP_LIFETIME_S
     return [change for change in effect.changes if change.before is None and has_expired(change.after, later)]
 
 
-def without_keys(state: State, marks: Sequence[Change]) -> State:
-    for mark in marks:
-        rows = {key: row for key, row in state.tables[mark.table].items() if key != mark.key}
-        state = state.with_tables({mark.table: rows})
+def without_keys(state: State, records: Sequence[Change]) -> State:
+    for record in records:
+        rows = {key: row for key, row in state.tables[record.table].items() if key != record.key}
+        state = state.with_tables({record.table: rows})
     return state
 
 
@@ -338,11 +338,13 @@ class Disturbance(HandlerExperiment):
         has_backlog = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
         if has_backlog or self.has_missed_work:
             lab.wait_quiet(
-                waits.QUIET_S, expect=is_complete, patience_s=waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S
+                waits.QUIET_S,
+                expect=is_complete,
+                expect_within_s=waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S,
             )
             effect = _effect(lab, self.start, lab.state(thorough=True))
         if self.suspicion and lab.plan.repair_time_s:
-            end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, patience_s=lab.plan.repair_time_s)
+            end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=lab.plan.repair_time_s)
             if is_complete(end):
                 return Observation(effect=_effect(lab, self.start, end), had_last_chance=True)
         if self.has_missed_work and not self._still_works(lab, copies[0].id):

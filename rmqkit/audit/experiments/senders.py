@@ -270,7 +270,9 @@ class SenderExperiment(Experiment):
             return self.outcome(self.repetition.before_handlers(answer, state))
 
         def wait(time_s: float) -> State:
-            return lab.wait_quiet(waits.REACTION_S, expect=lambda now: outcome_in(now).is_final(), patience_s=time_s)
+            return lab.wait_quiet(
+                waits.REACTION_S, expect=lambda now: outcome_in(now).is_final(), expect_within_s=time_s
+            )
 
         state = wait(waits.MIN_WAIT_S + waits.with_margin(self.step.late_s))
         for transaction in lab.gate.transactions():

@@ -10,7 +10,7 @@ import pytest
 
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Services, Traffic
+from rmqkit.audit.programs import Services, TrafficSource
 from rmqkit.audit.state import State
 from rmqkit.errors import UsageError
 from rmqkit.services.passwords import Passwords
@@ -62,7 +62,7 @@ def test_the_error_of_a_start_has_the_first_line_of_a_go_panic(tmp_path, request
 
 def test_no_rows_are_restored_while_a_traffic_function_runs() -> None:
     may_return = threading.Event()
-    traffic = Traffic(argv=[], function=lambda: may_return.wait(60), env={}, log=MagicMock())
+    traffic = TrafficSource(argv=[], function=lambda: may_return.wait(60), env={}, log=MagicMock())
     plan = AuditPlan(time_limit_s=0.1)
     lab = Lab(plan=plan, gate=MagicMock(running=list), databases=MagicMock(), services=MagicMock(), traffic=traffic)
     answer = traffic.start()

@@ -93,7 +93,7 @@ TWO_CHARGES = update("account", balance=(100, 80))
 PAID = update("orders", status=("new", "paid"))
 ORDER = insert("orders", item=7)
 STOCK = update("item", stock=(5, 4))
-MARK = insert("processed", order_id=1)
+DEDUP = insert("processed", order_id=1)
 LOCK = key("lock:order:1", None, "owner", 30)
 SUCCESS = key("result:1", "QUEUED", "SUCCESS", DAY)
 APOLOGY = [key("result:1", "QUEUED", "FAILED", DAY), key("stock:7", "4", "5")]
@@ -216,10 +216,10 @@ def test_a_table_may_be_filled_again_in_any_order() -> None:
 
 
 FAILURES = {
-    "retried": ([MARK, CHARGE], [MARK, CHARGE], SURVIVED),
+    "retried": ([DEDUP, CHARGE], [DEDUP, CHARGE], SURVIVED),
     "swallowed": ([CHARGE], [], FAILED),
-    "mark before the work": ([MARK, CHARGE], [MARK], FAILED),
-    "unfinished mark": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="running")], REVIEW),
+    "dedup record before the work": ([DEDUP, CHARGE], [DEDUP], FAILED),
+    "unfinished dedup record": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="running")], REVIEW),
     "copy dropped for a held lock": ([ORDER], [LOCK], FAILED),
     "stock returned twice": ([PAID, key("stock:7", "4", "5")], [PAID, key("stock:7", "4", "6")], FAILED),
     "stock named like an id": ([update("item", goods_number=(5, 4))], [update("item", goods_number=(5, 3))], FAILED),
@@ -236,11 +236,15 @@ FAILURES = {
     "parked": ([CHARGE], [insert("parked", order=1)], REVIEW),
     "left for a repair job": ([PAID, CHARGE], [update("orders", status=("new", "paying"))], REVIEW),
     "a log hides no loss": ([insert("log", n=1), CHARGE], [insert("log", n=1), insert("log", n=1)], FAILED),
-    "works without its mark": ([key("MSGDEDUP:app:1", None, "CONSUMED", DAY), CHARGE], [CHARGE], REVIEW),
+    "works without its dedup record": ([key("MSGDEDUP:app:1", None, "CONSUMED", DAY), CHARGE], [CHARGE], REVIEW),
     "cache not emptied": ([CHARGE, key("user:2", "x", None, DAY)], [CHARGE], REVIEW),
     "cache not updated": ([CHARGE, key("balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
     "named cache": ([CHARGE, key("cache:balance:2", "100", "90", DAY)], [CHARGE], REVIEW),
-    "mark that says failed": ([insert("dedup", status="done"), CHARGE], [insert("dedup", status="failed")], REVIEW),
+    "dedup record that says failed": (
+        [insert("dedup", status="done"), CHARGE],
+        [insert("dedup", status="failed")],
+        REVIEW,
+    ),
     "soft delete lost": ([update("cart", deleted_at=(None, clock(0)))], [], FAILED),
 }
 
@@ -251,7 +255,7 @@ def test_what_is_left_after_a_failure(case: str) -> None:
     assert judge(FailedWrite, once, left).outcome is outcome
 
 
-def test_a_loss_shows_the_mark_that_caused_it() -> None:
+def test_a_loss_shows_the_dedup_record_that_caused_it() -> None:
     mark = key("done:1", None, "1")
     assert judge(Crash, [mark, CHARGE], [mark]).evidence == [
         "account[2].balance   once: 100 -> 90   after the crash: unchanged",
@@ -279,7 +283,7 @@ def test_one_transaction_is_not_advised_for_sql_and_redis() -> None:
 
 def test_work_is_neither_lost_nor_done_while_the_handler_asks_for_a_retry() -> None:
     assert judge(Crash, [CHARGE], [LOCK], is_unfinished=True).outcome is REVIEW
-    assert judge(Crash, [MARK, CHARGE], [MARK], is_unfinished=True).outcome is REVIEW
+    assert judge(Crash, [DEDUP, CHARGE], [DEDUP], is_unfinished=True).outcome is REVIEW
 
 
 def test_a_copy_that_always_fails_is_a_note() -> None:
@@ -289,12 +293,12 @@ def test_a_copy_that_always_fails_is_a_note() -> None:
 
 
 def test_what_a_crash_leaves_is_no_compensation() -> None:
-    once, left, _ = FAILURES["unfinished mark"]
+    once, left, _ = FAILURES["unfinished dedup record"]
     assert judge(Crash, once, left).outcome is FAILED
     assert judge(Crash, [CHARGE], [insert("daiban", neirong='{"order": 1}')]).outcome is REVIEW
 
 
-def test_a_mark_that_expires_soon_is_for_review() -> None:
+def test_a_dedup_record_that_expires_soon_is_for_review() -> None:
     mark = key("done:1", None, "1", 60)
     result = judge(LateCopy, [mark, CHARGE], [mark, update("account", balance=(90, 80))])
     assert result.outcome is REVIEW

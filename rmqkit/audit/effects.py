@@ -140,7 +140,7 @@ class BaselineEffect:
         for edit, partner in pairs.items():
             for column in _disagreements(edit, partner, effects[-1]):
                 name = edit.pattern(column)
-                is_amount = column in edit.amounts() and abs(edit.increase(column) or 0) < _LEAST_ID
+                is_amount = column in edit.amounts() and -_LEAST_ID < (edit.increase(column) or 0) < _LEAST_ID
                 if is_amount and not roles.of(edit, column) and not _is_new_key(edit, partner, column, pairs):
                     self.unsteady.add(name)
                 else:

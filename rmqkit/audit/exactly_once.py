@@ -116,7 +116,7 @@ def _proposal(difference: Difference, baseline: BaselineEffect) -> Declaration |
 
 def _fixed_places(baseline: BaselineEffect) -> set[str]:
     """Return the tables of the work, and the columns to which each undisturbed run gives the same value."""
-    places = set()
+    places: set[str] = set()
     for edit in baseline.work:
         columns = [column for column, value in edit.new.items() if edit.old or value not in (NULL, "", "0")]
         places.update(map(edit.pattern, ["", *columns]))

@@ -121,7 +121,7 @@ def parse_address(url: str) -> Address:
         host=parts.hostname or LOOPBACK,
         port=port or kind.port,
         user=unquote(parts.username or kind.user),
-        password=unquote(parts.password or "") or options.get("password") or os.getenv(kind.password_variable, ""),
+        password=unquote(parts.password or "") or options.get("password") or os.getenv(kind.password_variable) or "",
         tls=tls,
         image=options.get("image", ""),
     )

@@ -50,7 +50,7 @@ _AS_NOBODY: Final = (
 
 
 def _installed(names: Sequence[str]) -> Iterator[Path]:
-    folders = [*os.get_exec_path(), *(folder for pattern in _FOLDERS for folder in Path("/").glob(pattern))]
+    folders = [*os.get_exec_path(), *(str(folder) for pattern in _FOLDERS for folder in Path("/").glob(pattern))]
     for folder in folders:
         for name in names:
             if path := shutil.which(name, path=folder):

@@ -69,7 +69,7 @@ class Layout:
         return row
 
 
-def serialized(values: Sequence[Any]) -> bytes:
+def serialized(values: Any) -> bytes:
     """Return the same bytes for the same values."""
     return marshal.dumps(values, 2)  # later formats depend on the identity of objects
 

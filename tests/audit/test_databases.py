@@ -289,13 +289,17 @@ def test_every_change_of_a_large_table_is_seen(kind, db):
     db.run(
         "CREATE TABLE big (id INT PRIMARY KEY, n INT, padding TEXT)", f"INSERT INTO big VALUES (0, 0, '{'x' * 150}')"
     )
-    db.run(*(f"INSERT INTO big SELECT id + {2**power}, n, padding FROM big" for power in range(13)))
+    db.run(*(f"INSERT INTO big SELECT id + {2**power}, n, padding FROM big" for power in range(15)))
     with opened(db.admin_url) as databases:
         before = databases.snapshot()
         for count in (1, 2, 3):
             db.run("UPDATE big SET n = n + 1 WHERE id = 7")
             [change] = diff(before, databases.snapshot())
             assert (change.key, change.after["n"]) == ((7,), count)
+        db.run("UPDATE big SET id = -7 WHERE id = 7")
+        assert {change.key for change in diff(before, databases.snapshot())} == {(7,), (-7,)}
+        databases.restore(before)
+        assert diff(before, databases.snapshot()) == []
 
 
 @pytest.mark.parametrize(

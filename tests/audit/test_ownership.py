@@ -232,6 +232,23 @@ def test_a_client_of_the_originals_loses_nothing_and_no_server_is_left(ending, r
     assert ending or "FAILED: crediting" in Path("output").read_text()
 
 
+@pytest.mark.cluster
+@pytest.mark.long
+def test_the_same_command_gives_the_same_result_twice(rmq_cluster):
+    url = f"postgresql://app@localhost:{free_port()}/shop"
+    service = shlex.join([sys.executable, "service.py", url])
+    plan = AuditPlan(
+        service=(service,), db=(url,), db_init=("schema.sql",), messages="messages.jsonl", experiment=("redeliver",)
+    )
+    results = []
+    for _ in range(2):
+        session = AuditSession(plan, (), folder=Path())
+        session.run(open_sandbox(rmq_cluster))
+        results.append(session.summary().assessment)
+    assert results[0] == results[1]
+    assert "0 -> 2" in results[0].findings[0].evidence[0]
+
+
 def is_alive(process):
     try:
         return process.status() != psutil.STATUS_ZOMBIE

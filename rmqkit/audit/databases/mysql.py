@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import logging
 import re
+import zlib
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import sqlalchemy as sa
 from pymysql.constants import FIELD_TYPE
@@ -16,12 +17,13 @@ from pymysql.converters import conversions
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
-from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, SqlDatabase
+from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, PackedTable, SqlDatabase
 
 logger = logging.getLogger(__name__)
 
 # As text, zero dates and negative times survive.
 _AS_TEXT: Final = (FIELD_TYPE.DATE, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIME, FIELD_TYPE.NEWDECIMAL)
+_BUCKETS: Final = 256
 _SQL_MODE: Final = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'"
 _SETTINGS: Final = (
     f"SET lock_wait_timeout = {LOCK_TIMEOUT_S}, innodb_lock_wait_timeout = {LOCK_TIMEOUT_S}, foreign_key_checks = 0",
@@ -38,6 +40,10 @@ _OBJECTS: Final = """
 _TRIGGERS: Final = """
     SELECT event_object_table, trigger_name, CONCAT(action_timing, ' ', event_manipulation), sql_mode, action_statement
     FROM information_schema.triggers WHERE trigger_schema = DATABASE() ORDER BY action_order"""
+
+
+def _bucket(layout: Layout) -> str:
+    return f"CRC32({layout.key_text or 0}) MOD {_BUCKETS}"
 
 
 class MySql(SqlDatabase, ServerDatabase):
@@ -65,6 +71,8 @@ class MySql(SqlDatabase, ServerDatabase):
             column = Column(name, read, "%s", is_computed=bool(expression), is_decimal=kind == "decimal")
             layouts[table].columns.append(column)
             if key == "PRI":
+                if not layouts[table].key and kind in ("int", "bigint", "char", "varchar"):
+                    layouts[table].key_text = f"{read} + 0" if "int" in kind else f"CONVERT({read} USING utf8mb4)"
                 layouts[table].key.append(name)
         return layouts
 
@@ -79,10 +87,22 @@ class MySql(SqlDatabase, ServerDatabase):
         return {name: object() if is_unreliable else tuple(stamp) for name, is_unreliable, *stamp in tables}
 
     def checksum(self, layout: Layout) -> Hashable:
-        """CHECKSUM TABLE adds up a linear digest of each row, so it often misses a transfer between two rows."""
+        """Return a digest for each bucket of keys. CHECKSUM TABLE is unstable for JSON and generated columns."""
         values = ", ".join(f"IFNULL(CAST({column.read} AS BINARY), x'00')" for column in layout.columns)
         digest = f"CRC32(CRC32(CONCAT_WS(x'1f', {values})))"  # the decimal digits in between make it non-linear
-        return tuple(self.query(f"SELECT count(*), SUM({digest}) FROM {layout.source}")[0])
+        rows = self.query(f"SELECT {_bucket(layout)}, count(*), SUM({digest}) FROM {layout.source} GROUP BY 1")
+        return frozenset(map(tuple, rows))
+
+    def reload(self, name: str, table: PackedTable, old: Any, new: Any) -> PackedTable:
+        """Fetch only the changed buckets of a large table, because the driver is slow."""
+        layout = table.layout
+        if old is None or not layout.key_text or len(table) < ROWS_PER_PART:
+            return super().reload(name, table, old, new)
+        changed = {bucket for bucket, *_ in old ^ new}
+        rows = {key: row for key, row in table.items() if zlib.crc32(str(key[0]).encode()) % _BUCKETS not in changed}
+        for row in map(layout.row, self.query(f"{layout.select} WHERE {_bucket(layout)} IN %s", tuple(changed))):
+            rows[tuple(row[column] for column in layout.key)] = row
+        return table.with_rows(rows)
 
     def without_triggers(self, tables: Collection[str]) -> AbstractContextManager[None]:
         """No setting turns triggers off, so each gets a condition that skips it in rmqkit's sessions."""

@@ -132,7 +132,7 @@ class OwnedDatabases(Closing):
             for file in self._files[address]:
                 server.load(file, self._owned[address])
         origin = "a private copy" if copied else "a new private server"
-        return f"database {', '.join(each.name for each in group)}: {origin} ({server.image})"
+        return f"{group[0].kind.name} database {', '.join(each.name for each in group)}: {origin} ({server.image})"
 
     def _own_file(self, address: Address) -> None:
         original = Path(address.name).resolve()

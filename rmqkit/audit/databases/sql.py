@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import marshal
 import zlib
@@ -47,6 +48,8 @@ class Layout:
     key: list[str] = field(default_factory=list)
     hidden: str = ""
     """The name of a hidden column, which is read after the others."""
+    key_text: str = ""
+    """An expression for the first column of the key, if the server prints it as Python does."""
 
     @property
     def select(self) -> str:
@@ -78,7 +81,7 @@ def _digest(values: Sequence[Any]) -> str:
     return hashlib.blake2b(serialized(values), digest_size=12).hexdigest()
 
 
-class _PackedTable(Mapping[Key, Row]):
+class PackedTable(Mapping[Key, Row]):
     """Stays compressed until a row is needed, which happens only if the table changes."""
 
     def __init__(self, layout: Layout, parts: list[bytes], count: int, unpacked: dict[str, tuple[Key, Row]]) -> None:
@@ -107,6 +110,12 @@ class _PackedTable(Mapping[Key, Row]):
                 rows[key] = row
         return rows
 
+    def with_rows(self, rows: dict[Key, Row]) -> PackedTable:
+        """Return a later version of the table."""
+        later = copy.copy(self)
+        vars(later).update(_rows=rows, _count=len(rows))
+        return later
+
     def __getitem__(self, key: Key) -> Row:
         return self._rows[key]
 
@@ -122,7 +131,7 @@ class _PackedTable(Mapping[Key, Row]):
 
 @dataclass(slots=True)
 class _Reading:
-    table: _PackedTable
+    table: PackedTable
     stamp: Hashable
     checksum: Hashable
 
@@ -210,17 +219,21 @@ class SqlDatabase(Database):
         elif reading.stamp != stamp:
             checksum = self.checksum(layout)
             if checksum != reading.checksum:
-                reading.table = self._load(name, layout, reading.table.unpacked)
+                reading.table = self.reload(name, reading.table, reading.checksum, checksum)
                 # A row that came during the reading and is gone again must not stay in the snapshots.
                 reading.checksum = checksum if self.checksum(layout) == checksum else None
             reading.stamp = stamp
+
+    def reload(self, name: str, table: PackedTable, old: Any, new: Any) -> PackedTable:  # noqa: ARG002
+        """Read a table whose checksum has changed from ``old``, which is None if it is unknown."""
+        return self._load(name, table.layout, table.unpacked)
 
     def check_size(self, layout: Layout) -> None:
         [(count,)] = self.query(f"SELECT count(*) FROM (SELECT 1 FROM {layout.source} LIMIT {MAX_ROWS + 1}) AS t")
         if count + sum(len(reading.table) for reading in self._readings.values()) > MAX_ROWS:
             raise self.too_large(f"{MAX_ROWS:,} rows")
 
-    def _load(self, name: str, layout: Layout, unpacked: dict[str, tuple[Key, Row]]) -> _PackedTable:
+    def _load(self, name: str, layout: Layout, unpacked: dict[str, tuple[Key, Row]]) -> PackedTable:
         size = sum(len(part) for other in self._readings.keys() - {name} for part in self._readings[other].table.parts)
         parts = []
         count = 0
@@ -230,7 +243,7 @@ class SqlDatabase(Database):
             size += len(parts[-1])
             if size > MAX_PACKED_BYTES:
                 raise self.too_large(f"{MAX_PACKED_BYTES // 10**6} MB when compressed")
-        return _PackedTable(layout, parts, count, unpacked)
+        return PackedTable(layout, parts, count, unpacked)
 
     def stream(self, layout: Layout, size: int) -> Iterator[list[Any]]:
         """Yield the rows in lists of this size, without holding all in memory."""

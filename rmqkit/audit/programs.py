@@ -395,6 +395,10 @@ class TrafficSource:
         self._problem = problem
         answer.set_result(Answer(HTTPStatus.INTERNAL_SERVER_ERROR if problem else HTTPStatus.OK))
 
+    def pids(self) -> set[int]:
+        process = self._process  # another thread may stop it
+        return process.pids() if process else set()
+
     def failure(self) -> UsageError | None:
         """Return the error for a command that has failed, or that still runs."""
         if not self._answer.done():

@@ -102,8 +102,8 @@ class Auditor:
         plan = self.plan
         owned = self._owned
         databases = owned.open()
-        self.notes += owned.notes
         env = owned.environment() | sandbox.environment() | dict.fromkeys(plan.namesrv_env, sandbox.namesrv_addr)
+        self.notes += owned.notes
         with open_gate(sandbox.interceptor) as gate, ExitStack() as stack:
             services = Services(
                 plan=replace(plan, service=tuple(map(owned.redirect, plan.service))),
@@ -114,7 +114,6 @@ class Auditor:
                 expected_ports=named_ports(self.argv),
             )
             stack.callback(services.close)
-            stack.enter_context(owned.guarding(services.pids))
             traffic = TrafficSource(
                 argv=list(map(owned.redirect, self.argv)),
                 function=self.traffic,
@@ -122,6 +121,7 @@ class Auditor:
                 log=Log(self.folder / OUTPUT, self.passwords),
             )
             stack.callback(traffic.stop)
+            stack.enter_context(owned.guarding(lambda: services.pids() | traffic.pids()))
             lab = Lab(plan=plan, gate=gate, databases=databases, services=services, traffic=traffic)
             logger.info("starting the service")
             databases.release_files()

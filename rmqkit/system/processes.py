@@ -24,6 +24,14 @@ from rmqkit.system.signals import INTERRUPTS, signals_deferred
 _BARE_PYTHON: Final = (platforms.PYTHON, "-I", "-S")
 """The options make Python ignore the environment, which is meant for the guarded command."""
 GUARD: Final = (*_BARE_PYTHON, str(Path(__file__).with_name("guard.py")))
+_REMOVE_FOLDER: Final = """
+import os, shutil, sys, time
+for _ in range(300):  # a program that is being stopped may still write to it
+    shutil.rmtree(sys.argv[1], ignore_errors=True)
+    if not os.path.exists(sys.argv[1]):
+        break
+    time.sleep(0.1)
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -195,9 +203,8 @@ def guard_cleanup(argv: Sequence[str]) -> GuardedProcess:
 @contextmanager
 def guarded_folder() -> Iterator[Path]:
     """Yield a private temporary folder, which is removed even after kill -9."""
-    remove = "import shutil, sys; shutil.rmtree(sys.argv[1], ignore_errors=True)"
     with (
         tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder,
-        guard_cleanup([*_BARE_PYTHON, "-c", remove, folder]),
+        guard_cleanup([*_BARE_PYTHON, "-c", _REMOVE_FOLDER, folder]),
     ):
         yield Path(folder)

@@ -12,6 +12,7 @@ from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
 
@@ -80,6 +81,7 @@ HANDLERS: dict[str, Callable[[], object]] = {
     "memory2": lambda: charge_unless_remembered("2"),
     "timeout": lambda: execute(f"{CHARGE} AND EXISTS (SELECT 1 FROM orders WHERE status = 'new')"),
     "echo": send,
+    "calls_itself": lambda: urlopen(f"http://127.0.0.1:{PORT}/charge", data=b"").close(),
     "hang": hang,
     "hang_on_a_copy": hang_on_a_copy,
     "die": lambda: os._exit(7),
@@ -129,8 +131,8 @@ class Desk(BaseHTTPRequestHandler):
         order = "INSERT INTO orders VALUES (1, 'new')"
         if self.path == "/subscribe":
             subscribe("twice")
-        elif self.path == "/job":
-            send(f"ticks-{NAME}")
+        elif self.path == "/charge":
+            execute(CHARGE)
         elif self.path == "/pay":
             execute("UPDATE orders SET status = 'paid'")
         elif "outbox" in QUIRKS:

@@ -236,3 +236,9 @@ def test_a_signal_leaves_no_process_behind(shop: Shop, number: int, quirk: str, 
         finally:
             audit.send_signal(number)
         until(lambda: have_ended(started()), "the service and the command have ended", 8)
+
+
+@pytest.mark.long
+def test_a_service_may_call_itself(shop: Shop) -> None:
+    shop.audit("calls_itself", shop.order, only=("calls_itself-*",))
+    assert shop.outcomes("calls_itself") == {Outcome.FAILED}

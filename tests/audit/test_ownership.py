@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from database_accounts import PASSWORD, Account, free_port
+from database_accounts import PASSWORD, Account, free_port, start_server
 from testcontainers.core.config import testcontainers_config
 
 from rmqkit.audit.databases import OwnedDatabases
@@ -75,7 +75,7 @@ def balance(db):
 
 
 def until(condition):
-    wait_until(lambda: condition() or Pending("not yet"), label="the condition", timeout_s=150)
+    wait_until(lambda: condition() or Pending("not yet"), label="the condition", timeout_s=150, interval_s=0.2)
 
 
 @pytest.mark.parametrize("kind", ["mysql", "postgresql"])
@@ -124,14 +124,13 @@ def test_a_new_file_is_removed_and_an_existing_one_must_be_named_to_the_service(
 @pytest.mark.parametrize("kind", SERVERS)
 def test_a_server_is_taken_over_only_if_it_is_empty_or_marked(kind, request):
     db = request.getfixturevalue(kind)
-    files = () if kind == "redis_db" else ("schema.sql",)
     for _ in range(2):
-        with own(disposable_db=(db.admin_url,), db_init=files) as owned:
+        with own(disposable_db=(db.admin_url,)) as owned:
             owned.open()
             with pytest.raises(DatabaseError, match="did not use"):
                 owned.check_used()
-            credit(db)
-            assert balance(db) == 1
+            fill(db)
+            owned.check_used()
     fill(db)
     with pytest.raises(DatabaseError, match="neither empty nor marked") as refusal:
         own(disposable_db=(db.admin_url,))
@@ -152,6 +151,32 @@ def test_taking_over_needs_an_administrator_and_excludes_other_audits(kind, requ
         own(disposable_db=(db.admin_url,))
 
 
+@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
+def test_a_file_is_loaded_only_into_a_server_that_has_no_other_data(kind):
+    with start_server(kind) as db:
+        options = {"disposable_db": (db.url,), "db_init": ("schema.sql",)}
+        db.run(*SCHEMA, "CREATE TABLE rmqkit_disposable (id INT)")
+        credit(db)
+        with own(**options):
+            assert balance(db) == 0
+        db.run("SELECT * FROM rmqkit_disposable", "CREATE DATABASE shop2")
+        fill(Account(db.url + "2"))
+        with pytest.raises(DatabaseError, match="shop2 has data"):
+            own(**options)
+
+
+def test_a_copy_that_would_be_incomplete_or_unsafe_is_refused(mysql, postgresql):
+    Account(mysql.admin_url).run("CREATE USER reader", f"GRANT SELECT ON {mysql.name}.* TO reader")
+    reader = f"mysql://reader@127.0.0.1:{mysql.port}/{mysql.name}"
+    with pytest.raises(DatabaseError, match="cannot see its triggers"):
+        own(db=(reader,))
+    with pytest.raises(DatabaseError, match="anyone who reaches"):
+        own("192.0.2.1", db=(reader,))
+    Account(postgresql.admin_url).run("CREATE FOREIGN DATA WRAPPER w", "CREATE SERVER s FOREIGN DATA WRAPPER w")
+    with pytest.raises(DatabaseError, match="foreign servers"):
+        own(db=(postgresql.url,))
+
+
 def test_an_empty_original_is_not_taken_over(redis_db):
     with own(db=(redis_db.url,)) as owned:
         owned.open()
@@ -162,11 +187,10 @@ def test_an_empty_original_is_not_taken_over(redis_db):
 def test_the_next_audit_starts_afresh_after_kill_9(redis_db, sqlite):
     options = {"db": (sqlite.url,), "db_init": ("schema.sql",), "disposable_db": (redis_db.url,)}
     script = f"""if True:
-        import os, redis
+        import os
         from rmqkit.audit.databases import OwnedDatabases
         from rmqkit.audit.plan import AuditPlan
         owned = OwnedDatabases(AuditPlan(**{options}))
-        redis.from_url({redis_db.url!r}).incr("balance")
         with owned.open().block("redis"):
             os.kill(os.getpid(), 9)
     """

@@ -77,7 +77,7 @@ class Database(Closing):
         """Return a number that changes when another client connects, or in SQLite when it writes."""
 
     def neighbours(self) -> set[str]:
-        """Return the databases of the server that have data without having been created."""
+        """Return the databases of the server that may have data of its users."""
         return set()
 
     def release_file(self) -> None:
@@ -126,6 +126,9 @@ class ServerDatabase(Database):
     @abstractmethod
     def create(self, addresses: Sequence[Address]) -> None:
         """Create these databases, and their accounts as administrators."""
+
+    def check_copyable(self) -> None:
+        """Raise DatabaseError if a copy would behave differently, or could write to other databases."""
 
     def copy_from(self, original: Self) -> None:
         """Fill this empty database."""

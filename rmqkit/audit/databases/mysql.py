@@ -18,6 +18,7 @@ from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
 from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, PackedTable, SqlDatabase
+from rmqkit.errors import DatabaseError
 
 logger = logging.getLogger(__name__)
 
@@ -164,7 +165,10 @@ class MySql(SqlDatabase, ServerDatabase):
     def settings(self) -> list[str]:
         variables = dict(map(tuple, self.query("SHOW GLOBAL VARIABLES")))
         variables.setdefault("transaction_isolation", variables.get("tx_isolation"))
-        names = ("sql_mode", "transaction_isolation", "lower_case_table_names", "explicit_defaults_for_timestamp")
+        names = ["sql_mode", "transaction_isolation", "explicit_defaults_for_timestamp"]
+        if variables["lower_case_table_names"] != "0":  # only 1 works on every file system
+            variables["lower_case_table_names"] = "1"
+            names.append("lower_case_table_names")
         [(charset, collation, minutes)] = self.query(
             """SELECT @@character_set_database, @@collation_database,
             TIMESTAMPDIFF(MINUTE, NOW(), CONVERT_TZ(NOW(), '+00:00', @@global.time_zone))"""
@@ -183,10 +187,17 @@ class MySql(SqlDatabase, ServerDatabase):
             self.query("ALTER USER %s IDENTIFIED BY %s", address.user, address.password)
             self.query("GRANT ALL ON *.* TO %s WITH GRANT OPTION", address.user)
 
+    def check_copyable(self) -> None:
+        if not re.search("ALL PRIVILEGES|TRIGGER", str(self.query("SHOW GRANTS"))):
+            hint = "grant it the TRIGGER privilege, or start from SQL files (--db-init)"
+            raise DatabaseError(f"cannot copy {self.label}: the account cannot see its triggers", hint=hint)
+
+    def neighbours(self) -> set[str]:
+        names = {name for (name,) in self.query("SELECT DISTINCT table_schema FROM information_schema.tables")}
+        return names - {"information_schema", "mysql", "performance_schema", "sys"}
+
     def copy_from(self, original: Self) -> None:
         """mysqldump would round each FLOAT, and keep definers that do not exist here."""
-        if not re.search("ALL PRIVILEGES|TRIGGER", str(original.query("SHOW GRANTS"))):
-            logger.warning("the copy of %s has no triggers: the account lacks the TRIGGER privilege", original.label)
         original.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         with original.transaction("START TRANSACTION READ ONLY, WITH CONSISTENT SNAPSHOT"):
             for layout in original.describe().values():

@@ -21,9 +21,10 @@ from typing import Final
 import psutil
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases.address import KINDS, LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, SQLITE, Address, parse_address
-from rmqkit.audit.databases.database import ServerDatabase, connect, database_at
+from rmqkit.audit.databases.address import LOCAL_HOSTS, REDIS, SQLITE, Address, parse_address
+from rmqkit.audit.databases.database import Database, ServerDatabase, connect, database_at
 from rmqkit.audit.databases.facade import Databases
+from rmqkit.audit.databases.redirection import path_pattern, server_pattern, usual_variables
 from rmqkit.audit.databases.servers import SERVERS, Server
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.state import State
@@ -37,8 +38,7 @@ from rmqkit.system.signals import signals_deferred
 
 DISPOSABLE: Final = "rmqkit_disposable"
 """The table or key with which a user marks a database."""
-_WAS_EMPTY: Final = "rmqkit_was_empty"
-"""rmqkit's own marker. After kill -9, it tells the next audit that all contents are an audit's."""
+_WATCH_CPU_SHARE: Final = 0.03
 _WAIT_FOR_PIDS: Final = """
 import psutil, signal, sys
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -64,6 +64,7 @@ class OwnedDatabases(Closing):
         self._forbidden: dict[object, Address] = {}
         """The paths and the socket addresses of the originals."""
         self._removers: list[GuardedProcess] = []
+        self._databases = Databases([])
         self._stop = threading.Event()
         self._undo = ExitStack()
         with ExitStack() as on_error:
@@ -75,9 +76,9 @@ class OwnedDatabases(Closing):
                     self._own_file(address)
                 else:
                     groups[LOOPBACK if address.host in LOCAL_HOSTS else address.host, address.port].append(address)
+            servers = [self._plan_server(group) for group in groups.values()]
             for address in disposable:
                 self._take_over(address)
-            servers = [self._plan_server(group) for group in groups.values()]
             pool = self._undo.enter_context(ThreadPoolExecutor(thread_name_prefix="rmqkit-database"))
             self._undo.callback(self._stop.set)
             self._starts = pool.map(self._start_server, servers, groups.values())
@@ -105,15 +106,19 @@ class OwnedDatabases(Closing):
             hosts = [first.host]
             if first.host in LOCAL_HOSTS:
                 hosts = [*LOCAL_HOSTS, self._advertise, "host.docker.internal"]
-            self._replacements[_server_pattern(first, hosts)] = f"{self._advertise}:{port}"
+            self._replacements[server_pattern(first, hosts)] = f"{self._advertise}:{port}"
             for host in set(hosts) - {"host.docker.internal"}:
                 with suppress(OSError, UnicodeError):
                     self._forbidden |= {each[4][:2]: first for each in socket.getaddrinfo(host, first.port)}
         for address in group:
+            if not address.password and not socket.gethostbyname(self._advertise).startswith("127."):
+                what = f"anyone who reaches {self._advertise} would be the administrator of the server for {address}"
+                raise DatabaseError(what, hint="give the account a password, or use --disposable-db")
             scheme = address.scheme.replace("rediss", "redis")
             self._owned[address] = replace(address, scheme=scheme, host=LOOPBACK, port=port, tls={})
             if self._is_copied(address):
-                connect(address).close()  # a wrong password should not cost the start of a cluster
+                with connect(address) as original, original.explained("read"):  # before anything slow starts
+                    original.check_copyable()
         return self._undo.enter_context(SERVERS[first.kind](first, self._stop))
 
     def _is_moved(self, address: Address) -> bool:
@@ -143,7 +148,7 @@ class OwnedDatabases(Closing):
         except OSError:
             raise DatabaseError(f"another audit is using {address}", hint="wait until it has ended") from None
         if original.exists():
-            pattern = _path_pattern(address.name)
+            pattern = path_pattern(address.name)
             texts = [*self._commands, *os.environ.values()]
             if not any(re.search(pattern, text) or self._prefix(address) in text for text in texts):
                 what = f"{address.name} exists, so the service must use a copy, but its command does not name the file"
@@ -178,18 +183,19 @@ class OwnedDatabases(Closing):
         database = self._undo.enter_context(connect(address))
         with database.explained("take over"):
             contents = database.contents()
-            if contents and contents.isdisjoint({DISPOSABLE, _WAS_EMPTY}):
+            if contents and DISPOSABLE not in contents:
                 mark = f"SET {DISPOSABLE} 1" if address.kind is REDIS else f"CREATE TABLE {DISPOSABLE} (id INT)"
                 hint = f"use --db to audit a copy; or, if all its data may be lost, mark it: {mark}"
                 raise DatabaseError(f"{address} is neither empty nor marked as disposable", hint=hint)
             if not database.is_administrator():
                 raise DatabaseError(f"{address} needs an administrator's account", hint="or use --db to audit a copy")
+            if address.kind is REDIS or self._files[address]:  # a pause, or USE in a file, reaches the whole server
+                self._check_neighbours(address, database)
             if not database.claim():
                 raise DatabaseError(f"another audit is using {address}", hint="wait until it has ended")
-            if _WAS_EMPTY in contents or contents <= {DISPOSABLE} or self._files[address]:
-                self._undo.callback(_reset, database, None)
-                database.clear()
-                database.mark(_WAS_EMPTY)
+            if contents <= {DISPOSABLE} or self._files[address]:
+                self._undo.callback(_empty, database, is_marked=bool(contents))
+                _empty(database, is_marked=bool(contents))
             else:
                 self._undo.callback(_reset, database, State(database.read(thorough=True), time.time()))
         for file in self._files[address]:
@@ -206,7 +212,7 @@ class OwnedDatabases(Closing):
 
     def environment(self) -> dict[str, str]:
         """Return the environment for the user's programs."""
-        variables = {}
+        variables: dict[str, str] = {}
         for address, own in self._owned.items():
             reachable = replace(own, host=self._advertise) if own.host in LOCAL_HOSTS else own
             prefix = self._prefix(address)
@@ -214,9 +220,12 @@ class OwnedDatabases(Closing):
             variables |= {f"{prefix}HOST": reachable.host, f"{prefix}PORT": str(own.port)}
             if self._is_moved(address):
                 rivals = [each for each in self._owned.values() if (each.kind is REDIS) == (own.kind is REDIS)]
-                variables |= _usual_variables(reachable, rivals)
+                variables |= usual_variables(reachable, rivals)
         redirected = {name: self.redirect(value) for name, value in os.environ.items()}
-        return os.environ | variables | dict(redirected.items() - os.environ.items())
+        changed = dict(redirected.items() - os.environ.items())
+        if "SPRING_DATASOURCE_URL" in variables.keys() - changed.keys():
+            self.notes.append("rmqkit set DATABASE_URL and SPRING_DATASOURCE_URL, without options (docs/audit-data.md)")
+        return {**os.environ, **variables, **changed}
 
     def _prefix(self, address: Address) -> str:
         return f"AUDIT_DB{list(self._owned).index(address) + 1}_"
@@ -235,7 +244,7 @@ class OwnedDatabases(Closing):
 
     def check_used(self) -> None:
         """Call before the first experiment. Otherwise, a database that rmqkit does not know could get them all."""
-        for (address, own), database in zip(self._owned.items(), self._databases.all, strict=True):
+        for address, database in zip(self._owned, self._databases.all, strict=True):
             with database.explained("read"):
                 if not self._databases.was_used(database):
                     hint = "check that --db has the service's address; a service in a container also needs --advertise"
@@ -243,10 +252,15 @@ class OwnedDatabases(Closing):
                         hint = self._advice(address)
                     what = f"the service did not use the audit's database for {address}"
                     raise DatabaseError(what, hint=f"{hint}; if the traffic does not need it, leave it out")
-                named = {each.name for each in self._owned.values() if each.port == own.port}
-                for name in database.neighbours() - named:
-                    other = replace(address, name=name)
-                    raise DatabaseError(f"{other} has data that the audit cannot reset", hint="name it, too")
+                if address.kind is REDIS:  # any number can be used without having been created
+                    self._check_neighbours(address, database)
+
+    def _check_neighbours(self, address: Address, database: Database) -> None:
+        own = self._owned[address]
+        named = {each.name for each in self._owned.values() if (each.host, each.port) == (own.host, own.port)}
+        if others := database.neighbours() - named:
+            what = f"{replace(address, name=min(others))} has data, but is not part of the audit"
+            raise DatabaseError(what, hint="name it, too; hand over only a server that has nothing else")
 
     @contextmanager
     def guarding(self, pids: Callable[[], Iterable[int]]) -> Iterator[None]:
@@ -269,7 +283,7 @@ class OwnedDatabases(Closing):
             for pid in pids():
                 with suppress(psutil.Error, OSError):
                     self._inspect(psutil.Process(pid))
-            pause_s = 30 * (time.thread_time() - began)
+            pause_s = (time.thread_time() - began) / _WATCH_CPU_SHARE
 
     def _inspect(self, process: psutil.Process) -> None:
         for remover in self._removers:
@@ -282,7 +296,7 @@ class OwnedDatabases(Closing):
         opened.update(file.path for file in process.open_files())
         for place in opened & self._forbidden.keys():
             address = self._forbidden[place]
-            what = f"the service opened {address} instead of the private database, so rmqkit killed it"
+            what = f"{process.name()} opened {address} instead of the private database, so rmqkit killed it"
             self._databases.failure = DatabaseError(what, hint=self._advice(address))
             process.kill()
 
@@ -316,46 +330,15 @@ def _load_into_file(source: Path, path: Path) -> None:
         raise DatabaseError(f"cannot load {source}: {error}") from None
 
 
-def _reset(database: ServerDatabase, first: State | None) -> None:
-    """Leave a server that was handed over as it was found."""
+def _empty(database: ServerDatabase, *, is_marked: bool) -> None:
+    with database.explained("empty"):
+        database.clear()
+        if is_marked:
+            database.mark(DISPOSABLE)
+
+
+def _reset(database: ServerDatabase, first: State) -> None:
     with database.explained("reset"):
-        if first is None:
-            database.clear()
-            return
         for table in database.read(thorough=True).keys() - first.tables.keys():
             database.drop(table)
         database.restore(first)
-
-
-def _server_pattern(address: Address, hosts: Iterable[str]) -> str:
-    """Match HOST:PORT. A URL of the same kind may leave out the default port."""
-    host = "|".join(re.escape(f"[{each}]" if ":" in each else each) for each in hosts)
-    schemes = "|".join(scheme for scheme, kind in KINDS.items() if kind is address.kind)
-    before = rf"(?<![\w.-])(?=(?:{host}):{address.port})"
-    if address.port == address.kind.port:
-        before += rf"|(?:{schemes})(?:\+\w+)?://(?:[^\s/@]*@)?"
-    return rf"(?P<before>{before})(?:{host})(?::{address.port})?(?![\w.:@-])"
-
-
-def _path_pattern(name: str) -> str:
-    """Match a whole path, as a word, a value, or the end of a URL."""
-    path = Path(name)
-    spellings = {name, str(path), str(path.absolute()), str(path.resolve())}
-    if path.absolute().is_relative_to(Path.cwd()):
-        spellings.add(str(path.absolute().relative_to(Path.cwd())))
-    paths = "|".join(map(re.escape, spellings))
-    return rf"""(?P<before>^|[\s='":]|:///?)(?:\./)?(?:{paths})(?![\w./-])"""
-
-
-def _usual_variables(address: Address, rivals: Sequence[Address]) -> dict[str, str]:
-    """Return the variables that frameworks read, unless they could also mean another database."""
-    variables = {}
-    if address.kind is REDIS and all(each.port == address.port for each in rivals):
-        for prefix in ("SPRING_REDIS", "SPRING_DATA_REDIS"):
-            variables |= {f"{prefix}_HOST": address.host, f"{prefix}_PORT": str(address.port)}
-    if len(rivals) == 1:
-        variables["REDIS_URL" if address.kind is REDIS else "DATABASE_URL"] = address.url
-        if address.kind in (MYSQL, POSTGRESQL):
-            scheme = "mariadb" if address.scheme == "mariadb" else address.kind.name
-            variables["SPRING_DATASOURCE_URL"] = f"jdbc:{replace(address, scheme=scheme)}"
-    return variables

@@ -13,6 +13,7 @@ from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
 from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase
+from rmqkit.errors import DatabaseError
 
 _AUDIT_LOCK: Final = zlib.crc32(b"rmqkit audit")
 _SETTINGS: Final = (
@@ -132,6 +133,16 @@ class PostgreSql(SqlDatabase, ServerDatabase):
             self.query(f"{verb} USER {self.quote(address.user)} SUPERUSER PASSWORD '{password}'")
             if not self.query("SELECT 1 FROM pg_database WHERE datname = %s", address.name):
                 self.query(f"CREATE DATABASE {self.quote(address.name)}")
+
+    def check_copyable(self) -> None:
+        if self.query("SELECT 1 FROM pg_foreign_server"):
+            what = f"cannot copy {self.label}: experiments could write to its foreign servers"
+            raise DatabaseError(what, hint="start from SQL files (--db-init)")
+
+    def neighbours(self) -> set[str]:
+        return {name for (name,) in self.query("SELECT datname FROM pg_database WHERE NOT datistemplate")} - {
+            "postgres"
+        }
 
     def is_administrator(self) -> bool:
         return bool(self.query("SHOW is_superuser")[0][0] == "on")

@@ -186,6 +186,7 @@ class Redis(ServerDatabase):
         return Version.parse("redis", self._client.info()["redis_version"])
 
     def create(self, addresses: Sequence[Address]) -> None:
+        self._client.execute_command("ACL SETUSER", "default", "resetpass")  # its password was on a command line
         for address in addresses:
             login = f">{address.password}" if address.password else "nopass"
             rules = ("on", "resetpass", login, "allkeys", "allchannels", "allcommands")

@@ -75,6 +75,10 @@ class Server(Closing):
     system_database: ClassVar[str]
     grace_s: ClassVar[float] = 0
 
+    admin: Address
+    """The account with which ``start`` sets the server up."""
+    needs_password: bool
+
     def __init__(self, address: Address, stop: threading.Event | None = None) -> None:
         self.image = address.image or ("mariadb:11.4" if address.scheme == "mariadb" else self.default_image)
         self.program: Path | None = None
@@ -213,7 +217,8 @@ class Server(Closing):
         argv = [str(path)]
         if path is None:
             variable = address.kind.password_variable
-            argv = ["docker", "run", "--rm", "-i", "--network=host", "-e", variable, "--entrypoint", name, self.image]
+            argv = ["docker", "run", "--rm", "--init", "-i", "--network=host", "-e", variable]
+            argv += ["--entrypoint", name, self.image]
             if sys.platform != "linux" and host in LOCAL_HOSTS:
                 host = "host.docker.internal"
         return [*argv, *options, f"--host={host}", f"--port={address.port}"]
@@ -236,7 +241,15 @@ class Server(Closing):
                 stdin.open("rb") as source,
                 stdout.open("wb") as output,
                 log.open("wb") as errors,
-                GuardedProcess(argv, stdin=source.fileno(), stdout=output, stderr=errors, env=env, cwd=cwd) as process,
+                GuardedProcess(
+                    argv,
+                    stdin=source.fileno(),
+                    stdout=output,
+                    stderr=errors,
+                    env=env,
+                    cwd=cwd,
+                    grace_s=waits.CLIENT_TIMEOUT_S,
+                ) as process,
             ):
                 wait_until(
                     lambda: process.poll() is not None or self._stop.is_set() or Pending("it runs"),
@@ -271,6 +284,7 @@ class MySqlServer(Server):
         accounts = self.folder / "accounts.sql"
         accounts.write_text(
             f"CREATE USER root IDENTIFIED BY '{self.admin.password}';\nGRANT ALL ON *.* TO root WITH GRANT OPTION;\n"
+            "ALTER USER root@localhost ACCOUNT LOCK;\n"
         )
         options = ["--no-defaults", f"--datadir={self.folder / 'data'}", f"--tmpdir={self.folder}"]
         options += [*self.options(), *settings]

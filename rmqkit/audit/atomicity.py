@@ -88,6 +88,7 @@ class Flaw(Enum):
     ORPHAN = "publishes to {topic} for changes that it does not keep"
     EARLY = "publishes to {topic} before its data is committed"
     DOUBLED = "starts its work for {topic} twice"
+    DIFFERENT = "ends its work for {topic} with another result"
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +157,9 @@ class SenderOutcome:
         self._reverted = _names(self._missing) & _names(self._at_send.done)
         """The missing work that is usually there before the send."""
         tables = {edit.name for edit in baseline.own.work}
-        interim = set(map(_state, self._at_send.differences))
+        interim = {_state(each): each.edit for each in self._at_send.differences if each.kind is not Kind.MISSING}
+        self._outboxes = {edit.name for edit in interim.values() if edit.lifetime_s is None}
+        """The tables that have a state during the send which a success clears."""
         self._altered = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in tables]
         self._reactions = [each for each in self._altered if _state(each) not in interim and _step(each) >= 0]
         """The states of its work that occur neither at the send nor at the end, such as that of a cancelled order."""
@@ -170,7 +173,18 @@ class SenderOutcome:
         return bool(self._reverted or (self._reactions and not self.is_success))
 
     def ruling(self) -> Ruling | None:
-        """Return the flaw, if there is one."""
+        """Return the flaw, if there is one. Whatever is neither all nor nothing is at least a question."""
+        ruling = self._atomicity()
+        other = self._blame(Flaw.DIFFERENT, self._leftovers(), may_be_logs=True)
+        if ruling is None and other.places:
+            return Ruling(Flaw.DIFFERENT, "this result is intended")
+        if ruling is None:
+            return other if other.declarations else None
+        if ruling.doubt:
+            return ruling
+        return replace(ruling, declarations=sorted({*ruling.declarations, *other.declarations}))
+
+    def _atomicity(self) -> Ruling | None:
         if self.unsent:
             return None if self._is_done_directly() else self._without_message()
         if self._unfinished or (self._reactions and (self._run.lacks_ack or not self.is_success)):
@@ -180,7 +194,7 @@ class SenderOutcome:
     def is_final(self) -> bool:
         """Return whether a job has nothing left to finish or undo. The handlers need not have run yet."""
         if self.unsent:
-            return not self._run.sent and self.ruling() is None
+            return not self._run.sent and self._atomicity() is None
         if self._run.lacks_ack and self._pending():
             return False
         return not (self._unfinished and self.is_success)
@@ -271,17 +285,12 @@ class SenderOutcome:
         return bool(self._handled.of(Kind.MISSING))
 
     def _pending(self) -> list[Difference]:
-        """Return the rows by which a job could tell that the message is still to be sent.
-
-        They are in a declared outbox, or in a table that has a state during the send which a success clears.
-        """
+        """Return the rows by which a job could tell that the message is still to be sent."""
         outbox = [each for each in self._own.tolerated if each.reason is IgnoreReason.OUTBOX]
         declared = [each for each in outbox if each.kind is not Kind.MISSING or each.column]
         if self.compensates:
             return [each for each in declared if each.kind is not Kind.MISSING and not self._reactions]
-        interim = [each for each in self._at_send.differences if each.kind is not Kind.MISSING]
-        tables = {each.edit.name for each in interim if each.edit.lifetime_s is None}
-        rows = [each for each in self._own.differences if each.kind is not Kind.MISSING and each.edit.name in tables]
+        rows = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in self._outboxes]
         if self._run.answer.status and not self.is_success:  # after an error, unfinished work is no promise to send
             rows = [each for each in rows if each not in self._altered or each.edit.has_document]
         return [*declared, *rows]
@@ -292,6 +301,15 @@ class SenderOutcome:
         kept = [each for each in (*self._own.done, *self._altered) if each not in self._reactions]
         kept = [each for each in kept if each.edit not in cancelled or _moves_amount(each)]
         return [*kept, *self._handled.done]
+
+    def _leftovers(self) -> list[Difference]:
+        """Return the differences that are neither undone work, a cancellation, nor a relay's notes in its outbox."""
+        differences = self.whole.differences
+        if self.unsent or self._unfinished or self.compensates:
+            work = {edit.name for edit in self._baseline.whole.work}
+            stored = [each for each in differences if each.kind is not Kind.MISSING]
+            differences = [each for each in stored if each.edit.name not in work or _moves_amount(each)]
+        return [each for each in differences if each.edit.name not in self._outboxes or _moves_amount(each)]
 
     def _blame(self, flaw: Flaw, causes: Sequence[Difference], *, may_be_logs: bool) -> Ruling:
         """Return a ruling that is certain, unless each of its causes behaves like data that is not work.
@@ -338,11 +356,11 @@ def _state(difference: Difference) -> tuple[Kind, str, str]:
 
 
 def _step(difference: Difference) -> Decimal | int:
-    """Return by how much an existing number moves in the baseline."""
-    edit = difference.original or difference.edit
-    if difference.column not in edit.amounts():
-        return 0
-    return edit.increase(difference.column) or 0
+    """Return by how much an existing number moves in the baseline, or else in this run."""
+    for edit in (difference.original, difference.edit):
+        if edit and difference.column in edit.amounts():
+            return edit.increase(difference.column) or 0
+    return 0
 
 
 def _moves_amount(difference: Difference) -> bool:

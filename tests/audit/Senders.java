@@ -326,6 +326,7 @@ public class Senders implements TransactionListener {
 
     static void consume(String group, String topic, MessageListenerConcurrently listener) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
+        consumer.setMqClientApiTimeout(30_000); // the first call of a cold JVM is slow on a busy machine
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener(listener);
         consumer.start();

@@ -51,6 +51,8 @@ _CHECK_BACKS: Final = 15
 """After these, a broker drops the message (transactionCheckMax)."""
 _MAX_CHAIN: Final = 5
 """How many handlers in a row are followed, if each sends to the next."""
+_FIRST_SENDS: Final = 3
+"""How many sends of a loop are disturbed, besides its last one."""
 _MAX_BASELINE_RUNS: Final = 4
 _ACKED: Final = Answer(200)
 _UNACKED: Final = Answer(500)
@@ -65,6 +67,7 @@ _MISTAKES: Final = {
     Flaw.ORPHAN: Mistake.ORPHAN,
     Flaw.EARLY: Mistake.ORPHAN,
     Flaw.DOUBLED: Mistake.DOUBLED,
+    Flaw.DIFFERENT: Mistake.DIFFERENT,
 }
 _ADVICE: Final = {
     Flaw.PENDING: "Nothing retried the pending row. Retry it until SEND_OK, also after a failure or an old claim.",
@@ -72,6 +75,7 @@ _ADVICE: Final = {
     Flaw.ORPHAN: f"Even a failed send may be stored, so handlers must check that the work is there. {_OUTBOX}",
     Flaw.EARLY: f"If the commit fails, or the service crashes before it, the message is already out. {_OUTBOX}",
     Flaw.DOUBLED: "A failed send may have been stored. Create the business id once, and repeat only the send.",
+    Flaw.DIFFERENT: "After a failure, the data must be as after a success, or as before.",
 }
 
 
@@ -628,7 +632,7 @@ SENDER_EXPERIMENTS: Final[Sequence[type[SenderExperiment]]] = (
 
 
 def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
-    """Return the experiments for the first and the last send on each route of a step. Raises UntestableError."""
+    """Return the experiments for the sends of a step. Raises UntestableError."""
     kinds = [kind for kind in SENDER_EXPERIMENTS if lab.plan.includes(kind.name)]
     if not kinds or not _tested(lab, step.sent):
         return []
@@ -641,7 +645,9 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
     for route, count in baseline.routes.items():
         messages = [message for message in baseline.last_run.sent if Route.of(message) == route]
         if lab.plan.selects(_party(step, messages[0])):
-            targets += [Target(messages[number], number) for number in sorted({0, count - 1})]
+            targets += [
+                Target(messages[number], number) for number in sorted({*range(count)[:_FIRST_SENDS], count - 1})
+            ]
     for target in targets:
         cut = target.cut(lab, Repetition(lab, step))
         if cut is None:

@@ -47,6 +47,7 @@ STOCK = redis("kucun:7", "5", "4")
 BUYER = redis("maijia:7", None, frozenset({"42"}))
 LIKES = redis("xiangkan:7", "8", "9")
 CACHED = redis("yonghu:7", None, "Li", expires=True)
+SOLD = updated("sp", "n", 0, 5)
 PAID = updated("zhifu", "zt", "OPEN", "PAID")
 ORDER = inserted("dingdan", zt=1, mima="hunter")
 DRAFT = inserted("dingdan", zt=0, mima="hunter")
@@ -136,6 +137,8 @@ WRONG = {
     ),
 }
 TO_DECLARE = {
+    "a cache and a logged error": Case(shipped(CACHED, ORDER), run(CACHED, NOTE, told=ERROR), Flaw.UNSENT),
+    "a success with another state": Case(shipped(ORDER), shipped(CANCELLED), Flaw.DIFFERENT),
     "a retry leaves a draft": Case(shipped(ORDER), shipped(DRAFT), Flaw.ORPHAN, run(DRAFT)),
     "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.UNSENT, run(CACHED)),
     "a crash after a counter": Case(shipped(LIKES), run(LIKES, told=CRASH), Flaw.UNSENT),
@@ -149,6 +152,11 @@ TO_DECLARE = {
     ),
 }
 TO_ACCEPT = {
+    "a compensation with the wrong sign": Case(
+        shipped(SOLD), run(updated("sp", "n", 0, 10), told=ERROR), Flaw.DIFFERENT
+    ),
+    "a rollback and a refund": Case(shipped(ORDER), run(SOLD, told=ERROR), Flaw.DIFFERENT),
+    "shipped and refunded": Case(shipped(ORDER), unanswered(shipped(ORDER, SOLD)), Flaw.DIFFERENT),
     "only a delayed message is missing": Case(run(ORDER, STOCK, sent=[TIMEOUT]), run(ORDER, STOCK), Flaw.UNSENT),
     "a timeout will cancel it": Case(
         run(ORDER, sent=[TIMEOUT, EVENT]), run(ORDER, sent=[TIMEOUT], told=ERROR), Flaw.UNSENT

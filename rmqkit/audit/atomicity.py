@@ -172,6 +172,11 @@ class SenderOutcome:
         """Whether the sender has taken back work that it had committed."""
         return bool(self._reverted or (self._reactions and not self.is_success))
 
+    @property
+    def is_silent_loss(self) -> bool:
+        """Whether the answer and the sender's work are those of a success, although a message is missing."""
+        return bool(self.unsent and self.is_success and self._own.done and not self._own.differences)
+
     def ruling(self) -> Ruling | None:
         """Return the flaw, if there is one. Whatever is neither all nor nothing is at least a question."""
         ruling = self._atomicity()
@@ -217,7 +222,8 @@ class SenderOutcome:
         remains = self._remains()
         if not remains and not self.is_success:
             return None
-        flaw = Flaw.UNSENT if self.unsent else Flaw.PARTIAL
+        is_only_in_redis = self._missing and all(each.edit.is_redis for each in remains)
+        flaw = Flaw.UNSENT if self.unsent and not is_only_in_redis else Flaw.PARTIAL
         if not remains:
             flaw = Flaw.FALSE_SUCCESS
         if doubt := self._other_way():
@@ -369,4 +375,5 @@ def _moves_amount(difference: Difference) -> bool:
 
 
 def _first(differences: Sequence[Difference]) -> list[Difference]:
-    return sorted(differences, key=lambda each: (not _step(each), each.edit.lifetime_s is not None))[:_MAX_LINES]
+    distinct = {each.place: each for each in differences}.values()
+    return sorted(distinct, key=lambda each: (not _step(each), each.edit.lifetime_s is not None))[:_MAX_LINES]

@@ -152,9 +152,9 @@ def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
 
 
 @pytest.mark.long
-def test_nothing_fails_if_the_request_cannot_be_told_from_its_set_up(audit: Audit) -> None:
-    found = audit("swallows", experiments=("busy",), curl=("--noproxy", "*"))
-    assert found == {"swallows": ["review busy"]}
+def test_without_the_proxy_only_a_silent_loss_fails(audit: Audit) -> None:
+    found = audit("swallows", "cancels", experiments=("busy",), curl=("--noproxy", "*"))
+    assert found == {"swallows": ["FAILED busy"], "cancels": ["review busy"]}
 
 
 @pytest.mark.long

@@ -312,8 +312,8 @@ class SenderExperiment(Experiment):
             return self.result(Outcome.SURVIVED, ignored=ignored)
 
         needs_time = ruling.flaw is Flaw.PENDING and seen[-1].repair_time_s < waits.SLOW_RETRY_S
-        if isinstance(self.step, RequestStep) and self.step.request is None and ruling.is_certain:
-            ruling = Ruling(ruling.flaw, "these rows are the set-up of the command, which does not use http_proxy")
+        if self._is_whole_command() and not (needs_time or ruling.doubt or outcome.is_silent_loss):
+            ruling = Ruling(ruling.flaw, "these rows belong to other requests of the command")
         title = f"{ruling.flaw.value} {self.condition}".strip()
         return self.result(
             Outcome.FAILED if ruling.is_certain and not needs_time else Outcome.REVIEW,
@@ -327,6 +327,9 @@ class SenderExperiment(Experiment):
             repair_time_s=waits.SLOW_RETRY_S if needs_time else None,
         )
 
+    def _is_whole_command(self) -> bool:
+        return isinstance(self.step, RequestStep) and self.step.request is None
+
     def _caller(self, answer: Answer) -> str:
         is_success = self.sender.is_success(answer)
         if isinstance(self.step, DeliveryStep):
@@ -339,6 +342,8 @@ class SenderExperiment(Experiment):
         advice = _ADVICE.get(ruling.flaw, self.if_unsent)
         if ruling.flaw is Flaw.ORPHAN and self.target.message.is_transactional:
             advice = f"Commit the message only if the local transaction has committed. {_CHECKER}"
+        if self._is_whole_command():
+            advice = f"Let the command use http_proxy, so that each request is judged alone. {advice}"
         if ruling.doubt:
             return f"{advice} If {ruling.doubt}, accept this finding."
         return f"{advice} {IF_REPAIRED}" if ruling.flaw in (Flaw.UNSENT, Flaw.PENDING) else advice

@@ -137,10 +137,10 @@ WRONG = {
     ),
 }
 TO_DECLARE = {
-    "a cache and a logged error": Case(shipped(CACHED, ORDER), run(CACHED, NOTE, told=ERROR), Flaw.UNSENT),
+    "a cache and a logged error": Case(shipped(CACHED, ORDER), run(CACHED, NOTE, told=ERROR), Flaw.PARTIAL),
     "a success with another state": Case(shipped(ORDER), shipped(CANCELLED), Flaw.DIFFERENT),
     "a retry leaves a draft": Case(shipped(ORDER), shipped(DRAFT), Flaw.ORPHAN, run(DRAFT)),
-    "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.UNSENT, run(CACHED)),
+    "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.PARTIAL, run(CACHED)),
     "a crash after a counter": Case(shipped(LIKES), run(LIKES, told=CRASH), Flaw.UNSENT),
     "a log and a compensation": Case(shipped(NOTE, ORDER, STOCK), run(NOTE, CANCELLED, told=ERROR), Flaw.UNSENT),
     "a log before a transaction": Case(run(NOTE, ORDER, sent=[HALF]), run(NOTE, told=ERROR), Flaw.UNSENT, run(NOTE)),

@@ -131,6 +131,8 @@ class Desk(BaseHTTPRequestHandler):
         order = "INSERT INTO orders VALUES (1, 'new')"
         if self.path == "/subscribe":
             subscribe("twice")
+        elif self.path == "/job":
+            send(f"ticks-{NAME}")
         elif self.path == "/charge":
             execute(CHARGE)
         elif self.path == "/pay":

@@ -252,6 +252,8 @@ class SenderOutcome:
         handled = self._handled.done
         if handled and not self.whole.differences:  # the handlers have made up for it
             return None
+        if self._run.lacks_ack and not self._missing and self._pending():
+            return Ruling(Flaw.PENDING)
         undone = [*self._unfinished, *self._reactions]
         is_kept = bool(self._own.done or self._altered) and not (self.compensates and self._run.lacks_ack)
         if handled and not is_kept and self._handled.of(Kind.MISSING):  # they may only have noted the message

@@ -205,6 +205,13 @@ def test_a_row_that_nothing_retries_fails_after_the_proposed_time(roles: Roles, 
     assert case.result(result.repair_time_s).outcome is Outcome.FAILED
 
 
+def test_a_relay_that_backs_off_after_a_lost_answer_needs_only_time() -> None:
+    left = replace(shipped(ORDER, inserted("daifa", zt=0, cishu=1)), lacks_ack=True)
+    result = Case(shipped(ORDER, SENT), left, Flaw.PENDING, run(ORDER, NEW)).result()
+    assert result.repair_time_s
+    assert not result.declarations
+
+
 @pytest.mark.parametrize(("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(ORDER), False)])
 def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: bool) -> None:
     usual = shipped(CACHED, ORDER, NOTE)

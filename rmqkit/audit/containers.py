@@ -44,11 +44,12 @@ class StartedContainers(Closing):
         self._started: set[str] = set()
         self._attached: set[str] = set()
         self._resources = ExitStack()
-        if sys.platform != "win32" and shutil.which("docker"):
+        if shutil.which("docker"):
             self._open_relay()
 
     def _open_relay(self) -> None:
-        assert sys.platform != "win32"
+        if sys.platform == "win32":
+            return
         folder = Path(tempfile.mkdtemp(prefix="rmqkit-docker-", dir="/tmp"))  # the path of a socket must be short
         self._resources.enter_context(guard_cleanup(["sh", "-c", _CLEANUP, str(folder)]))
         self._started_file = folder / "started"

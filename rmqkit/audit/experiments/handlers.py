@@ -162,7 +162,7 @@ class HandlerExperiment(Experiment):
 
     def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
         """Return the mistake, the start of the title, and the advice."""
-        first = max(outcome.causes, key=lambda each: abs(each.edit.increase(each.column) or 0))
+        first = max(outcome.causes, key=lambda each: abs(float(each.edit.increase(each.column) or 0)))
         if outcome.state is WorkState.DIFFERENT:
             return Mistake.DIFFERENT, f"leaves a different result in {first.name}", self.if_different
         if outcome.state is not WorkState.DOUBLED:

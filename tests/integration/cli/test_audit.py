@@ -76,7 +76,7 @@ def test_no_output_or_file_has_the_password(run_rmqkit, scripted, error) -> None
     _, out, err = run_rmqkit(*AUDIT, "-v", "--report", "out", "--markdown", "result.md", "echo", SECRET)
     assert "<script> ***" in err
     assert SECRET not in out + err
-    assert Path("out/service-1.log").read_bytes() == b"\xff<script> ***"
+    assert Path("out/service-1.log").read_bytes() == b"\xff<script> ${DB_PASSWORD}"
     assert [path for path in Path().rglob("*.*") if SECRET.encode() in path.read_bytes()] == []
 
 

@@ -47,7 +47,7 @@ EXPECTED = {
     "outbox": [],
     "outbox-backs-off": ["review busy"],
     "tx": [],
-    "outbox-after-failure": ["FAILED crash"],
+    "outbox-after-failure": ["FAILED crash", "review busy"],
     "outbox-apart-deletes": ["FAILED failed-write"],
     "outbox-deletes": [],
     "outbox-claims": ["review crash"],

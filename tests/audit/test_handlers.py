@@ -19,7 +19,7 @@ from rmqkit.audit.session import AuditSession
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options_file import read_options_file
 from rmqkit.report.assessment import terminal_lines
-from rmqkit.services.assessment import Assessment, Outcome
+from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import open_sandbox
 
 pytestmark = pytest.mark.cluster
@@ -116,11 +116,12 @@ def test_a_correct_service_passes_with_the_printed_lines(
     handlers = ("noisy", "receipt", "journal", "callback", "revision", "soft_replace", "best_effort")
     database = request.getfixturevalue(kind)
     first = audit(database, handlers, experiment=experiments)
-    assert {finding.outcome for finding in first.findings} == {Outcome.REVIEW}
+    assert first.status is VerdictStatus.INCONCLUSIVE
     printed = "\n".join(terminal_lines(first, width=80))
     for file, lines in re.findall(r"put it in (\S+):\n(.*?\n)\n", printed, re.DOTALL):
         Path(file).write_text(lines)
-    assert all("soft_replace" in line for line in first.answers["rmqkit-accepted.txt"])
+    # The JSON that callback stores could be an unsent message. Roles must explain all the other handlers.
+    assert all(re.search("soft_replace|no-send callback", line) for line in first.answers["rmqkit-accepted.txt"])
     second = audit(database, handlers, experiment=experiments, **read_options_file(new_cluster=False))
     assert second.status is VerdictStatus.PASSED
 

@@ -74,6 +74,15 @@ public class Senders implements TransactionListener {
                 insist("ship", id);
                 trySend("charge", id);
             }
+            case "two-topics" -> {
+                send("unread", id);
+                try {
+                    sql(db, "insert into orders values (?, 'PLACED')", id);
+                    send("ship", id);
+                } catch (SQLException error) {
+                    error.printStackTrace();
+                }
+            }
             case "early" -> {
                 db.setAutoCommit(false);
                 place(db, id);

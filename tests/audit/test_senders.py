@@ -158,6 +158,11 @@ def test_without_the_proxy_only_a_silent_loss_fails(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_only_the_topic_whose_message_is_missing_is_blamed(audit: Audit) -> None:
+    assert audit("two-topics", experiments=("failed-write",)) == {"two-topics": ["FAILED failed-write"]}
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("style", STYLES)
 @pytest.mark.parametrize("experiment", sorted(set(WRONG.values())))
 def test_no_wrong_sender_passes_under_other_names(

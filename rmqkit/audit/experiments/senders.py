@@ -314,10 +314,13 @@ class SenderExperiment(Experiment):
         needs_time = ruling.flaw is Flaw.PENDING and seen[-1].repair_time_s < waits.SLOW_RETRY_S
         if self._is_whole_command() and not (needs_time or ruling.doubt or outcome.is_silent_loss):
             ruling = Ruling(ruling.flaw, "these rows belong to other requests of the command")
+        route = Route.of(self.target.message)
+        if outcome.unsent and route not in outcome.unsent:
+            route = min(outcome.unsent)
         title = f"{ruling.flaw.value} {self.condition}".strip()
         return self.result(
             Outcome.FAILED if ruling.is_certain and not needs_time else Outcome.REVIEW,
-            title.format(topic=self.target.message.topic, table=self.table),
+            title.format(topic=route.topic, table=self.table),
             mistake=_MISTAKES.get(ruling.flaw, Mistake.UNSENT),
             evidence=[self._caller(seen[-1].run.answer), *outcome.evidence(ruling.flaw)],
             advice=self._advice(ruling),
@@ -458,6 +461,11 @@ class FailedWrite(SenderExperiment):
     def run(self, lab: Lab) -> Observation:
         missed = self.fail_writes(lab)
         return self.observe(lab, self.repetition.finish(), missed=missed)
+
+    def rule(self, outcome: SenderOutcome) -> Ruling | None:
+        """A missing message is a finding of its own party, which gets the same experiment."""
+        blamed = {_party(self.step, each) for each in self.sender.last_run.sent if Route.of(each) in outcome.unsent}
+        return None if blamed and self.party not in blamed else outcome.ruling()
 
     def fail_writes(self, lab: Lab) -> str:
         repetition = self.repetition

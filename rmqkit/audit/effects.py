@@ -30,7 +30,8 @@ _NEIGHBOURS: Final = 20
 """In a bulk write, a row is compared only with those near its position."""
 _MAX_LINES: Final = 6
 _NUMBER_OR_STATE: Final = re.compile(
-    r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*|[A-Z]?[a-z_]{1,15}|[A-Z_]{1,16}|[\u4e00-\u9fff]{1,4}"
+    r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*"
+    r"|[A-Z]?[a-z_]{1,15}|[A-Z]{1,16}(_[A-Z]{1,16}){0,3}|[\u4e00-\u9fff]{1,4}"
 )
 
 

@@ -108,6 +108,11 @@ def test_a_finding_shows_the_row_with_and_without_the_copy() -> None:
     assert judge(SameId, [CHARGE], [update("account", balance=(90, 80))]).evidence == result.evidence
 
 
+def test_a_finding_shows_a_state_of_several_words() -> None:
+    result = judge(FailedWrite, [update("orders", status=("NEW", "WAITING_FOR_SHIPMENT"))], [])
+    assert "NEW -> WAITING_FOR_SHIPMENT" in result.evidence[0]
+
+
 COPIES = {
     "goods.number": ([PAID, update("goods", number=(50, 48))], [update("goods", number=(48, 46))], FAILED),
     "ledger outside the check": ([CHARGE, insert("liushui", jine=10)], [insert("liushui", jine=10)], FAILED),

@@ -258,10 +258,9 @@ class SenderOutcome:
         is_kept = bool(self._own.done or self._altered) and not (self.compensates and self._run.lacks_ack)
         if handled and not is_kept and self._handled.of(Kind.MISSING):  # they may only have noted the message
             return self._blame(Flaw.ORPHAN, handled, may_be_logs=True)
-        if handled or any(message.is_transactional for message in self._run.sent):
-            return self._blame(Flaw.ORPHAN, undone, may_be_logs=is_kept)
+        is_transactional = any(message.is_transactional for message in self._run.sent)
         is_unseen = self._run.handler_fails or any(not route.is_delayed for route in self._baseline.unread)
-        if is_unseen and (is_kept or self.is_success):
+        if handled or is_transactional or (is_unseen and (is_kept or self.is_success)):
             return self._blame(Flaw.ORPHAN, undone, may_be_logs=is_kept)
         if is_unseen:
             return Ruling(Flaw.ORPHAN, "its consumers drop a message whose data is missing or cancelled")

@@ -212,8 +212,10 @@ class SenderOutcome:
         if self.whole.differences and not self._run.handler_fails:
             late += self.whole.differences
             return self._blame(Flaw.EARLY, late, may_be_logs=False)
-        stored = [*self._at_send.done, *self._at_send.traces]
-        return self._blame(Flaw.EARLY, late, may_be_logs=any(each.edit.lifetime_s is None for each in stored))
+        # A new row before the send may itself be a log, so it cannot excuse a new row after it.
+        done = [each for each in self._at_send.done if each.column or all(other.column for other in late)]
+        stored = [each for each in (*done, *self._at_send.traces) if each.edit.lifetime_s is None]
+        return self._blame(Flaw.EARLY, late, may_be_logs=bool(stored))
 
     def _without_message(self) -> Ruling | None:
         """Judge a run whose message is missing, or has no effect. Nothing may stay, and the caller must know."""

@@ -94,11 +94,11 @@ class Case:
         return SenderOutcome(self.baseline(), (self.at_send or self.usual).own, [self.disturbed])
 
     def result(self, repair_time_s: float = 30) -> Result:
-        target = Target(EVENT, 0)
+        target = Target(self.usual.sent[-1], 0)
         target.at_send = (self.at_send or self.usual).own
         seen = SendObservation(effect=self.disturbed.whole, run=self.disturbed, repair_time_s=repair_time_s)
         result = RefusedSend(Mock(), Mock(), self.baseline(), target).judge([seen])
-        assert result.text.startswith(self.flaw.value.format(topic="orders") if self.flaw else "")
+        assert result.text.startswith(self.flaw.value.format(topic=target.message.topic) if self.flaw else "")
         return result
 
 
@@ -212,7 +212,9 @@ def test_a_relay_that_backs_off_after_a_lost_answer_needs_only_time() -> None:
     assert not result.declarations
 
 
-@pytest.mark.parametrize(("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(ORDER), False)])
+@pytest.mark.parametrize(
+    ("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(NOTE), True), (run(ORDER, NEW), False)]
+)
 def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: bool) -> None:
     usual = shipped(CACHED, ORDER, NOTE)
     ruling = Case(usual, usual, at_send=at_send).outcome().early_ruling()

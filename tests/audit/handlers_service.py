@@ -253,6 +253,16 @@ class Purchase:
         with suppress(sa.exc.OperationalError):
             self.atomic()
 
+    def swallowing_when_warm(self) -> None:
+        """Act like a call to another service, which takes too long for its first error."""
+        try:
+            self.charge()
+        except sa.exc.OperationalError:
+            if self.account not in remembered:
+                remembered.add(self.account)
+                time.sleep(1)
+                raise
+
     def swallowing_redis(self) -> None:
         with suppress(redis.RedisError):
             self.lua()

@@ -158,6 +158,11 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
 
 
 @pytest.mark.long
+def test_a_timeout_at_the_first_error_hides_no_swallowed_error(check: Check, mysql: Account) -> None:
+    check(mysql, {"swallowing_when_warm": "FAILED failed-write"}, experiment=("failed-write",))
+
+
+@pytest.mark.long
 def test_a_copy_overtakes_a_delivery_that_waits_for_its_send(check: Check, mysql: Account) -> None:
     check(mysql, {"marks_after_send": "FAILED overtake"}, experiment=("overtake",))
 

@@ -33,6 +33,7 @@ from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
+from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
@@ -503,6 +504,7 @@ class Overtake(Disturbance):
         return self.observe(lab, first, second, missed=missed if is_held else NO_SEND)
 
 
+@dataclass
 class FailedWrite(WriteDisturbance):
     """Fail one write, and deliver the message again if the handler asks for that."""
 
@@ -517,8 +519,19 @@ class FailedWrite(WriteDisturbance):
         f"Let the handler fail, for example with the exception, so that the message comes again. {_ONE_TRANSACTION}"
     )
 
+    may_have_timed_out: bool = False
+    """Whether the handler asked for a retry so late that a timeout may have come before the error."""
+
+    def conduct(self, lab: Lab) -> Result:
+        """A service is slow at its first error, so a late retry proves little. The second error comes sooner."""
+        result = super().conduct(lab)
+        if result.outcome is Outcome.SURVIVED and self.may_have_timed_out and lab.databases.can_fail(self.write.table):
+            return super().conduct(lab)
+        return result
+
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
+            prompt = Deadline.after(waits.with_margin(waits.REACTION_S))
             copy = lab.deliver(self.step)
             if not lab.databases.can_fail(self.write.table):
                 # After an acknowledgement, a background thread may still wait for the lock.
@@ -529,6 +542,8 @@ class FailedWrite(WriteDisturbance):
                 self._let_fail(lab, block, copy)
             else:
                 missed = _NO_WRITE
+        lab.wait_for_end(copy)
+        self.may_have_timed_out = prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
 
     def _let_fail(self, lab: Lab, block: Block, copy: Copy) -> None:

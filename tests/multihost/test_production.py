@@ -117,7 +117,8 @@ def test_a_host_without_power_loses_nothing_and_fails_the_wait(doc_runner: DocRu
         cluster.wait_ready()
         load.note("host-off", "caught-up", victim.name)
     assert (status.code, waited.code) == (1, 1)
-    assert f"{victim.name}: cannot reach its Docker engine" in status.out
+    assert f"nothing answers on {victim.address}" in status.out
+    assert status.out.count(victim.address) == 1
     assert "do not stop another host" in waited.err
     assert load.outage_s(GROUPS[0]) > 1, "nothing was interrupted: was the host really off?"
 

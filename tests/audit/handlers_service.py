@@ -236,6 +236,13 @@ class Purchase:
                 self.charge()
                 self.set_status("paid")
 
+    def slow_second_connection(self) -> None:
+        if "charging" in remembered:
+            time.sleep(0.8)  # the pool has to open another connection
+        remembered.add("charging")
+        self.check_then_act()
+        remembered.discard("charging")
+
     def marks_after_send(self) -> None:
         if not self.is_marked():
             self.charge()

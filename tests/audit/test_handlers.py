@@ -158,6 +158,11 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
 
 
 @pytest.mark.long
+def test_a_race_waits_for_a_duplicate_that_has_to_open_a_connection(check: Check, mysql: Account) -> None:
+    check(mysql, {"slow_second_connection": "FAILED deliver-concurrently"}, experiment=("deliver-concurrently",))
+
+
+@pytest.mark.long
 def test_a_timeout_at_the_first_error_hides_no_swallowed_error(check: Check, mysql: Account) -> None:
     check(mysql, {"swallowing_when_warm": "FAILED failed-write"}, experiment=("failed-write",))
 

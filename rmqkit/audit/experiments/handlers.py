@@ -414,6 +414,8 @@ class WriteDisturbance(Disturbance):
         if not lab.until(lambda: copy.was_fetched, waits.MIN_WAIT_S):
             return False
         time_s = waits.REACTION_S + self.step.took_s + min(self.step.took_s, waits.REACTION_S)
+        if lab.databases.can_fail(self.write.table):
+            time_s = max(time_s, waits.MIN_WAIT_S)  # it may be the first to need a second connection to the server
         lab.until(lambda: copy.has_ended or (block is not None and block.waiters() > 1), time_s)
         return True
 

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from rmqkit.api import serve_api
+from rmqkit.artifacts.collect import artifact_folder
 from rmqkit.artifacts.run_folder import check_target
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder
 from rmqkit.cli.options_file import read_options_file, with_file_options
@@ -19,7 +20,6 @@ from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan, without_passwords
 from rmqkit.services.sandbox import Sandbox, SandboxPlan
-from rmqkit.system.processes import guarded_folder
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 
@@ -50,7 +50,7 @@ def run(
     # The files go to their folder at the end, because the command may delete it, as `mvn clean` does.
     with (
         sigterm_as_exception(),
-        guarded_folder() as folder,
+        artifact_folder() as files,
         showing_details("rmqkit.services.command", enabled=shows_output),
     ):
         runner = CommandRunner(
@@ -58,7 +58,7 @@ def run(
             sandbox_plan=sandbox_plan,
             plan=plan,
             from_file=from_file,
-            folder=folder,
+            folder=files.folder,
             serve=_serve,
         )
         results = runner.results
@@ -79,7 +79,7 @@ def run(
                     )
                     if report is not None or assessment.status is not PASSED:
                         argv = without_passwords(context.obj)
-                        draw_page(save_results(results, assessment, folder, preferred=report, argv=argv))
+                        draw_page(save_results(results, assessment, files.folder, preferred=report, argv=argv))
     return assessment.status.exit_code
 
 

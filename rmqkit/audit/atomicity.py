@@ -140,7 +140,7 @@ class SenderBaseline:
 
 
 class SenderOutcome:
-    """What all ``runs`` of an experiment have left behind. ``at_send`` is the sender's effect when it usually sends."""
+    """The data after all ``runs`` of an experiment. ``at_send`` has the changes up to the send in the baseline."""
 
     def __init__(self, baseline: SenderBaseline, at_send: Effect, runs: Sequence[Run]) -> None:
         self._baseline = baseline
@@ -169,7 +169,7 @@ class SenderOutcome:
 
     @property
     def compensates(self) -> bool:
-        """Whether the sender has taken back work that it had committed."""
+        """Whether the sender has compensated for committed work."""
         return bool(self._reverted or (self._reactions and not self.is_success))
 
     @property

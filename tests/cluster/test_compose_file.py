@@ -362,6 +362,11 @@ def test_with_the_secure_file_a_broker_requires_an_account_or_does_not_start(
             assert BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).config()["aclEnable"] == "true"
         with ChannelPool(security=stranger) as pool, pytest.raises(RemoteError, match="requires a signature"):
             BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).topic_stats("TBW102")
+
+        accounts.write_text("accounts:\n- secretKey: @top-secret", encoding="utf-8")
+        # A broker looks for changes twice a second, also during the seconds of a clean stop.
+        running.run("stop", "n0")
+        assert "top-secret" not in running.run("logs", "n0").stdout
         running.run("kill")  # a clean stop takes seconds
 
 

@@ -293,6 +293,17 @@ class Purchase:
                 cache.delete(f"done:{self.account}")
                 raise
 
+    def counts_before_commit(self) -> None:
+        with transaction():
+            self.mark()
+            cache.decr(f"stock:{self.account}")
+
+    def marks_before_commit(self) -> None:
+        with transaction():
+            self.charge()
+            if not cache.set(f"done:{self.account}", 1, nx=True, ex=86400):
+                local.connection.rollback()
+
     def try_lock(self) -> None:
         with suppress(LaterError):
             self.lease()

@@ -168,6 +168,12 @@ def test_a_timeout_at_the_first_error_hides_no_swallowed_error(check: Check, mys
 
 
 @pytest.mark.long
+def test_a_write_to_redis_outlives_the_transaction_around_it(check: Check, mysql: Account) -> None:
+    expected = {"counts_before_commit": "FAILED crash", "marks_before_commit": "FAILED crash", "cached": "survived"}
+    check(mysql, expected, experiment=("crash",))
+
+
+@pytest.mark.long
 def test_a_copy_overtakes_a_delivery_that_waits_for_its_send(check: Check, mysql: Account) -> None:
     check(mysql, {"marks_after_send": "FAILED overtake"}, experiment=("overtake",))
 

@@ -584,10 +584,12 @@ class Crash(WriteDisturbance):
             missed = "" if self.reach_write(lab, block, copy) else _NO_WRITE
             was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
             crashed = lab.state()
-            stored = _effect(lab, self.start, crashed)
             if diff(crashed, lab.state()):
                 missed = "the data kept changing while a write waited"
-            if stored.changes and lab.gate.transactions():
+            is_undecided = bool(lab.gate.transactions())
+            crashed = self.state_at_crash(lab, block, crashed)
+            stored = _effect(lab, self.start, crashed)
+            if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
         if observation.missed or observation.locked_table or not (was_acked or stored.changes):
@@ -601,12 +603,31 @@ class Crash(WriteDisturbance):
             observation = self.observe(lab, lab.deliver(self.step, copy.id))
         return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
 
+    def state_at_crash(self, lab: Lab, block: Block, held: State) -> State:  # noqa: ARG002
+        """Return the data that the crash leaves, given the data while the write is held."""
+        return held
+
     def judge(self, observations: Sequence[Observation]) -> Result:
         result = super().judge(observations)
         if result.outcome is Outcome.FAILED and all(each.stored_at_ack for each in observations):
             remark = "it had acknowledged the message while that write was still waiting"
             return replace(result, evidence=[*result.evidence, remark])
         return result
+
+
+class CrashAfterRedis(Crash):
+    """Crash as soon as Redis has made a write. A SQL transaction around it is rolled back, but the write stays."""
+
+    condition = "it crashes right after {write}"
+    if_doubled = _TWO_STORES
+
+    def fits(self) -> bool:
+        is_redis = any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits)
+        return is_redis and any(write.table != self.write.table for write in self.writes)
+
+    def state_at_crash(self, lab: Lab, block: Block, held: State) -> State:
+        block.advance()
+        return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
 
 
 HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
@@ -618,6 +639,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
     Overtake,
     FailedWrite,
     Crash,
+    CrashAfterRedis,
     AfterRestart,
 )
 """The simplest come first, because the first that shows a mistake describes it."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import Action, edits_of
+from rmqkit.audit.edits import Action, Edit, edits_of
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.results import Mistake, Result, gap
@@ -79,24 +79,36 @@ class Coverage:
 
     def _check_sends(self, step: AnyStep) -> None:
         """Report the rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere."""
-        if step.sent:
+        if step.sent:  # plan_sender finds out which rows its sends serve
             return
         baseline = BaselineEffect([step.effect], self._roles)
-        inserts = [edit for edit in baseline.edits if edit.action is Action.INSERT]
+        waiting = possible_messages(baseline)
         if isinstance(step, RequestStep):
             later = [each for each in self._steps[self._steps.index(step) :] if each.parties]
             taken_up = {(edit.table, edit.key) for each in later for edit in edits_of(each.effect)}
             lasting = [edit for edit in baseline.work if edit.lifetime_s is None]
-            waiting = [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
+            waiting = [edit for edit in waiting if self._roles.of(edit)]
+            waiting += [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
         elif step.late_s:  # a job has done its part, as behind an inbox
             return
-        else:
-            waiting = [edit for edit in inserts if edit in baseline.work and edit.has_document and not edit.is_redis]
-        waiting += [edit for edit in inserts if self._roles.of(edit) is DataRole.OUTBOX]
-        if waiting:
-            reason = f"it wrote to {listed(sorted({edit.name for edit in waiting}))}, but no message followed"
-            party = step.party if isinstance(step, DeliveryStep) else None
-            self.results.append(gap("no-send", reason, _FASTER_JOB, party=party, subject=step.subject))
+        self.results += unsent_rows(step, {edit.name for edit in waiting})
+
+
+def possible_messages(baseline: BaselineEffect) -> list[Edit]:
+    """Return the new rows that are in a declared outbox, or hold JSON."""
+    declared = [edit for edit in baseline.edits if baseline.roles.of(edit) is DataRole.OUTBOX]
+    documents = [edit for edit in baseline.work if edit.has_document and not (edit.is_redis or edit.is_send)]
+    return [edit for edit in (*declared, *documents) if edit.action is Action.INSERT]
+
+
+def unsent_rows(step: AnyStep, tables: Collection[str]) -> list[Result]:
+    """Return the gap for the tables whose rows may await a slow relay, if there are any."""
+    if not tables:
+        return []
+    seen = "no send marked or removed these rows" if step.sent else "no message followed"
+    reason = f"it wrote to {listed(sorted(tables))}, but {seen}"
+    party = step.party if isinstance(step, DeliveryStep) else None
+    return [gap("no-send", reason, _FASTER_JOB, party=party, subject=step.subject)]
 
 
 def _are_twins(first: DeliveryStep, second: DeliveryStep) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.coverage import Coverage, fails_without_fault, idle_handlers, unexplained_writes
+from rmqkit.audit.coverage import Coverage, fails_without_fault, idle_handlers, unexplained_writes, unsent_rows
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
@@ -222,6 +222,7 @@ class Auditor:
             if isinstance(error, ServiceError):
                 lab.kill()
         self._report(unexplained_writes(step.unrepeated))
+        self._report(unsent_rows(step, step.unrelayed))
         return experiments
 
     def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool]) -> None:

@@ -51,6 +51,8 @@ class Step(ABC):
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
     unrepeated: Collection[str] = ()
     """The tables and keys that changed during its recording, but not when it was repeated."""
+    unrelayed: Collection[str] = ()
+    """The tables in which it may have left messages for a slow relay, besides those that it ``sent``."""
 
     @property
     @abstractmethod

@@ -134,6 +134,22 @@ def book() -> None:
         database.execute("INSERT INTO bendi_xiaoxi VALUES (NULL, ?)", [json.dumps({"booking": 1})])
 
 
+def buy_with_slow_outbox() -> None:
+    execute("INSERT INTO outbox VALUES (NULL)")
+    buy()
+
+
+def book_and_buy() -> None:
+    book()
+    buy()
+
+
+def book_and_mark() -> None:
+    book()
+    if send("booked", {"booking": 1}):
+        execute("UPDATE bendi_xiaoxi SET neirong = json_set(neirong, '$.sent', 1)")
+
+
 def relay() -> None:
     for number, body in execute("SELECT * FROM bendi_xiaoxi"):
         if send("booked", json.loads(body)):
@@ -145,6 +161,9 @@ JOBS = {"heartbeat": (heartbeat, 1), "relay": (relay, 3), "interest": (lambda: e
 REQUESTS: dict[str, Callable[[], object]] = {
     "/buy": buy,
     "/book": book,
+    "/buy_with_slow_outbox": buy_with_slow_outbox,
+    "/book_and_buy": book_and_buy,
+    "/book_and_mark": book_and_mark,
     "/slow_outbox": lambda: execute("INSERT INTO outbox VALUES (NULL)"),
     "/reserve": lambda: send("expire", {"deadline": int(time.time()) + 1800}, delay_level=16),
     "/outside": lambda: None,

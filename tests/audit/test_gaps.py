@@ -102,6 +102,13 @@ def test_gaps_are_inconclusive_until_they_are_accepted(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_a_direct_send_hides_no_slow_relay(audit: Audit) -> None:
+    paths = "/book_and_mark /book_and_buy /buy_with_slow_outbox"
+    summary = audit("charge", [("charge", {"order": 1})], paths, experiment=("slow-ack",), outbox=("outbox",))
+    assert gaps(summary) == {"audit:no-send POST /book_and_buy", "audit:no-send POST /buy_with_slow_outbox"}
+
+
+@pytest.mark.long
 def test_late_work_belongs_to_its_handler_and_not_to_the_next(audit: Audit) -> None:
     messages = [("late_reward", {"order": 1}), ("charge", {"order": 2})]
     summary = audit("late_reward charge", messages, experiment=("redeliver",))

@@ -22,7 +22,8 @@ from rmqkit.audit.atomicity import (
     count_routes,
     without_resends,
 )
-from rmqkit.audit.edits import SENDS, Action, Edit, Effect
+from rmqkit.audit.coverage import possible_messages
+from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -661,13 +662,27 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
             targets += [
                 Target(messages[number], number) for number in sorted({*range(count)[:_FIRST_SENDS], count - 1})
             ]
+    unrelayed = {edit.name for edit in possible_messages(baseline.own)} - _revised(baseline.last_run.handled)
     for target in targets:
         cut = target.cut(lab, Repetition(lab, step))
         if cut is None:
             raise _not_repeatable()
         target.at_send = cut.run.own
+        unrelayed = _unrevised_since(lab, cut.state, unrelayed)
+    if all(map(lab.plan.selects, step.parties)):
+        step.unrelayed = unrelayed
     experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]
     return [variant for experiment in experiments for variant in experiment.variants(lab)]
+
+
+def _revised(effect: Effect) -> set[str]:
+    return {edit.name for edit in edits_of(effect) if edit.action is not Action.INSERT}
+
+
+def _unrevised_since(lab: Lab, at_send: State, tables: set[str]) -> set[str]:
+    """Return the tables in which no row is marked or removed after a send, as its relay would do."""
+    lab.until(lambda: tables <= _revised(lab.effect(at_send)), waits.MIN_WAIT_S)
+    return tables - _revised(lab.effect(at_send))
 
 
 def _party(step: AnyStep, message: Message) -> Party:

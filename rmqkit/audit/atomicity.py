@@ -262,7 +262,9 @@ class SenderOutcome:
             return self._blame(Flaw.ORPHAN, handled, may_be_logs=True)
         is_transactional = any(message.is_transactional for message in self._run.sent)
         is_unseen = self._run.handler_fails or any(not route.is_delayed for route in self._baseline.unread)
-        if handled or is_transactional or (is_unseen and (is_kept or self.is_success)):
+        # Only a failed send or a compensation can justify leaving it to the consumers.
+        has_excuse = self._run.lacks_ack or self._reactions or self._routes != self._baseline.routes
+        if handled or is_transactional or (is_unseen and (is_kept or self.is_success or not has_excuse)):
             return self._blame(Flaw.ORPHAN, undone, may_be_logs=is_kept)
         if is_unseen:
             return Ruling(Flaw.ORPHAN, "its consumers drop a message whose data is missing or cancelled")

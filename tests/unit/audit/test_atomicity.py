@@ -127,6 +127,7 @@ WRONG = {
     "cancelled without its stock": Case(shipped(ORDER, STOCK), run(CANCELLED, STOCK, told=ERROR), Flaw.UNSENT),
     "cancelled, but shipped": Case(shipped(ORDER), unanswered(shipped(CANCELLED)), Flaw.ORPHAN),
     "a swallowed write": Case(run(ORDER, sent=[EVENT]), run(sent=[EVENT]), Flaw.ORPHAN),
+    "an outbox outlives a rollback": Case(run(ORDER, sent=[EVENT]), run(sent=[EVENT], told=ERROR), Flaw.ORPHAN),
     "marked before the send": Case(shipped(ORDER, SENT), run(ORDER, SENT), Flaw.UNSENT),
     "marked in a declared outbox": Case(shipped(SENT), run(SENT), Flaw.FALSE_SUCCESS, roles=Roles(outbox=("daifa",))),
     "an outbox apart": Case(shipped(ORDER, SENT), run(ORDER, told=ERROR), Flaw.UNSENT, run(ORDER, NEW)),

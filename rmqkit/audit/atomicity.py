@@ -163,6 +163,8 @@ class SenderOutcome:
         self._altered = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in tables]
         self._reactions = [each for each in self._altered if _state(each) not in interim and _step(each) >= 0]
         """The states of its work that occur neither at the send nor at the end, such as that of a cancelled order."""
+        if self.is_success:  # a row that a retry repeats is no compensation
+            self._reactions = [each for each in self._reactions if each.column or each.kind is not Kind.DOUBLED]
         stale = [each for each in self._altered if _state(each) in interim]
         is_waiting = self._run.lacks_ack and not self._handled.of(Kind.MISSING)  # a relay may wait for its next try
         self._unfinished = self._missing if is_waiting else [*self._missing, *stale]

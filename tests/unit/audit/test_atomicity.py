@@ -120,6 +120,9 @@ WRONG = {
     "the handler skips a draft": Case(shipped(ORDER), unanswered(run(DRAFT, sent=[EVENT])), Flaw.PARTIAL, run(DRAFT)),
     "a swallowed error": Case(run(PAID, sent=[EVENT]), run(PAID), Flaw.UNSENT),
     "a swallowed and logged error": Case(shipped(ORDER), run(ORDER, NOTE), Flaw.UNSENT),
+    "a logged retry skips the send": Case(
+        shipped(NOTE, PAID), run(NOTE, inserted("jilu", 2, neirong="a request"), PAID), Flaw.UNSENT
+    ),
     "an error after the commit": Case(shipped(ORDER, NOTE), run(ORDER, told=ERROR), Flaw.UNSENT, run(ORDER)),
     "an error leaves a draft": Case(shipped(ORDER), run(DRAFT, told=ERROR), Flaw.UNSENT, run(DRAFT)),
     "success without anything": Case(shipped(), run(), Flaw.FALSE_SUCCESS),

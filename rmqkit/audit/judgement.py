@@ -56,10 +56,12 @@ def assess(
 
 
 def unaccepted(results: Sequence[Result], accepted: Accepted) -> list[Result]:
-    """Return the findings and gaps that are not accepted. An accepted failure also covers a milder result."""
+    """Return the findings and gaps that are not accepted. An accepted failure also covers a question."""
     remaining = []
     for result in results:
-        names = {accepted_name(result), accepted_name(replace(result, outcome=Outcome.FAILED))}
+        names = {accepted_name(result)}
+        if result.outcome is Outcome.REVIEW:
+            names.add(accepted_name(replace(result, outcome=Outcome.FAILED)))
         if result.outcome is not Outcome.SURVIVED and names.isdisjoint(accepted.get(result.experiment, ())):
             remaining.append(result)
     return remaining

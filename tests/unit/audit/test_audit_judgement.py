@@ -71,6 +71,11 @@ def test_an_accepted_gap_covers_no_finding_and_no_other_tag() -> None:
     assert status(Outcome.FAILED, "pay") is VerdictStatus.FAILED
 
 
+def test_an_accepted_failure_covers_no_gap() -> None:
+    results = [billing("redeliver", Outcome.SURVIVED), billing("crash", Outcome.NOT_TESTED)]
+    assert assess(results, accepted={"crash": {"billing orders"}}).status is VerdictStatus.INCONCLUSIVE
+
+
 def test_what_was_ignored_is_named() -> None:
     assessment = assess([billing("redeliver", Outcome.SURVIVED, ignored={"a.at": "times", "b.at": "times"})])
     assert "ignored (times): a.at, b.at" in assessment.notes

@@ -21,6 +21,10 @@ from rmqkit.services.results import NO_FAULT
 
 _MAX_STEPS: Final = 12
 """The most kinds of step to test for one party."""
+_END_SOONER: Final = (
+    f"Let background work end within {waits.JOB_PERIOD_S:.0f} s, and turn off slower schedulers. "
+    "If this data does not matter, declare it with --ignore."
+)
 _FASTER_JOB: Final = (
     f"If a job sends these rows, let it run at least every {waits.JOB_PERIOD_S:.0f} s. If not, accept this."
 )
@@ -136,11 +140,13 @@ def fails_without_fault(step: DeliveryStep) -> Result:
 def unexplained_writes(names: Iterable[str]) -> list[Result]:
     """Return the gaps for changes that belong to no step."""
     reason = "it changed, but no request or delivery could be shown to cause that"
-    remedy = (
-        f"Let background work end within {waits.JOB_PERIOD_S:.0f} s, and turn off slower schedulers. "
-        "If this data does not matter, declare it with --ignore."
-    )
-    return [gap("late-write", reason, remedy, subject=name) for name in sorted(names)]
+    return [gap("late-write", reason, _END_SOONER, subject=name) for name in sorted(names)]
+
+
+def endless_writes(names: Iterable[str]) -> list[Result]:
+    """Return the gaps for data that was judged before it had come to rest."""
+    reason = "it was still changing when rmqkit stopped waiting, so its final state was not checked"
+    return [gap("never-quiet", reason, _END_SOONER, subject=name) for name in sorted(names)]
 
 
 def idle_handlers(handlers: Iterable[Handler], reached: Iterable[Party | None]) -> list[Result]:

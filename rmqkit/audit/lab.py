@@ -62,6 +62,8 @@ class Lab:
         """The recorded step of each handler that went on longest after its commit."""
         self.changed_at = 0.0
         """When a wait for quiet last saw a change, on the monotonic clock."""
+        self.restless: set[str] = set()
+        """The tables, keys and topics whose work was still changing when a wait for quiet gave up."""
         self._answers: list[Future[Answer]] = []
         self._checkpoint = State()
         self._restored = self._checkpoint
@@ -100,6 +102,10 @@ class Lab:
             before = self._restored
         effect = Effect(diff(before, after), self._began_at, time.time(), self.gate.ids(), self.background)
         return without_jobs(effect) if self.background else effect
+
+    def work_in(self, effect: Effect) -> set[str]:
+        """Return the tables, keys and topics in which an effect has work."""
+        return {edit.name for edit in BaselineEffect([effect], self.roles).work}
 
     def restore(self, checkpoint: State) -> State:
         """Restore the rows, forget later sends, and return the state. No handler or request runs meanwhile."""
@@ -274,12 +280,14 @@ class Lab:
 
         While ``expect`` is false or a transaction is open, wait for at least ``expect_within_s`` in all.
         What has changed since ``last_seen`` counts as a change during the wait.
+        Work that does not come to rest is added to ``restless``.
         """
         state = last_seen or self.state()
         since = time.monotonic()
         expected_by = Deadline.after(expect_within_s)
         deadline = Deadline.after(waits.JOB_PERIOD_S + max(2 * quiet_s, expect_within_s))  # the data may never rest
         check_back = throttled(self._check_back, interval_s=waits.REACTION_S)
+        still_changing: set[str] = set()
         while not deadline.passed:
             time.sleep(min(waits.QUIET_S + (time.monotonic() - since) / 10, waits.REACTION_S))
             self.services.check()
@@ -288,14 +296,17 @@ class Lab:
             is_undecided = bool(self.gate.transactions())
             previous = state
             state = self.state()
-            changes = self.effect(previous, state).changes
-            if changes:
+            effect = self.effect(previous, state)
+            if effect.changes:
                 since = time.monotonic()
                 self.changed_at = since
+                if deadline.left_s < quiet_s + waits.MIN_WAIT_S:
+                    still_changing |= self.work_in(effect)
             elif silent_s >= quiet_s:
                 is_complete = not is_undecided and (expect is None or expect(state))
                 if is_complete or expected_by.passed:
-                    break
+                    return state
+        self.restless |= still_changing
         return state
 
     def _check_back(self) -> None:

@@ -57,6 +57,7 @@ def record(lab: Lab, messages: Sequence[Message], *, check: Callable[[Recorder],
         again = Recorder(lab)
         lab.restart(start)
         again.is_patient = is_last or not watch_idle(lab, waits.JOB_S)
+        lab.restless.clear()
         again.record(messages)
         if again.failure:
             logger.warning("keeping the first recording, because %s", again.failure.what)
@@ -322,7 +323,7 @@ class Recorder:
         """Note what has happened since the last step, and return the state."""
         state = self._lab.state(thorough=True)
         if self._accounted is not None:
-            self.unexplained |= self._work_in(self._lab.effect(self._accounted, state))
+            self.unexplained |= self._lab.work_in(self._lab.effect(self._accounted, state))
             self._accounted = state
         self._collect(state, is_stray=True)
         return state
@@ -423,14 +424,11 @@ class Recorder:
             return None
         return start
 
-    def _work_in(self, effect: Effect) -> set[str]:
-        return {edit.name for edit in BaselineEffect([effect], self._lab.roles).work}
-
     def _background_in(self, before: State, after: State) -> set[str]:
         """Return the changed work that effects leave out, because it also changes without traffic."""
         background = self._lab.background
         changes = [each for each in diff(before, after) if background and background & places_of([each])]
-        return self._work_in(Effect(changes, before.taken_at, time.time()))
+        return self._lab.work_in(Effect(changes, before.taken_at, time.time()))
 
     def _has_new_sends(self) -> bool:
         return any(map(self._lab.is_caused, self._lab.gate.messages()[self._collected :]))

@@ -14,7 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.coverage import Coverage, fails_without_fault, idle_handlers, unexplained_writes, unsent_rows
+from rmqkit.audit.coverage import (
+    Coverage,
+    endless_writes,
+    fails_without_fault,
+    idle_handlers,
+    unexplained_writes,
+    unsent_rows,
+)
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
@@ -134,7 +141,7 @@ class Auditor:
             finally:
                 seen = {party for step in recorder.steps for party in step.parties}
                 seen.update(each.party for each in recorder.gaps if each.party)
-                self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained)])
+                self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained), *endless_writes(lab.restless)])
                 self._report(idle_handlers(gate.handlers(), seen))
             seen.update(map(party_of, gate.handlers()))
         if recorder.failure:

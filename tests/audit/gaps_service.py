@@ -85,6 +85,12 @@ def cold_start(body: Body) -> None:
         raise TimeoutError
 
 
+def restless(body: Body) -> None:
+    if body["order"] not in seen:
+        seen.add(body["order"])
+        threading.Thread(target=repeat, args=(lambda: execute(REWARD), 0.5)).start()
+
+
 def late_reward(body: Body) -> None:
     execute(PAY, body)
     threading.Timer(2, execute, [REWARD]).start()
@@ -156,7 +162,7 @@ def relay() -> None:
             execute("DELETE FROM bendi_xiaoxi WHERE id = :id", {"id": number})
 
 
-HANDLERS = (charge, wallet, seen_set, cold_start, late_reward, reward, slow_check, throws, expire, notify)
+HANDLERS = (charge, wallet, seen_set, cold_start, restless, late_reward, reward, slow_check, throws, expire, notify)
 JOBS = {"heartbeat": (heartbeat, 1), "relay": (relay, 3), "interest": (lambda: execute(REWARD), 1)}
 REQUESTS: dict[str, Callable[[], object]] = {
     "/buy": buy,

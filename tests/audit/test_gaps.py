@@ -131,3 +131,11 @@ def test_jobs_hide_no_sender_and_no_write(audit: Audit) -> None:
 def test_a_race_waits_for_a_slow_check(audit: Audit) -> None:
     summary = audit("slow_check", [("slow_check", {"order": 1})], experiment=("deliver-concurrently", "batch"))
     assert failures(summary) == {"slow_check": "batch"}
+
+
+@pytest.mark.long
+def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rmqkit.audit.waits.JOB_PERIOD_S", 2.0)
+    monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)
+    summary = audit("restless", [("restless", {"order": 1})], experiment=("busy",))
+    assert "audit:never-quiet account" in gaps(summary)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from rmqkit.audit import waits
@@ -135,6 +136,13 @@ def fails_without_fault(step: DeliveryStep) -> Result:
         evidence=[seen],
         advice="Look for its exception in the service's log. Check that it can reach everything that it calls.",
     )
+
+
+def doubled_at_first(step: DeliveryStep) -> Result:
+    """Return the gap for a duplicate that the service made itself. A failure of its handler takes precedence."""
+    reason = f"its first delivery did more work in {listed(sorted(step.doubled_at_first))} than later ones"
+    remedy = "Look in the service's log for a call that timed out and was retried, and make that call idempotent."
+    return replace(gap("cold-start", reason, remedy, party=step.party, subject=step.subject), column="duplicate")
 
 
 def unexplained_writes(names: Iterable[str]) -> list[Result]:

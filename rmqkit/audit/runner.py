@@ -16,6 +16,7 @@ from typing import Final
 from rmqkit.audit import waits
 from rmqkit.audit.coverage import (
     Coverage,
+    doubled_at_first,
     endless_writes,
     fails_without_fault,
     idle_handlers,
@@ -220,6 +221,8 @@ class Auditor:
         try:
             if isinstance(step, DeliveryStep):
                 experiments += plan_handler(lab, step)
+                if step.doubled_at_first:
+                    self._report([doubled_at_first(step)])
                 if step.needs_retry:
                     self._report([fails_without_fault(step)])
             if not step.is_lookalike:

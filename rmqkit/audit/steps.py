@@ -117,6 +117,8 @@ class DeliveryStep(Step):
     message: Message
     failed: bool = False
     """Whether the handler still failed after its retries."""
+    doubled_at_first: Collection[str] = ()
+    """The tables and keys in which the recorded delivery did more work than its repetitions."""
     needs_retry: bool | None = None
     """Whether the first delivery failed in each undisturbed repetition."""
 

@@ -85,6 +85,14 @@ def cold_start(body: Body) -> None:
         raise TimeoutError
 
 
+def cold_call(body: Body) -> None:
+    if execute(f"{PAY} RETURNING id", body):
+        with suppress(TimeoutError):
+            cold_start(body)
+            return
+        cold_start(body)
+
+
 def restless(body: Body) -> None:
     if body["order"] not in seen:
         seen.add(body["order"])
@@ -162,7 +170,7 @@ def relay() -> None:
             execute("DELETE FROM bendi_xiaoxi WHERE id = :id", {"id": number})
 
 
-HANDLERS = (charge, wallet, seen_set, cold_start, restless, late_reward, reward, slow_check, throws, expire, notify)
+HANDLERS = (charge, wallet, seen_set, cold_start, cold_call, restless, late_reward, reward, slow_check, throws, expire, notify)
 JOBS = {"heartbeat": (heartbeat, 1), "relay": (relay, 3), "interest": (lambda: execute(REWARD), 1)}
 REQUESTS: dict[str, Callable[[], object]] = {
     "/buy": buy,

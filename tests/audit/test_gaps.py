@@ -75,9 +75,11 @@ def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -
 
 @pytest.mark.long
 def test_work_that_a_cold_service_did_twice_is_not_the_baseline(audit: Audit) -> None:
-    summary = audit("cold_start", [("cold_start", {"order": 1})], experiment=("redeliver",))
+    messages = [("cold_start", {"order": 1}), ("cold_call", {"order": 2})]
+    summary = audit("cold_start cold_call", messages, experiment=("redeliver",))
     assert failures(summary) == {"cold_start": "redeliver"}
     assert "once: 100 -> 110" in summary.assessment.findings[0].evidence[0]
+    assert gaps(summary) == {"audit:cold-start cold_call cold_call"}
 
 
 def test_gaps_are_inconclusive_until_they_are_accepted(audit: Audit) -> None:

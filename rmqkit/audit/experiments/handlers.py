@@ -687,7 +687,7 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     surplus = repeated.compare(step.effect).differences
     if repeated.is_repeatable and {each.kind for each in surplus} == {Kind.DOUBLED}:
         # The recording did the work twice: a call of the cold service may have timed out, and been retried.
-        step.unrepeated = {each.edit.name for each in surplus}
+        step.doubled_at_first = {each.edit.name for each in surplus}
         step.message = replace(step.message, id=new_id())
         step.effect = _undisturbed(lab, step, step.message.id)
         step.after, step.sent = lab.state(), lab.sent()

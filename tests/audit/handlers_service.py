@@ -278,6 +278,14 @@ class Purchase:
         if sql("UPDATE account SET status = 'paid' WHERE id = :id AND status = 'new'", id=self.account).rowcount:
             self.charge()
 
+    def many_writes(self, count: int = 13) -> None:
+        for number in range(count):
+            cache.set(f"stock:{self.account}", number)
+
+    def fifth_write(self) -> None:
+        self.many_writes(4)
+        self.swallowing_redis()
+
     def two_commands(self) -> None:
         if cache.set(f"done:{self.account}", 1, nx=True):
             cache.decr(f"stock:{self.account}")

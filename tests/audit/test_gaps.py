@@ -141,3 +141,9 @@ def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)
     summary = audit("restless", [("restless", {"order": 1})], experiment=("busy",))
     assert "audit:never-quiet account" in gaps(summary)
+
+
+@pytest.mark.long
+def test_a_second_transaction_in_a_write_ahead_log_is_a_gap(audit: Audit) -> None:
+    summary = audit("charge reward", [("charge", {"order": 1}), ("reward", {"order": 2})], experiment=("crash",))
+    assert gaps(summary) == {"audit:crash reward reward"}

@@ -53,8 +53,8 @@ SUITES = {
     },
 }
 """The outcome of each handler, and the first experiment that shows it."""
-ON_SQLITE = {"two_writes": "survived"}
-"""Only the first write to an SQLite file can be disturbed."""
+ON_SQLITE = {"two_writes": "not tested failed-write"}
+"""Only the first transaction in a SQLite file can be disturbed."""
 
 Audit = Callable[..., Assessment]
 Check = Callable[..., None]
@@ -190,3 +190,9 @@ def test_a_start_may_repair_a_crash_but_a_reset_is_no_repair(check: Check, mysql
 def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(check: Check, mysql: Account) -> None:
     expected = {"no_rollback": "review redeliver", "naive": "FAILED redeliver"}
     check(mysql, expected, experiment=("redeliver", "deliver-concurrently"))
+
+
+@pytest.mark.long
+def test_each_write_is_disturbed_or_a_gap(check: Check, sqlite: Account) -> None:
+    expected = {"fifth_write": "FAILED failed-write", "many_writes": "not tested failed-write", **ON_SQLITE}
+    check(sqlite, expected, experiment=("failed-write",))

@@ -83,6 +83,10 @@ class Database(Closing):
     def release_file(self) -> None:
         """Close the database's file, if it is one, until the next ``read``."""
 
+    def commit_count(self) -> int:
+        """Return a number that rises with each commit, if a block cannot count the writes (see ``can_fail``)."""
+        return 0
+
     def advance(self) -> None:
         """Let the waiting statements through, and block the next ones."""
 

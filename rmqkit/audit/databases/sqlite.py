@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import sqlite3
+import subprocess
+import sys
 import zlib
 from collections.abc import Collection, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -16,6 +18,12 @@ from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase, serialized
 from rmqkit.audit.state import Table
 
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'"
+
+
+def _header(path: Path) -> bytes:
+    """Read in another process, because closing the file in this one would drop the locks of rmqkit's sessions."""
+    script = "import sys; sys.stdout.buffer.write(open(sys.argv[1], 'rb').read(100))"
+    return subprocess.check_output([sys.executable, "-ISc", script, path]) if path.exists() else b""
 
 
 class Sqlite(SqlDatabase):
@@ -32,6 +40,13 @@ class Sqlite(SqlDatabase):
 
     def use_count(self) -> int:
         return hash(tuple(map(self.checksum, self.layouts.values())))
+
+    def commit_count(self) -> int:
+        """Read the change counter in the header of the WAL index, or else of the database (sqlite.org/walformat)."""
+        index = Path(f"{self._path}-shm")
+        if index.exists():
+            return int.from_bytes(_header(index)[8:12], sys.byteorder)
+        return int.from_bytes(_header(self._path)[24:28], "big")
 
     def release_file(self) -> None:
         """An open session keeps the old write-ahead log in use, and a new file of the same name then fails."""

@@ -37,8 +37,11 @@ from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
-_MAX_WRITES: Final = 4
-"""How many writes to one table are disturbed."""
+_ORDINALS: Final = ("", "second ", "third ", *(f"{number}th " for number in range(4, 13)))
+_MAX_WRITES: Final = len(_ORDINALS)
+"""How many writes to one table are disturbed. More are a gap."""
+_COMMIT_COUNTS: Final = 5
+"""How often commits are counted, because those of a job can fall into a delivery."""
 _MAX_LINES: Final = 3
 _MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
@@ -63,8 +66,7 @@ class Write:
     number: int = 0
 
     def __str__(self) -> str:
-        ordinal = ("", "second ", "third ", "fourth ")[self.number]
-        return f"its {ordinal}write to {self.table}"
+        return f"its {_ORDINALS[self.number]}write to {self.table}"
 
 
 @dataclass
@@ -396,6 +398,15 @@ class WriteDisturbance(Disturbance):
         candidates = [replace(self, write=write) for write in self.writes]
         return [each for each in candidates if each.fits()]
 
+    def reset(self, lab: Lab) -> None:
+        if self.write.number and not lab.databases.can_fail(self.write.table):
+            reason = "it commits several transactions, and in SQLite only the first can be disturbed"
+            raise UntestableError(reason, hint="Make its writes in one transaction, or audit it on a database server.")
+        if self.write.number >= _MAX_WRITES:
+            reason = f"only its first {_MAX_WRITES} writes to {self.write.table} were disturbed"
+            raise UntestableError(reason, hint="Send a message with fewer items, or write them in one transaction.")
+        super().reset(lab)
+
     def reach_write(self, lab: Lab, block: Block, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
@@ -712,10 +723,22 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
 def _writes_of(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
     in_sqlite = [table for table in tables if not lab.databases.can_fail(table)]
     writes = [Write(table) for table in in_sqlite[:1]]  # it has one lock for all tables
+    if in_sqlite and all(_count_commits(lab, step) > 1 for _ in range(_COMMIT_COUNTS)):
+        writes.append(Write(in_sqlite[0], 1))
     for table in tables:
         if table not in in_sqlite:
             writes += [Write(table, number) for number in range(_count_writes(lab, step, baseline, table))]
     return writes
+
+
+def _count_commits(lab: Lab, step: DeliveryStep) -> int:
+    """Count the commits to SQLite during a delivery."""
+    lab.rewind(step)
+    before = lab.databases.commit_count()
+    lab.finish(lab.deliver(step))
+    count = lab.databases.commit_count() - before
+    lab.settle_undisturbed(step)
+    return count
 
 
 def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table: str) -> int:
@@ -724,7 +747,7 @@ def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table:
     count = 0
     with suppress(LockBusyError), lab.databases.block(table) as block:
         copy = lab.deliver(step)
-        while count < _MAX_WRITES:
+        while count <= _MAX_WRITES:
             has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), _arrival_s(step))
             if not has_stopped or copy.has_ended:
                 break

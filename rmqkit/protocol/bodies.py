@@ -373,6 +373,12 @@ def parse_running_info(value: Any) -> RunningInfo:
 
 
 @_parser("running info")
+def parse_has_one_thread(value: Any) -> bool:
+    """Parse the body of 307: whether a push consumer says that it has only one thread for its listener."""
+    return str(value["properties"].get("PROP_THREADPOOL_CORE_SIZE")) == "1"
+
+
+@_parser("running info")
 def parse_cached_messages(value: Any) -> Mapping[tuple[str, str, int], int]:
     """Parse the body of 307: (topic, broker name, queue id) to the number of messages that are not yet handled."""
     # An orderly consumer counts those in its handler separately (ProcessQueue.fillProcessQueueInfo).

@@ -124,6 +124,10 @@ class Purchase:
         finally:
             cache.delete(f"lock:{self.account}")
 
+    def waits_for_lock(self) -> None:
+        with cache.lock(f"lock:{self.account}", timeout=30):
+            self.check_then_act()
+
     def lua(self, lifetime_s: int = 86400) -> None:
         script = "if redis.call('SET', KEYS[1], 1, 'NX', 'EX', ARGV[1]) then redis.call('DECR', KEYS[2]) end"
         cache.eval(script, 2, f"done:{self.account}", f"stock:{self.account}", str(lifetime_s))
@@ -236,12 +240,18 @@ class Purchase:
                 self.charge()
                 self.set_status("paid")
 
-    def slow_second_connection(self) -> None:
+    def slow_second_connection(self, delay_s: float = 2.5) -> None:
         if "charging" in remembered:
-            time.sleep(0.8)  # the pool has to open another connection
+            time.sleep(delay_s)  # the pool has to open another connection
         remembered.add("charging")
         self.check_then_act()
         remembered.discard("charging")
+
+    def stalled_duplicate(self) -> None:
+        self.slow_second_connection(10)
+
+    def one_thread(self) -> None:
+        self.check_then_act()
 
     def marks_after_send(self) -> None:
         if not self.is_marked():
@@ -362,7 +372,7 @@ def consume(group: str) -> object:
     cache.set(f"stock:{group}", 5, nx=True)
     consumer = client.PushConsumer(group)
     consumer.set_instance_name(group)
-    consumer.set_thread_count(2)
+    consumer.set_thread_count(1 if group == "one_thread" else 2)
     # PushConsumer.subscribe raises a handler's exception into ctypes, which then returns an undefined status.
     client.dll.Subscribe(consumer._handle, b"purchases", b"*")
     consumer._register_callback(handle)

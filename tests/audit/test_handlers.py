@@ -158,8 +158,13 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
 
 
 @pytest.mark.long
-def test_a_race_waits_for_a_duplicate_that_has_to_open_a_connection(check: Check, mysql: Account) -> None:
-    check(mysql, {"slow_second_connection": "FAILED deliver-concurrently"}, experiment=("deliver-concurrently",))
+def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
+    expected = {
+        **dict.fromkeys(("atomic", "waits_for_lock"), "survived"),
+        **dict.fromkeys(("one_thread", "stalled_duplicate"), "not tested deliver-concurrently"),
+        "slow_second_connection": "FAILED deliver-concurrently",
+    }
+    check(mysql, expected, experiment=("deliver-concurrently",))
 
 
 @pytest.mark.long

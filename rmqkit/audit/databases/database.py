@@ -94,6 +94,10 @@ class Database(Closing):
         """Return the ids of the sessions that wait at the block."""
         return []
 
+    def has_lock_wait(self) -> bool:
+        """Return whether a session waits for another session of the service, as for a locked row."""
+        return False
+
     def kill(self, session: int) -> None:
         """Fail the statement that a session is running."""
         raise NotImplementedError

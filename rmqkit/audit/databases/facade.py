@@ -27,6 +27,11 @@ class Block:
         with self._mutex, self._database.explained("list the sessions of"):
             return len(self._database.waiters())
 
+    def holds_two(self) -> bool:
+        """Return whether a second session waits, at the block or for a locked row."""
+        with self._mutex, self._database.explained("list the sessions of"):
+            return self.waiters() + self._database.has_lock_wait() > 1
+
     def fail(self) -> int:
         """Fail the waiting statements, and return their number. Redis clients may send again."""
         with self._mutex, self._database.explained("fail a statement in"):

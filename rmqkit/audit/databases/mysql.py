@@ -150,6 +150,10 @@ class MySql(SqlDatabase, ServerDatabase):
         )
         return [session for (session,) in rows]
 
+    def has_lock_wait(self) -> bool:
+        [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
+        return self.name in re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status)
+
     def kill(self, session: int) -> None:
         with suppress(sa.exc.OperationalError):  # it has ended
             self.query(f"KILL QUERY {session}")

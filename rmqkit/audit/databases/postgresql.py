@@ -111,6 +111,10 @@ class PostgreSql(SqlDatabase, ServerDatabase):
         )
         return [pid for (pid,) in rows]
 
+    def has_lock_wait(self) -> bool:
+        waiting = "wait_event_type = 'Lock' AND wait_event <> 'relation'"
+        return bool(self.query(f"SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND {waiting}"))
+
     def kill(self, session: int) -> None:
         self.query(f"SELECT pg_cancel_backend({session})")
 

@@ -440,6 +440,7 @@ def _has_sends(baseline: BaselineEffect) -> bool:
     return any(edit.is_send for edit in baseline.edits)
 
 
+@dataclass
 class Race(WriteDisturbance):
     """Hold one delivery at a write until a duplicate has made the same checks."""
 
@@ -447,19 +448,46 @@ class Race(WriteDisturbance):
     column = "race"
     condition = "a message is delivered twice at the same time"
 
+    has_arrived: bool | None = None
+    """Whether the last duplicate was seen to end or to wait in the database, while the first delivery was held."""
+    extra_s: float = 0.0
+    """How much longer than usual a duplicate gets to arrive."""
+
+    def conduct(self, lab: Lab) -> Result:
+        """A duplicate that was not seen may wait for a lock elsewhere, or be slow. A longer hold tells them apart.
+
+        The short hold comes first, because the longer one can make the write time out.
+        """
+        result = super().conduct(lab)
+        if result.is_finding or self.has_arrived is not False or not lab.databases.can_fail(self.write.table):
+            return result
+        self.extra_s = waits.with_margin(waits.MIN_WAIT_S + self.step.took_s)
+        patient = super().conduct(lab)
+        return patient if self.has_arrived or patient.mistake is Mistake.DOUBLED else result
+
     def fits(self) -> bool:
         return self.write.number == 0 and not self.step.handler.is_orderly
 
     def run(self, lab: Lab) -> Observation:
         if not self.step.handler.can_race:
-            remedy = "Start a second instance with another --service, and give the topic at least two queues."
+            remedy = "Give it two threads, or start a second instance with another --service. It also needs two queues."
             raise UntestableError("its client takes only one delivery at a time, so no race happened", hint=remedy)
         with lab.databases.block(self.write.table) as block:
             first = lab.deliver(self.step)
             is_held = self.hold(lab, block, first)
             second = lab.deliver(self.step, first.id, lane=1)
             missed = self.race(lab, block, first, second) if is_held else _NO_WRITE
+            if not missed:
+                has_arrived = lab.until(lambda: second.has_ended or block.holds_two(), self.extra_s)
+                self.has_arrived = has_arrived and (not first.has_ended or block.waiters() > 0)
+        if not missed and not self.has_arrived and self._lags(lab, first, second):
+            missed = "the duplicate was too slow to meet the first delivery, so no race happened"
         return self.observe(lab, first, second, missed=missed)
+
+    def _lags(self, lab: Lab, first: Copy, second: Copy) -> bool:
+        """Return whether the duplicate ends much later than one that has only waited for the first delivery."""
+        lab.wait_for_end(first)
+        return not lab.until(lambda: second.has_ended, waits.MIN_WAIT_S + waits.with_margin(self.step.took_s))
 
     def hold(self, lab: Lab, block: Block, first: Copy) -> bool:
         """Wait until the first delivery is blocked. In SQLite, both start together, because a write soon times out."""

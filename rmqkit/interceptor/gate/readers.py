@@ -20,7 +20,7 @@ from rmqkit.interceptor.gate.model import Copy, CopyState, Handler
 from rmqkit.interceptor.gate.records import Records
 from rmqkit.interceptor.groups import ConsumerGroup
 from rmqkit.interceptor.pop import NOTHING_NEW, RETRY_MS
-from rmqkit.protocol.bodies import Subscription, parse_client_commits
+from rmqkit.protocol.bodies import Subscription, parse_client_commits, parse_has_one_thread
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 
@@ -179,6 +179,7 @@ class PullReader(Reader):
         self._first_pull_at = 0.0
         """When the newest member began to read."""
         self._members: set[Connection] = set()
+        self._has_one_thread = False
 
     @property
     def _may_be_rebalancing(self) -> bool:
@@ -215,6 +216,8 @@ class PullReader(Reader):
         if exchange.connection not in self._members:
             self._members.add(exchange.connection)
             self._first_pull_at = self._now()
+            if self.group.is_push and exchange.request.language in ("JAVA", "CPP"):
+                exchange.connection.ask_client(self._info_request(exchange.connection), self._read_threads)
         self._pulls[exchange.connection, pull.queue] = pull
         if int(exchange.ext["sysFlag"]) & HAS_COMMIT and not self.group.is_broadcast:
             self.on_commit(pull.queue, int(exchange.ext["commitOffset"]))
@@ -263,8 +266,7 @@ class PullReader(Reader):
                 for loan in own:
                     self.end(loan, CopyState.ACKED)
 
-        ext = {"consumerGroup": self.group.name, "clientId": connection.client_id, "jstackEnable": False}
-        request = Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext)
+        request = self._info_request(connection)
         if self.group.is_broadcast:
             connection.ask_client(request, read_backlog)
             for loan in self._loans_in(queue):
@@ -272,6 +274,14 @@ class PullReader(Reader):
                     self.end(loan, CopyState.ACKED)
         elif pull.exchange.request.language == "JAVA":
             connection.ask_client(request, read_commit)
+
+    def _info_request(self, connection: Connection) -> Command:
+        ext = {"consumerGroup": self.group.name, "clientId": connection.client_id, "jstackEnable": False}
+        return Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext)
+
+    def _read_threads(self, answer: Frame) -> None:
+        with suppress(WireError):
+            self._has_one_thread = parse_has_one_thread(answer.command.body)
 
     def _loans_in(self, queue: Queue) -> list[Loan]:
         return [loan for loan in self.loans if loan.queue == queue]
@@ -286,7 +296,7 @@ class PullReader(Reader):
         return [pull for pull in chain(*zip_longest(*by_member.values())) if pull is not None]
 
     def _has_two_lanes(self) -> bool:
-        has_threads = self.group.is_push or len(self.group.client_ids) > 1
+        has_threads = (self.group.is_push and not self._has_one_thread) or len(self.group.client_ids) > 1
         return has_threads and len(self._shared.queues.get(self.topic, ())) > 1
 
     def _serve(self) -> None:

@@ -170,7 +170,20 @@ def relay() -> None:
             execute("DELETE FROM bendi_xiaoxi WHERE id = :id", {"id": number})
 
 
-HANDLERS = (charge, wallet, seen_set, cold_start, cold_call, restless, late_reward, reward, slow_check, throws, expire, notify)
+HANDLERS = (
+    charge,
+    wallet,
+    seen_set,
+    cold_start,
+    cold_call,
+    restless,
+    late_reward,
+    reward,
+    slow_check,
+    throws,
+    expire,
+    notify,
+)
 JOBS = {"heartbeat": (heartbeat, 1), "relay": (relay, 3), "interest": (lambda: execute(REWARD), 1)}
 REQUESTS: dict[str, Callable[[], object]] = {
     "/buy": buy,

@@ -290,7 +290,7 @@ class Purchase:
 
     def many_writes(self, count: int = 13) -> None:
         for number in range(count):
-            cache.set(f"stock:{self.account}", number)
+            cache.set(f"stage:{self.account}", chr(ord("a") + number))
 
     def fifth_write(self) -> None:
         self.many_writes(4)

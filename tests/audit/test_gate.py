@@ -290,3 +290,9 @@ def test_java_goes_on_after_a_timeout_has_closed_its_connection(gate: Gate, star
     until(lambda: transaction.answers)
     assert end_of(copy) is CopyState.ACKED
     assert client.bodies == ["slow"]
+
+
+@pytest.mark.parametrize("language", [long(JAVA)])
+def test_a_consumer_with_one_thread_cannot_race(gate: Gate, start: Start, language: str) -> None:
+    start(language).consume(threads=1)
+    until(lambda: not wait_ready(gate).can_race)

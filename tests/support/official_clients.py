@@ -126,8 +126,8 @@ class Client(LineProcess, Closing):
         """Start a consumer. Other modes: orderly, broadcast, from-first (not C++), lite-pull and assign (only Java).
 
         With first-of-batch (not C++), the handler ignores the rest of its list. The C++ client always has 16 retries.
-        Java also has the fields ``delayLevel`` and ``namespace``, and the modes sql (``tags`` is the expression) and
-        seek-back (a lite pull consumer that commits each message, or reads it again).
+        Java also has the fields ``delayLevel``, ``namespace`` and ``threads``, and the modes sql (``tags`` is the
+        expression) and seek-back (a lite pull consumer that commits each message, or reads it again).
         """
         instance = instance or secrets.token_hex(4)
         result = self.do(

@@ -179,6 +179,9 @@ public class Client {
         consumer.setNamespace(command.namespace);
         consumer.setInstanceName(command.instance);
         consumer.setMaxReconsumeTimes(command.maxRetries);
+        if (command.threads > 0) {
+            consumer.setConsumeThreadMin(command.threads);
+        }
         if (mode.equals("sql")) {
             consumer.subscribe(topic, MessageSelector.bySql(command.tags));
         } else {

@@ -129,7 +129,7 @@ def test_the_late_send_of_an_outbox_belongs_to_the_request_that_wrote_the_row(
 def test_a_command_that_avoids_the_relay_is_one_request(shop: Shop) -> None:
     shop.audit("twice", f"{shop.order} --noproxy '*'", experiment=("redeliver", "busy"))
     assert shop.outcomes("twice") == {Outcome.FAILED}
-    assert shop.outcomes("desk") == {Outcome.REVIEW}
+    assert shop.outcomes("desk") == {Outcome.FAILED}
 
 
 @pytest.mark.long

@@ -193,7 +193,7 @@ def test_a_start_may_repair_a_crash_but_a_reset_is_no_repair(check: Check, mysql
 
 @pytest.mark.long
 def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(check: Check, mysql: Account) -> None:
-    expected = {"no_rollback": "review redeliver", "naive": "FAILED redeliver"}
+    expected = {"no_rollback": "review redeliver, not tested deliver-concurrently", "naive": "FAILED redeliver"}
     check(mysql, expected, experiment=("redeliver", "deliver-concurrently"))
 
 

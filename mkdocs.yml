@@ -56,14 +56,12 @@ nav:
           - service-fixtures.md
           - serve.md
           - http-api.md
-          - container.md
           - testcontainers.md
           - ci.md
       - Test a cluster:
           - fixtures.md
           - faults.md
           - workloads.md
-          - topology.md
           - lost-messages.md
           - drivers.md
           - api.md
@@ -73,13 +71,12 @@ nav:
           - kubernetes.md
           - operations.md
           - monitoring.md
-          - consumer-groups.md
           - security.md
           - scaling.md
           - migrating-to-controller-mode.md
       - Set up rmqkit:
           - backends.md
-          - images.md
+          - versions.md
           - platforms.md
   - Explanations:
       - verdict.md
@@ -98,7 +95,6 @@ nav:
       - reference/rules.md
       - reference/python-api.md
       - reference/http-api.md
-      - versions.md
       - known-bugs.md
       - measurements.md
   - Project:

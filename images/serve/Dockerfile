@@ -1,4 +1,4 @@
-# `rmqkit serve` with Java and RocketMQ's jars (docs/container.md). Build it in the root of a clone:
+# `rmqkit serve` with Java and RocketMQ's jars (docs/serve.md). Build it in the root of a clone:
 #     docker build -f images/serve/Dockerfile -t rmqkit/serve .
 # Works with BuildKit of Docker Engine 20.10 and later: no frontend line, no heredocs, no COPY --link.
 

@@ -232,7 +232,7 @@ def open_sandbox(
     ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
     its first use, but only on a test cluster of rmqkit. Without ``shortcuts``, retries, check-backs and failovers take
     as long as on a direct connection, and no address is stable (docs/timing.md). With an ``exposure``, the sandbox
-    listens on all addresses (docs/container.md).
+    listens on all addresses (docs/serve.md).
 
     Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """

@@ -64,7 +64,7 @@ COMMANDS: Final = [
     Command("faults", "rmqkit chaos --version 4.9.8 --seed 7"),
     Command("faults", "for version in", rf"(?s){PASSED}.*({PASSED}|matches a known bug)", lines=3),
     Command("fixtures", "pytest -m failover", TESTS_PASSED, folder="own"),
-    Command("images", "rmqkit drill --version 4.9.8"),
+    Command("versions", "rmqkit drill --version 4.9.8"),
     Command("run", "rmqkit run --faults redeliver,busy", folder=SPRING),
     Command("run", "rmqkit run --faults all,busy", folder="examples/go"),
     Command("service-fixtures", "pytest --rmq-faults", TESTS_PASSED, folder="examples/python"),
@@ -73,7 +73,7 @@ COMMANDS: Final = [
     Command("test-your-service", "rmqkit run --faults all", folder=SPRING),
     Command("timing", "pytest --rmq-timing stock", TESTS_PASSED, folder="own"),
     Command("timing", "rmqkit run --timing stock", folder=SPRING),
-    Command("topology", "rmqkit chaos --version 4.9.8 --groups 2"),
+    Command("faults", "rmqkit chaos --version 4.9.8 --groups 2"),
     Command("workloads", "rmqkit chaos --version 4.9.8 --workload"),
 ]
 

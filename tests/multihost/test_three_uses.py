@@ -96,6 +96,11 @@ def test_a_service_imports_the_fixtures(shell: Shell, tmp_path: Path) -> None:
     assert "= 1 passed in " in shell.run("pytest -m failover", cwd=tmp_path)
 
 
+def test_a_service_starts_a_container(shell: Shell, tmp_path: Path) -> None:
+    (tmp_path / "container.py").write_text(readme_block("RocketMQContainer").replace("4.9.8", VERSION), "utf-8")
+    shell.run("python container.py", cwd=tmp_path, TESTCONTAINERS_RYUK_DISABLED="true")
+
+
 def env_file(host: Host, hosts: tuple[Host, ...]) -> str:
     """Adapt the README's `.env` to a host, and to the version whose image the other tests also use."""
     settings = dict(line.split("=") for line in readme_block("RMQ_N0_HOST").splitlines())
@@ -118,7 +123,8 @@ def test_the_compose_file_on_three_hosts_survives_a_dead_host(
     with ThreadPoolExecutor() as pool:
         list(pool.map(up, three_hosts))
     nameservers = ";".join(f"{host.address}:9876" for host in three_hosts)
-    shell.run(f"rmqkit status --namesrv '{nameservers}' --wait", cwd=tmp_path)
+    output = shell.run(readme_block("rmqkit status").replace("10.0.0.1", three_hosts[0].address), cwd=tmp_path)
+    assert "no acknowledged message was lost" in output
 
     with Cluster.attach(nameservers, timeout_s=180) as cluster, under_load(cluster, "orders") as load:
         leader = cluster.leader()

@@ -329,7 +329,7 @@ def blocks_of(name: str, language: str) -> list[str]:
 def test_the_python_tutorial_shows_the_tested_code() -> None:
     example = ROOT / "examples" / "python"
     *first_test, fixture, service_test = blocks_of("docs/first-failover-test.md", "python")
-    assert first_test == blocks_of("README.md", "python")
+    assert first_test == blocks_of("README.md", "python")[:1] == blocks_of("docs/README.md", "python")
     assert fixture in (example / "conftest.py").read_text(encoding="utf-8")
     assert service_test in (example / "test_orders.py").read_text(encoding="utf-8")
 

@@ -125,6 +125,8 @@ def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[Serv
             parties=[party],
             faults=list(dict.fromkeys(each.experiment for each in sightings)),
             failures=[accepted_name(first)],
+            source=next((each.source for each in sightings if each.source), ()),
+            data=first.data,
             evidence=[*tag, *first.evidence, *_variations(sightings)],
             advice=first.advice,
             repeat=repeat(party, first.experiment) if repeat and first.column else "",

@@ -9,7 +9,7 @@ from enum import Enum, auto
 from rmqkit.audit.roles import Declaration
 from rmqkit.checks import Party
 from rmqkit.errors import RmqkitError
-from rmqkit.services.assessment import Outcome
+from rmqkit.services.assessment import DataRow, Outcome
 
 
 class Mistake(Enum):
@@ -47,7 +47,9 @@ class Result:
     """The title of a finding without the group, as in "does its work twice if …", or why nothing was tested."""
     mistake: Mistake | None = None
     """The results of one party with the same mistake become one finding."""
+    source: Sequence[str] = ()
     evidence: Sequence[str] = ()
+    data: Sequence[DataRow] = ()
     advice: str = ""
     notes: Sequence[str] = ()
     """Remarks about the party, each without its subject."""

@@ -50,7 +50,7 @@ def _described(findings: Sequence[ServiceFinding]) -> Iterator[tuple[ServiceFind
     """Yield each finding with its heading, its facts and its advice. No advice is given twice."""
     first_with: dict[str, int] = {}
     for number, finding in enumerate(findings, 1):
-        facts = list(finding.evidence)
+        facts = [*finding.source, *finding.evidence]
         if finding.faults:
             facts.append(f"faults: {', '.join(finding.faults)}")
         advice = []

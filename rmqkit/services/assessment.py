@@ -49,6 +49,16 @@ class Row:
         return any(cell.outcome is not Outcome.NOT_TESTED for cell in self.cells.values())
 
 
+@dataclass(frozen=True, slots=True)
+class DataRow:
+    """A column, table or topic: its value ``before`` a step, after an undisturbed run, and after an experiment."""
+
+    place: str
+    before: str
+    expected: str
+    seen: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceFinding:
     """One reason why the run cannot pass."""
@@ -60,7 +70,10 @@ class ServiceFinding:
     faults: Sequence[str] = ()
     failures: Sequence[str] = ()
     """The names under which it can be accepted, such as those of tests."""
+    source: Sequence[str] = ()
+    """Where the service's code writes or sends."""
     evidence: Sequence[str] = ()
+    data: Sequence[DataRow] = ()
     advice: str = ""
     trace: Trace | None = None
     """A message that it is about."""

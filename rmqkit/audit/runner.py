@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -35,7 +35,8 @@ from rmqkit.audit.programs import Log, Services, TrafficSource, named_ports
 from rmqkit.audit.questions import with_question
 from rmqkit.audit.recording import Recorder, record
 from rmqkit.audit.results import Result, UntestableError, gap
-from rmqkit.audit.steps import AnyStep, DeliveryStep, Step, party_of
+from rmqkit.audit.source import locate
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, party_of
 from rmqkit.checks import Party
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
@@ -72,6 +73,8 @@ class Auditor:
         self.results: list[Result] = []
         self.notes: list[str] = []
         self._earlier: dict[tuple[Step, Party], list[Result]] = defaultdict(list)
+        self._sites: dict[int, Sequence[Site]] = {}
+        """The sites of each finding, by its index in ``results``."""
         self.passwords = Passwords(
             urls=self.plan.databases, commands=[*self.plan.service, *self.argv], environ=os.environ
         )
@@ -145,6 +148,8 @@ class Auditor:
                 self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained), *endless_writes(lab.restless)])
                 self._report(idle_handlers(gate.handlers(), seen))
             seen.update(map(party_of, gate.handlers()))
+            if self._sites and gate.has_seen_java_consumer():
+                self._add_source_lines(lab)
         if recorder.failure:
             raise recorder.failure
         if seen and not any(map(plan.selects, seen)):
@@ -246,9 +251,19 @@ class Auditor:
                 else:
                     result = with_question(experiment.conduct(lab))
                 logger.debug("%s: %s: %s %s", experiment.step, experiment.name, result.outcome, result.text)
+                if result.is_finding:
+                    self._sites[len(self.results)] = experiment.sites
                 earlier.append(result)
                 self.results.append(result)
             pending[:] = [each for each in pending if each is not experiment]
+
+    def _add_source_lines(self, lab: Lab) -> None:
+        """This comes last, so that it cannot disturb an experiment."""
+        logger.info("looking for the source lines of the findings")
+        lines_of = cache(partial(locate, lab))
+        for index, sites in self._sites.items():
+            lines = dict.fromkeys(line for site in sites for line in lines_of(site))
+            self.results[index] = replace(self.results[index], source=tuple(lines))
 
     def _why_skipped(self, lab: Lab, experiment: Experiment) -> str:
         if experiment.column == RESTART and lab.services.kill_problem:

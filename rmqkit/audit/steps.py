@@ -6,7 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
 from rmqkit.audit.effects import BaselineEffect
@@ -155,3 +155,12 @@ class DeliveryStep(Step):
 
 
 AnyStep: TypeAlias = RequestStep | DeliveryStep
+
+
+class Site(NamedTuple):
+    """A step's writes to a table, or its send with this ``number`` on the route of a message."""
+
+    step: AnyStep
+    table: str = ""
+    message: Message | None = None
+    number: int = 0

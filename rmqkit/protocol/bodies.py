@@ -379,6 +379,12 @@ def parse_has_one_thread(value: Any) -> bool:
 
 
 @_parser("running info")
+def parse_thread_dump(value: Any) -> str:
+    """Parse the body of 307, if the request had ``jstackEnable``."""
+    return str(value["jstack"])
+
+
+@_parser("running info")
 def parse_cached_messages(value: Any) -> Mapping[tuple[str, str, int], int]:
     """Parse the body of 307: (topic, broker name, queue id) to the number of messages that are not yet handled."""
     # An orderly consumer counts those in its handler separately (ProcessQueue.fillProcessQueueInfo).

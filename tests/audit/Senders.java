@@ -111,6 +111,11 @@ public class Senders implements TransactionListener {
                 send("timeout", id);
                 db.commit();
             }
+            case "takes-handler" -> take(db, 2);
+            case "pooled-handler" -> Executors.newCachedThreadPool().submit(() -> {
+                take(db, 3);
+                return null;
+            }).get();
             // Correct, at least without a crash
             case "optional-timeout" -> {
                 place(db, id);
@@ -171,6 +176,15 @@ public class Senders implements TransactionListener {
             if (id != null) {
                 trySend("ship", id);
             }
+        } catch (SQLException error) {
+            error.printStackTrace();
+        }
+    }
+
+    /** Changes nothing, but waits at the same lock as the handlers. */
+    static void recount() {
+        try (Connection db = DriverManager.getConnection(url)) {
+            take(db, 0);
         } catch (SQLException error) {
             error.printStackTrace();
         }
@@ -366,6 +380,9 @@ public class Senders implements TransactionListener {
             }
             if (name.equals("reconciles")) {
                 Executors.newScheduledThreadPool(1).scheduleWithFixedDelay(sender::reconcile, 0, 1, TimeUnit.SECONDS);
+            }
+            if (name.equals("pooled-handler")) {
+                Executors.newScheduledThreadPool(1).scheduleWithFixedDelay(Senders::recount, 0, 50, TimeUnit.MILLISECONDS);
             }
             if (name.endsWith("-handler")) {
                 consume(name, "carts", sender::checkOut);

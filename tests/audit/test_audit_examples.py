@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import runpy
 import shlex
 import shutil
@@ -112,5 +113,11 @@ def test_the_spring_boot_shop(jar, mysql, redis_db, port, tmp_path, monkeypatch,
     order = ["curl", "-f", "-d", "item=1", f"localhost:{port}/orders"]
     result = run_audit("--backend=process", "--report=out", "--service", service, *databases, "--", *order)
     assert findings(result) == expected
+    for finding in result["findings"]:
+        assert finding["source"]
+        for tutorial in ("test-your-service.md", "test-your-service.zh-CN.md"):
+            page = (EXAMPLES.parent / "docs" / tutorial).read_text().splitlines()
+            (row,) = [line for line in page if line.startswith(f"| `{finding['parties'][0]['group']}`")]
+            assert re.findall(r"\w+\.java:\d+", row) == re.findall(r" at (\S+:\d+)", " ".join(finding["source"]))
     assert mysql.run("SHOW TABLES") == redis_db.run("KEYS *") == []
     assert [path for path in Path("out").iterdir() if mysql.password in path.read_text()] == []

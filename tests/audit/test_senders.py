@@ -1,6 +1,7 @@
 """The audit of wrong and correct senders (Senders.java), with the official Java client and a real database."""
 
 import os
+import re
 import shlex
 import socket
 import subprocess
@@ -81,7 +82,18 @@ def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.fixture
-def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
+def shown_code() -> dict[str, str]:
+    """The code at the source lines of each group's findings, once ``audit`` has run."""
+    return {}
+
+
+def code_at(source: Iterable[str]) -> str:
+    places = re.findall(r"(\S+):(\d+)", " ".join(source))
+    return "\n".join(Path(__file__).with_name(file).read_text().splitlines()[int(line) - 1] for file, line in places)
+
+
+@pytest.fixture
+def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path, shown_code: dict[str, str]) -> Audit:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     jdbc = f"jdbc:mariadb://127.0.0.1:{mysql.port}/{mysql.name}?user={mysql.user}&password={mysql.password}"
@@ -114,6 +126,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
             print(finding.title, *finding.evidence, sep="\n  ")
             group = finding.parties[0].group if finding.parties else finding.title
             found.setdefault(group, []).append(" ".join([finding.outcome, *finding.faults[:1]]))
+            shown_code[group] = shown_code.get(group, "") + code_at(finding.source)
         print(*assessment.notes, sep="\n")
         return found
 
@@ -121,10 +134,20 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path) -> Audit:
 
 
 @pytest.mark.short
-def test_wrong_senders_are_told_from_correct_ones(audit: Audit) -> None:
+def test_wrong_senders_are_told_from_correct_ones(audit: Audit, shown_code: dict[str, str]) -> None:
     names = ("outbox-ignores-status-handler", "early", "tx-always-rollback", "outbox")
     found = audit(*names, experiments=("replica-timeout", "slow-ack", "lost-commit"))
     assert found == {name: EXPECTED[name] for name in names}
+    assert 'insist("ship-if-placed", id);' in shown_code["early"]
+
+
+@pytest.mark.long
+def test_a_source_line_is_never_that_of_another_thread(audit: Audit, shown_code: dict[str, str]) -> None:
+    audit("takes-handler", "pooled-handler", "async", "ignores-status", experiments=("redeliver", "replica-timeout"))
+    assert 'case "takes-handler"' in shown_code["takes-handler"]
+    assert "take(db, 0)" not in shown_code["takes-handler"]
+    assert 'case "ignores-status"' in shown_code["ignores-status"]
+    assert shown_code["pooled-handler"] == shown_code["async"] == ""
 
 
 @pytest.mark.long
@@ -158,8 +181,9 @@ def test_without_the_proxy_only_a_silent_loss_fails(audit: Audit) -> None:
 
 
 @pytest.mark.long
-def test_only_the_topic_whose_message_is_missing_is_blamed(audit: Audit) -> None:
+def test_only_the_topic_whose_message_is_missing_is_blamed(audit: Audit, shown_code: dict[str, str]) -> None:
     assert audit("two-topics", experiments=("failed-write",)) == {"two-topics": ["FAILED failed-write"]}
+    assert "insert into orders" in shown_code["two-topics"]
 
 
 @pytest.mark.long

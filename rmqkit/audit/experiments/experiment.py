@@ -11,7 +11,7 @@ from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result, UntestableError
-from rmqkit.audit.steps import Step
+from rmqkit.audit.steps import Site, Step
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError, SilentConsumerError
 from rmqkit.services.assessment import Outcome
@@ -58,6 +58,8 @@ class Experiment(ABC):
     """The outcome of an earlier run that the present one is to confirm."""
     breakdowns: list[str] = field(default_factory=list, init=False)
     """What happened in each run in which the service exited or hung."""
+    sites: Sequence[Site] = field(default=(), init=False)
+    """The writes and sends whose source lines its finding shows."""
 
     @property
     @abstractmethod

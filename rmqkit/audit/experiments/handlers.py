@@ -28,7 +28,7 @@ from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
-from rmqkit.audit.steps import DeliveryStep
+from rmqkit.audit.steps import DeliveryStep, Site
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
@@ -43,6 +43,7 @@ _MAX_WRITES: Final = len(_ORDINALS)
 _COMMIT_COUNTS: Final = 5
 """How often commits are counted, because those of a job can fall into a delivery."""
 _MAX_LINES: Final = 3
+_MAX_SITES: Final = 2
 _MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
 
@@ -124,6 +125,7 @@ class HandlerExperiment(Experiment):
     def _judge_lock(self, observations: Sequence[Observation]) -> Result:
         if not all(each.locked_table for each in observations):
             return self.result(Outcome.NOT_TESTED, RUNS_DISAGREE)
+        self.sites = self._sites([observations[0].locked_table])
         return self.result(
             Outcome.REVIEW,
             f"leaves a transaction open if {self.condition.format(write=self.write)}",
@@ -147,6 +149,8 @@ class HandlerExperiment(Experiment):
         if outcome.state is WorkState.ONCE:
             return result
 
+        wrong = [] if self.causes_error else [each.edit.table for each in outcome.causes]
+        self.sites = self._sites([self.write.table, *wrong])
         mistake, text, advice = self._describe(outcome, comparison)
         evidence = comparison.lines(self.label)
         if comparison.of(Kind.MISSING):
@@ -162,6 +166,11 @@ class HandlerExperiment(Experiment):
             places=outcome.places,
             declarations=outcome.declarations,
         )
+
+    def _sites(self, tables: Sequence[str]) -> list[Site]:
+        sites = {edit.table: Site(self.step, edit.table) for edit in self.baseline.edits if not edit.is_send}
+        sites |= {SENDS + each.topic: Site(self.step, message=each) for each in reversed(self.step.sent)}
+        return [sites[table] for table in dict.fromkeys(tables) if table in sites][:_MAX_SITES]
 
     def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
         """Return the mistake, the start of the title, and the advice."""

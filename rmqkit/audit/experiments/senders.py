@@ -38,7 +38,7 @@ from rmqkit.audit.lab import Lab
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.state import State
-from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, sender_of
+from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, Site, sender_of
 from rmqkit.checks import Party
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Fate, Handler, Message, Send, Transaction, new_id
@@ -264,6 +264,8 @@ class SenderExperiment(Experiment):
 
     def reset(self, lab: Lab) -> None:
         self.repetition = Repetition(lab, self.step)
+        send = Site(self.step, message=self.target.message, number=self.target.number)
+        self.sites = [Site(self.step, self.table) if self.table else send]
 
     def outcome(self, *runs: Run) -> SenderOutcome:
         return SenderOutcome(self.sender, self.target.at_send, runs)

@@ -42,6 +42,8 @@ class StandInBroker:
         self.records = Records(self.shared)
         self.sends = Sends(self.shared, self.records)
         self.has_seen_client = False
+        self.java_consumers: dict[Connection, str] = {}
+        """Each connection on which a Java client has ever pulled, with one of its groups."""
         self._groups = groups
         self._readers: dict[tuple[str, str, type], Reader] = {}
         self._answers: dict[int, Callable[[Exchange], None]] = {
@@ -168,6 +170,8 @@ class StandInBroker:
         self._groups.recognize_member(reader.group, exchange, queue_of(exchange))
         if ext.get("subscription") and not reader.group.is_push:
             reader.subscription = Subscription(reader.topic, ext["subscription"], kind=ext.get("expressionType") or TAG)
+        if exchange.connection not in self.java_consumers and exchange.request.language == "JAVA":
+            self.java_consumers[exchange.connection] = reader.group.name
         reader.on_pull(exchange)
 
     def _stored_offset(self, exchange: Exchange) -> None:

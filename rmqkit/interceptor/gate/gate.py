@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from queue import Empty, SimpleQueue
 from typing import Final
 
 from rmqkit.client.pull import READER_GROUP, pull_command
-from rmqkit.errors import ClusterError, NotFoundError
+from rmqkit.errors import ClusterError, NotFoundError, WireError
 from rmqkit.interceptor.connection import Frame
 from rmqkit.interceptor.gate.broker import StandInBroker
 from rmqkit.interceptor.gate.model import Copy, Fate, Handler, Message, Send, Transaction
-from rmqkit.interceptor.gate.readers import PullReader
+from rmqkit.interceptor.gate.readers import PullReader, info_request
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.protocol.bodies import SQL92, Subscription
+from rmqkit.protocol.bodies import SQL92, Subscription, parse_thread_dump
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command
 from rmqkit.protocol.messages import TEMPLATE_TOPIC, encode_properties
+from rmqkit.protocol.threads import JavaThread, threads_in
 from rmqkit.waiting import Pending, wait_until
 
 _SCRATCH_TOPIC: Final = "BenchmarkTest"
 """Every broker has this topic (TopicConfigManager)."""
 _BROKER_TIMEOUT_S: Final = 30.0
+_DUMP_TIMEOUT_S: Final = 5.0
 
 
 @contextmanager
@@ -121,7 +124,32 @@ class Gate:
                 return
         raise NotFoundError(f"{group} has not subscribed to {topic}", hint="check the names, and wait for the service")
 
+    def has_seen_java_consumer(self) -> bool:
+        return bool(self._broker.java_consumers)
+
+    def java_threads(self) -> set[JavaThread]:
+        """Return the threads of each JVM that answers. A client shows them only if it has a consumer."""
+        answers: SimpleQueue[Frame] = SimpleQueue()
+
+        def ask() -> int:
+            groups = self._broker.java_consumers
+            # By default, the clients of one JVM have ids of the form IP@PID#TIME (ClientConfig).
+            processes = {each.client_id.partition("#")[0]: each for each in groups if each.is_open}
+            for connection in processes.values():
+                connection.ask_client(info_request(groups[connection], connection, with_threads=True), answers.put)
+            return len(processes)
+
+        threads: set[JavaThread] = set()
+        for _ in range(self._call(ask)):
+            with suppress(Empty, WireError):
+                threads |= threads_in(parse_thread_dump(answers.get(timeout=_DUMP_TIMEOUT_S).command.body))
+        return threads
+
     # -- Producers
+
+    def send_count(self) -> int:
+        """Return how many sends have arrived, whatever their fate."""
+        return self._sends.count
 
     @contextmanager
     def deciding(self, rule: Callable[[Send], Fate]) -> Iterator[list[Send]]:

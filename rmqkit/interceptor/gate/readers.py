@@ -47,6 +47,11 @@ def queue_of(exchange: Exchange) -> Queue:
     return Queue(exchange.connection.endpoint.group, exchange.ext["topic"], int(exchange.ext["queueId"]))
 
 
+def info_request(group: str, connection: Connection, *, with_threads: bool = False) -> Command:
+    ext = {"consumerGroup": group, "clientId": connection.client_id, "jstackEnable": with_threads}
+    return Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext)
+
+
 class _Parcel(NamedTuple):
     """The copies for one answer."""
 
@@ -217,7 +222,7 @@ class PullReader(Reader):
             self._members.add(exchange.connection)
             self._first_pull_at = self._now()
             if self.group.is_push and exchange.request.language in ("JAVA", "CPP"):
-                exchange.connection.ask_client(self._info_request(exchange.connection), self._read_threads)
+                exchange.connection.ask_client(info_request(self.group.name, exchange.connection), self._read_threads)
         self._pulls[exchange.connection, pull.queue] = pull
         if int(exchange.ext["sysFlag"]) & HAS_COMMIT and not self.group.is_broadcast:
             self.on_commit(pull.queue, int(exchange.ext["commitOffset"]))
@@ -266,7 +271,7 @@ class PullReader(Reader):
                 for loan in own:
                     self.end(loan, CopyState.ACKED)
 
-        request = self._info_request(connection)
+        request = info_request(self.group.name, connection)
         if self.group.is_broadcast:
             connection.ask_client(request, read_backlog)
             for loan in self._loans_in(queue):
@@ -274,10 +279,6 @@ class PullReader(Reader):
                     self.end(loan, CopyState.ACKED)
         elif pull.exchange.request.language == "JAVA":
             connection.ask_client(request, read_commit)
-
-    def _info_request(self, connection: Connection) -> Command:
-        ext = {"consumerGroup": self.group.name, "clientId": connection.client_id, "jstackEnable": False}
-        return Command.request(RequestCode.GET_CONSUMER_RUNNING_INFO, ext=ext)
 
     def _read_threads(self, answer: Frame) -> None:
         with suppress(WireError):

@@ -63,6 +63,7 @@ class Sends:
         self.transactions: dict[int, Transaction] = {}
         """The open transactions by their positions."""
         self.rule: Callable[[Send], Fate] = lambda _send: Fate.STORE
+        self.count = 0
         self.loses_decisions = False
         self.stored_unanswered: set[tuple[str, str, bytes]] = set()
         self.java_clients: set[Connection] = set()
@@ -74,6 +75,7 @@ class Sends:
         """The connection of each group's last half message."""
 
     def on_send(self, exchange: Exchange, messages: tuple[Message, ...]) -> None:
+        self.count += 1
         send = Send(messages, is_oneway=exchange.request.command.is_oneway)
         if send.message.is_transactional:
             self._last_producers[send.message.producer_group] = exchange.connection

@@ -7,7 +7,7 @@ import logging
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
@@ -46,6 +46,8 @@ _PAUSE_FACTOR: Final = 10
 _MAX_PAUSE_S: Final = 10.0
 _TRANSFERS: Final = frozenset({EventKind.SEND, EventKind.DELIVER})
 _SHOWN_RULES: Final = {rule.kind: rule for rule in CLIENT_RULES}
+_Identity = tuple[str, int]
+"""The id of a message and the checksum of its body."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -67,6 +69,15 @@ class GroupStatus:
     lag: int | None
     retries: int
     dead_letters: int
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerStatus:
+    """A broker. ``state`` is leader, follower or unreachable, or running while its group has no agreed leader."""
+
+    group: str
+    id: str
+    state: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +120,20 @@ class Message:
         """Return plain values for JSON."""
         names = ("id", "time", "tags", "deliveries", "is_delayed", "can_redeliver")
         return {name: getattr(self, name) for name in names} | self.trace.as_dict()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MessagePage:
+    """A part of the ``total`` messages that match, after ``skipped`` newer ones.
+
+    ``newer`` and ``older`` are the ``start`` of the pages beside it, or None. The first page starts at "".
+    """
+
+    messages: list[Message]
+    total: int
+    skipped: int
+    newer: str | None
+    older: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +282,20 @@ class Live:
                     return BrokerClient(cluster.pool, broker.master, timeout_s=_TIMEOUT_S)
         raise FaultError(f"{group} has no master", hint="undo the fault, or wait for the failover")
 
+    def brokers(self) -> list[BrokerStatus]:
+        """Ask the brokers and NameServers who leads each group."""
+        brokers = []
+        for group in self._sandbox.cluster.status(timeout_s=_TIMEOUT_S).groups:
+            for view in group.peers:
+                if view.silence:
+                    state = "unreachable"
+                elif group.leader is None:
+                    state = "running"
+                else:
+                    state = "leader" if view.peer == group.leader else "follower"
+                brokers.append(BrokerStatus(group.name, view.peer.id, state))
+        return brokers
+
     def findings(self) -> list[LiveFinding]:
         """Return the findings since the reset. They may be seconds old."""
         with self._judging:
@@ -271,20 +310,37 @@ class Live:
 
     # -- Single messages
 
-    def messages(self, *, key: str | None = None, topic: str | None = None, limit: int = 50) -> list[Message]:
-        """Return the newest messages of ``topic`` that have ``key`` in their id, keys or first 200 characters."""
+    def messages(
+        self, *, key: str = "", topic: str = "", dead_letters: bool = False, start: str = "", limit: int = 50
+    ) -> MessagePage:
+        """Return messages of ``topic`` that have ``key`` in their id, keys or first 200 characters, newest first.
 
-        def matches(event: ClientEvent) -> bool:
-            if topic and event.topic != topic:
-                return False
-            return not key or key in event.message_id or key in event.keys or key in event.body
-
-        return self._find(matches, limit)
+        The page begins with the message whose id is ``start``, so new traffic does not move it. If there is no such
+        message, it begins with the newest. The query of ``traces`` is too slow for polling.
+        """
+        events = self._window.events()
+        found = _search(events, key=key, topic=topic)
+        if dead_letters:
+            dead = {_identity(event) for event in events if event.kind is EventKind.DEAD_LETTER}
+            found = [identity for identity in found if identity in dead]
+        ids = [_id_of(identity) for identity in found]
+        first = ids.index(start) if start in ids else 0
+        end = first + limit
+        newer = ids[first - limit] if first > limit else ""
+        return MessagePage(
+            messages=self._follow(found[first:end], events),
+            total=len(found),
+            skipped=first,
+            newer=newer if first else None,
+            older=ids[end] if end < len(ids) else None,
+        )
 
     def message(self, message: str) -> Message:
         """Return the message with this :attr:`Message.id`. Raises NotFoundError."""
-        for found in self._find(lambda event: _id_of(event) == message, 1):
-            return found
+        events = self._window.events()
+        for identity in _search(events):
+            if _id_of(identity) == message:
+                return self._follow([identity], events)[0]
         hint = "it may have been dropped; GET /messages/newest lists the messages"
         raise NotFoundError(f"there is no message with the id {message}", hint=hint)
 
@@ -373,16 +429,16 @@ class Live:
         hint = "if it is delayed or in a transaction, wait for its first delivery; otherwise, send a new message"
         raise FaultError("the broker does not have the message in its topic", hint=hint)
 
-    def _find(self, matches: Callable[[ClientEvent], bool], limit: int) -> list[Message]:
+    def _follow(self, identities: Iterable[_Identity], traffic: Sequence[ClientEvent]) -> list[Message]:
         history = self._sandbox.history
         messages = []
-        for trace in _newest_traces(self._window.events(), matches, limit):
+        for trace in follow_messages(identities, traffic):
             events = trace.events
             first = events[0]
             kinds = Counter(event.kind for event in events)
             is_due = EventKind.DELIVER in kinds or EventKind.MADE_DUE in kinds
             message = Message(
-                id=_id_of(first),
+                id=_id_of(_identity(first)),
                 time=history.wall_start + (first.at_ns - history.start_ns) / 1e9,
                 tags=first.tags,
                 deliveries=kinds[EventKind.DELIVER],
@@ -417,19 +473,24 @@ class BoundedLive(Live):
         return self._window.verdict(fault_events)
 
 
-def _newest_traces(events: Sequence[ClientEvent], matches: Callable[[ClientEvent], bool], limit: int) -> list[Trace]:
-    """Return the messages that were sent or delivered last. The query of ``traces`` is too slow for polling."""
-    newest: dict[tuple[str, int], None] = {}
-    for event in reversed(events):
-        if len(newest) == limit:
-            break
-        if event.kind in _TRANSFERS and matches(event):
-            newest[event.message_id, event.checksum] = None
-    return follow_messages(newest, events)
+def _search(events: Iterable[ClientEvent], *, key: str = "", topic: str = "") -> list[_Identity]:
+    """Return the messages that match, newest first. A later delivery does not change the place of a message."""
+    key = key.casefold()
+    found: dict[_Identity, None] = {}
+    for event in events:
+        if event.kind not in _TRANSFERS or (topic and event.topic != topic):
+            continue
+        if not key or any(key in text.casefold() for text in (event.message_id, event.keys, event.body)):
+            found[_identity(event)] = None
+    return list(reversed(found))
 
 
-def _id_of(event: ClientEvent) -> str:
-    return hashlib.sha256(f"{event.message_id} {event.checksum}".encode(errors="replace")).hexdigest()[:16]
+def _identity(event: ClientEvent) -> _Identity:
+    return event.message_id, event.checksum
+
+
+def _id_of(identity: _Identity) -> str:
+    return hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
 
 
 def _is_in_topic(event: ClientEvent) -> bool:

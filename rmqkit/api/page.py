@@ -14,12 +14,12 @@ from rmqkit.errors import NotFoundError, plural
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import fault_schemas, registered_faults
 from rmqkit.history import EventKind
+from rmqkit.report.json_text import indent_json
 from rmqkit.report.message_path import path_of
 from rmqkit.report.templating import TEMPLATE_FOLDER, escape_controls, style, templates
 
 PUBLIC_PATHS: Final = ("/", "/live.css", "/live.js")
 """A browser loads these before the script can send the token."""
-_MAX_MESSAGES: Final = 50
 _HEADERS: Final = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
@@ -61,20 +61,27 @@ def show_findings(request: Request) -> Response:
 
 @router.get("/page/faults")
 def show_faults(request: Request) -> Response:
-    return _part("faults", faults=_session(request).faults(), addresses=_addresses(request))
+    return _part("faults", faults=_session(request).faults())
+
+
+@router.get("/page/cluster")
+def show_cluster(request: Request) -> Response:
+    return _part("cluster", brokers=_session(request).live.brokers(), addresses=_addresses(request))
 
 
 @router.get("/page/messages")
-def show_messages(request: Request, key: str = "", topic: str = "", opened: str = "") -> Response:
+def show_messages(
+    request: Request, *, key: str = "", topic: str = "", dead_letters: bool = False, start: str = "", opened: str = ""
+) -> Response:
     live = _session(request).live
     return _part(
         "messages",
-        messages=live.messages(key=key.strip(), topic=topic, limit=_MAX_MESSAGES),
-        limit=_MAX_MESSAGES,
+        page=live.messages(key=key.strip(), topic=topic, dead_letters=dead_letters, start=start),
         dropped=live.dropped,
         addresses=_addresses(request),
         key=key,
         topic=topic,
+        dead_letters=dead_letters,
         opened=opened,
     )
 
@@ -111,5 +118,5 @@ def _read(name: str) -> str:
 @cache
 def _templates() -> Environment:
     environment = templates(finalize=escape_controls)
-    environment.globals.update(EventKind=EventKind, path_of=path_of, plural=plural)
+    environment.globals.update(EventKind=EventKind, indent_json=indent_json, path_of=path_of, plural=plural)
     return environment

@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from rmqkit import __version__
 from rmqkit.api import page
 from rmqkit.api.access import foreign_site_error, has_token
-from rmqkit.api.live import Overview
+from rmqkit.api.live import BrokerStatus, Overview
 from rmqkit.api.session import Addresses, FaultStatus, Session
 from rmqkit.checks import traces
 from rmqkit.cluster import topics
@@ -204,6 +204,12 @@ def inject_fault(session: CurrentSession, step: NewFault) -> FaultStatus:
     return session.inject(Step(fault, failover=step.failover, allow_quorum_loss=step.allow_quorum_loss))
 
 
+@router.get("/brokers")
+def list_brokers(session: CurrentSession) -> list[BrokerStatus]:
+    """Return the brokers. A `state` is `leader`, `follower` or `unreachable`, or `running` while there is no leader."""
+    return session.live.brokers()
+
+
 @router.post("/leader/kill")
 def kill_leader(session: CurrentSession) -> FaultStatus:
     """Kill the leader, or the only broker. Undo the fault to restart the broker with its stored messages."""
@@ -258,13 +264,22 @@ def trace_messages(
 @router.get("/messages/newest")
 def list_newest_messages(
     session: CurrentSession,
-    key: str | None = None,
-    topic: str | None = None,
+    *,
+    key: str = "",
+    topic: str = "",
+    dead_letters: Annotated[bool, Query(description="return only dead letters")] = False,
+    start: Annotated[str, Query(description="for another page: `older` or `newer` of the last answer")] = "",
     limit: Annotated[int, Query(ge=1, le=1000)] = 50,
 ) -> dict[str, Any]:
-    """Return the `messages` that were sent or delivered last, including those of the API, and what was `dropped`."""
-    found = session.live.messages(key=key, topic=topic, limit=limit)
-    return {"messages": [message.as_dict() for message in found], "dropped": session.live.dropped}
+    """Return the newest `messages`, including those of the API, their `total` and what was `dropped`."""
+    found = session.live.messages(key=key, topic=topic, dead_letters=dead_letters, start=start, limit=limit)
+    return {
+        "messages": [message.as_dict() for message in found.messages],
+        "total": found.total,
+        "newer": found.newer,
+        "older": found.older,
+        "dropped": session.live.dropped,
+    }
 
 
 @router.get("/messages/{id}")

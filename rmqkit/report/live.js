@@ -138,6 +138,8 @@ addEventListener("click", (event) => {
   if (button?.matches(".close")) button.closest("dialog").close();
   if (button?.dataset.sets) {
     byId(button.dataset.sets).value = button.value;
+    if (button.dataset.sets === "topic") byId("start").value = "";
+    if (button.dataset.sets === "start") byId("inbox").firstElementChild.scrollIntoView();
     const keepsList = byId("pause").checked && button.dataset.sets === "opened";
     if (keepsList) refresh(byId("message"), { byUser: true });
     else refreshAll();
@@ -146,7 +148,10 @@ addEventListener("click", (event) => {
 addEventListener("pointerdown", (event) => (pressed = event.target));
 for (const name of ["pointerup", "pointercancel", "contextmenu"]) addEventListener(name, () => (pressed = null));
 addEventListener("hashchange", readAddress);
-byId("search").addEventListener("input", () => refresh(byId("messages"), { byUser: true }));
+byId("search").addEventListener("input", () => {
+  byId("start").value = "";
+  refresh(byId("messages"), { byUser: true });
+});
 byId("notice").addEventListener("click", (event) => (event.target.value = ""));
 readAddress();
 setInterval(poll, INTERVAL_MS);

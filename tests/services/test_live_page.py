@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from http_api import call
@@ -46,14 +47,20 @@ def page(browser: Browser) -> Iterator[Page]:
     assert not errors
 
 
-@pytest.fixture(scope="module")
-def server(rmq_version: str) -> Iterator[ApiServer]:
-    options = [f"--version={rmq_version}", "--backend=process", "--mode=single", "--until-stdin-closes"]
+@contextmanager
+def serve(version: str, mode: str) -> Iterator[ApiServer]:
+    options = [f"--version={version}", "--backend=process", f"--mode={mode}", "--until-stdin-closes"]
     command = [sys.executable, "-m", "rmqkit", "serve", *options]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         printed = json.loads(process.stdout.readline())
         yield ApiServer(printed.pop("url"), printed.pop("token"), Addresses(**printed))
     assert process.returncode == 0
+
+
+@pytest.fixture(scope="module")
+def server(rmq_version: str) -> Iterator[ApiServer]:
+    with serve(rmq_version, "single") as server:
+        yield server
 
 
 @pytest.fixture
@@ -107,6 +114,61 @@ def test_a_message_is_sent_found_and_delivered_again(page: Page, client: Client)
     expect(page.locator("#traffic")).to_contain_text(f"to {client.name} 3")
 
 
+def test_json_is_formatted_and_keeps_its_numbers(page: Page, api: ApiServer) -> None:
+    call(api, "POST /messages", topic="page-json", body='{"id":1874309218734092801,"sum":0.12345678901234567890}')
+    page.locator("#messages .row").click()
+    shown = page.locator("#message pre").text_content()
+    assert shown == '{\n  "id": 1874309218734092801,\n  "sum": 0.12345678901234567890\n}\n'
+
+
+def test_pages_reach_every_message_and_new_traffic_does_not_move_them(page: Page, api: ApiServer) -> None:
+    bodies = page.locator("#messages .row code")
+    newest_first = [f"order-{number}" for number in range(102, 0, -1)]
+    for body in reversed(newest_first):
+        call(api, "POST /messages", topic="page-many", body=body)
+    expect(bodies).to_have_text(newest_first[:50])
+    click(page, "Older")
+    expect(bodies).to_have_text(newest_first[50:100])
+    click(page, "Older")
+    call(api, "POST /messages", topic="page-many", body="order-103")
+    expect(page.locator(".pager")).to_contain_text("102\N{EN DASH}103 of 103 messages")
+    expect(bodies).to_have_text(newest_first[100:])
+    expect(page.get_by_role("button", name="Older")).to_be_disabled()
+    click(page, "Newer")
+    expect(bodies).to_have_text(newest_first[50:100])
+
+    page.get_by_role("searchbox").fill("ORDER")
+    expect(bodies.first).to_have_text("order-103")
+
+
+def test_dead_letters_are_filtered(page: Page, client: Client) -> None:
+    bodies = page.locator("#messages .row code")
+    for body in ("fail-9", "fail-1", "paid"):
+        assert client.produce(body) == SEND_OK
+    client.wait_handled("fail-9", "fail-9", "fail-1", "fail-1", "paid")
+    page.locator("#traffic .row", has_text=client.name).click()
+    expect(bodies).to_have_text(["paid", "fail-1", "fail-9"])
+    expect(page.locator("#messages .survived")).to_have_count(1)
+
+    page.get_by_label("Only dead letters").check()
+    expect(bodies).to_have_text(["fail-9"])
+    expect(page.locator("#messages .row")).to_contain_text("dead letter")
+    expect(page.locator("#traffic")).to_contain_text("dead letters 1")
+    expect(page.locator("#findings")).to_contain_text(f"%DLQ%{client.name}")
+
+
+def test_the_leader_is_shown_before_and_after_a_failover(page: Page, rmq_version: str) -> None:
+    with serve(rmq_version, "dledger" if rmq_version.startswith("4.") else "controller") as server:
+        page.goto(f"{server.url}/#token={server.token}")
+        leader = page.locator(".broker", has_text="leader").locator("code")
+        killed = leader.inner_text()
+        click(page, "Kill the leader")
+        expect(page.locator(".broker", has_text="unreachable").locator("code")).to_have_text(killed)
+        successor = leader.inner_text()
+        states = {broker["id"]: broker["state"] for broker in call(server, "GET /brokers")}
+        assert (states[killed], states[successor]) == ("unreachable", "leader")
+
+
 def test_markup_is_shown_as_text_and_could_not_run(page: Page, api: ApiServer) -> None:
     send(page, topic="page-markup", keys=MARKUP, tags=MARKUP, body=f"已支付\n{MARKUP}")
     page.locator("#messages .row").click()
@@ -147,16 +209,11 @@ def test_new_traffic_does_not_disturb_the_reader(page: Page, client: Client) -> 
 
 
 @pytest.mark.long
-def test_delays_faults_dead_letters_and_a_kill(page: Page, client: Client) -> None:
+def test_delays_faults_and_a_kill(page: Page, client: Client) -> None:
     send(page, topic=client.name, body="late", delay_level="18")
     page.locator("#messages .row").click()
     click(page, "Make due now")
     client.wait_handled("late")
-
-    assert client.produce("fail-9") == SEND_OK
-    expect(page.locator("#traffic")).to_contain_text("dead letters 1")
-    expect(page.locator("#messages")).to_contain_text("dead letter")
-    expect(page.locator("#findings")).to_contain_text(f"%DLQ%{client.name}")
 
     click(page, "Add a fault")
     page.get_by_text("duplicate-send", exact=True).click()
@@ -169,6 +226,7 @@ def test_delays_faults_dead_letters_and_a_kill(page: Page, client: Client) -> No
 
     click(page, "Kill the leader")
     expect(page.locator("#notice")).to_contain_text("was killed")
+    expect(page.locator("#cluster")).to_contain_text("no leader")
     assert client.produce("refused") != SEND_OK
     click(page, "Undo")
     expect(page.locator("#notice")).to_contain_text("was undone")

@@ -11,7 +11,7 @@ import pytest
 import requests
 
 from rmqkit.api import ApiServer, page, serve_api
-from rmqkit.api.live import Content, Flow, GroupStatus, LiveFinding, Message, Overview
+from rmqkit.api.live import BrokerStatus, Content, Flow, GroupStatus, LiveFinding, Message, MessagePage, Overview
 from rmqkit.api.session import Addresses, FaultStatus
 from rmqkit.api.window import Dropped
 from rmqkit.checks import Role, Trace
@@ -29,7 +29,8 @@ def hostile_session() -> Mock:
     session.addresses_for.return_value = Addresses(EVIL, EVIL, EVIL, {}, {})
     session.faults.return_value = [FaultStatus(1, EVIL, EVIL, EVIL, active=True, hits=None)]
     session.live.dropped = Dropped(events=7, text="7 events were dropped", flows=8)
-    session.live.messages.return_value = [message]
+    session.live.messages.return_value = MessagePage(messages=[message], total=3, skipped=1, newer="", older="2")
+    session.live.brokers.return_value = [BrokerStatus(EVIL, EVIL, "leader")]
     session.live.message.return_value = message
     session.live.content.return_value = Content(EVIL, is_complete=False, properties={EVIL: EVIL})
     session.live.overview.return_value = Overview(

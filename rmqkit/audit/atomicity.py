@@ -14,13 +14,14 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from rmqkit.audit.edits import SENDS, Effect, without_ids, without_times
-from rmqkit.audit.effects import BaselineEffect, Difference, IgnoreReason, Kind
+from rmqkit.audit.effects import BaselineEffect, Difference, IgnoreReason, Kind, rows_of
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.roles import DataRole, Declaration, Roles
 from rmqkit.errors import plural
 from rmqkit.interceptor.gate import Message
+from rmqkit.services.assessment import DataRow
+from rmqkit.services.findings import listed
 
-_MAX_LINES: Final = 4
 _NEAR_S: Final = 40 * 86_400
 """A number this close to the time of its message is a time or a deadline. Snowflake ids have the same form."""
 
@@ -342,22 +343,25 @@ class SenderOutcome:
         return Ruling(flaw, places=sorted(places), declarations=sorted(declarations))
 
     def evidence(self, flaw: Flaw) -> list[str]:
-        """Return the numbers of messages, what stays, and what differs. Amounts come first."""
-        differences = self.whole.lines("now", expected_label="baseline")
+        """Name the data that stays."""
+        if flaw in (Flaw.EARLY, Flaw.DOUBLED):
+            return []
+        pending = self._pending() if flaw is Flaw.PENDING else []
+        parts = {"not retried": pending, "left behind": self._own.done, "written by a handler": self._handled.done}
+        return [f"{label}: {listed([row.place for row in rows_of(part)])}" for label, part in parts.items() if part]
+
+    def rows(self, flaw: Flaw) -> list[DataRow]:
+        """Return the numbers of messages, what stays, and what differs."""
         if flaw is Flaw.EARLY:
-            late = _first(self._at_send.of(Kind.MISSING))
-            return [*(f"{d.place}   at the send: {d.seen}   later: {d.expected}" for d in late), *differences]
-        lines = []
+            late = rows_of(self._at_send.of(Kind.MISSING))
+            return [*(replace(row, place=f"{row.place} at the send") for row in late), *self.whole.rows()]
+        rows = []
         for route, count in self._baseline.routes.items():
-            name = f"{SENDS}{route.topic} {route.tag}".strip()
-            usual = plural(count, "delayed message" if route.is_delayed else "message")
-            lines.append(f"{name}   baseline: {usual}   now: {self._routes[route] or 'nothing'}")
-        if flaw is Flaw.PENDING:
-            lines += [f"{each.place}   not retried: {each.seen}" for each in _first(self._pending())]
-        if flaw is not Flaw.DOUBLED:
-            lines += [f"{each.place}   stays: {each.seen}" for each in _first(self._own.done)]
-            lines += [f"{each.place}   by a handler: {each.seen}" for each in _first(self._handled.done)]
-        return list(dict.fromkeys([*lines, *differences]))
+            noun = "delayed message" if route.is_delayed else "message"
+            seen = plural(self._routes[route], noun) if self._routes[route] else "nothing"
+            rows.append(DataRow(f"{SENDS}{route.topic} {route.tag}".strip(), "", plural(count, noun), seen))
+        rows += rows_of(self._pending() if flaw is Flaw.PENDING else [])
+        return list(dict.fromkeys([*rows, *self.whole.rows(), *rows_of([*self._own.done, *self._handled.done])]))
 
 
 def _names(differences: Iterable[Difference]) -> set[str]:
@@ -379,8 +383,3 @@ def _step(difference: Difference) -> Decimal | int:
 def _moves_amount(difference: Difference) -> bool:
     """A step of one may also be that of a flag, a version or a generator of ids."""
     return _step(difference) not in (0, 1)
-
-
-def _first(differences: Sequence[Difference]) -> list[Difference]:
-    distinct = {each.place: each for each in differences}.values()
-    return sorted(distinct, key=lambda each: (not _step(each), each.edit.lifetime_s is not None))[:_MAX_LINES]

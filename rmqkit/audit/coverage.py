@@ -11,7 +11,7 @@ from rmqkit.audit import waits
 from rmqkit.audit.edits import Action, Edit, edits_of
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.exactly_once import exhausted_amounts
-from rmqkit.audit.results import Mistake, Result, gap
+from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, party_of
 from rmqkit.checks import Party
@@ -130,11 +130,13 @@ def fails_without_fault(step: DeliveryStep) -> Result:
         experiment=NO_FAULT,
         party=step.party,
         subject=step.subject,
+        trigger=step.trigger,
+        kind_number=step.kind_number,
         outcome=Outcome.FAILED,
-        mistake=Mistake.BREAKDOWN,
         text="fails without any fault",
         evidence=[seen],
-        advice="Look for its exception in the service's log. Check that it can reach everything that it calls.",
+        errors=step.errors,
+        advice="Fix the error in the service's log. Check that it can reach everything that it calls.",
     )
 
 

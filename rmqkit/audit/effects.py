@@ -17,6 +17,7 @@ from typing import Final
 from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of, without_ids, without_times
 from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.errors import plural
+from rmqkit.services.assessment import DataRow
 
 _HOUR_S: Final = 3600
 _ZONE_STEP_S: Final = 900
@@ -28,11 +29,8 @@ _LEAST_ID: Final = 10**12
 """A number that jumps by more in an undisturbed run is taken for an id."""
 _NEIGHBOURS: Final = 20
 """In a bulk write, a row is compared only with those near its position."""
-_MAX_LINES: Final = 6
-_NUMBER_OR_STATE: Final = re.compile(
-    r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*"
-    r"|[A-Z]?[a-z_]{1,15}|[A-Z]{1,16}(_[A-Z]{1,16}){0,3}|[\u4e00-\u9fff]{1,4}"
-)
+STATE: Final = re.compile(r"[A-Z]?[a-z_]{1,15}|[A-Z]{1,16}(_[A-Z]{1,16}){0,3}|[\u4e00-\u9fff]{1,4}")
+_NUMBER_OR_STATE: Final = re.compile(r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*|" + STATE.pattern)
 
 
 class Kind(Enum):
@@ -58,14 +56,12 @@ class IgnoreReason(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Difference:
-    """One column or row, as in ``account[2].balance``. ``place``, ``expected`` and ``seen`` are safe to show."""
+    """One column or row, as in ``account[2].balance``. Only ``row`` and ``name`` are safe to show."""
 
     kind: Kind
     edit: Edit
     column: str = ""
-    place: str
-    expected: str
-    seen: str
+    row: DataRow
     original: Edit | None = None
     """The edit of the baseline that it was compared with."""
     reason: IgnoreReason | None = None
@@ -97,13 +93,14 @@ class Comparison:
         """The names of the tolerated differences, with the reason."""
         return {each.name: each.reason.value for each in self.tolerated if each.reason}
 
-    def lines(self, label: str, *, expected_label: str = "once") -> list[str]:
-        """Return lines such as ``account[2].balance   once: 100 -> 90   LABEL: 100 -> 80``, the worst first."""
-        ordered = sorted(self.differences, key=lambda each: (each.kind.value, not each.edit.amounts()))
-        lines = list(dict.fromkeys(f"{d.place}   {expected_label}: {d.expected}   {label}: {d.seen}" for d in ordered))
-        if len(lines) > _MAX_LINES + 1:
-            return [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more differences"]
-        return lines
+    def rows(self) -> list[DataRow]:
+        return rows_of(self.differences)
+
+
+def rows_of(differences: Sequence[Difference]) -> list[DataRow]:
+    """Return the rows for a finding: the worst first, and amounts before other data."""
+    ordered = sorted(differences, key=lambda each: (each.kind.value, not each.edit.amounts()))
+    return list(dict.fromkeys(each.row for each in ordered))
 
 
 class BaselineEffect:
@@ -272,17 +269,8 @@ class BaselineEffect:
                 kind = Kind.OTHER
             if kind is Kind.SAME and column not in expected.new:
                 continue
-            before, now = _shown(column, expected, seen)
             edit = expected if kind is Kind.MISSING else seen
-            yield Difference(
-                kind=kind,
-                edit=edit,
-                column=column,
-                place=seen.place(column),
-                expected=before,
-                seen=now,
-                original=expected,
-            )
+            yield Difference(kind=kind, edit=edit, column=column, row=_shown(column, expected, seen), original=expected)
 
     def _repeated_by(self, extra: Edit, edits: Sequence[Edit], effect: Effect) -> Edit | None:
         """Return the edit that an extra one repeats. Ids and running totals may differ, but not words or signs."""
@@ -395,23 +383,25 @@ def _paired(first: Sequence[Edit], second: Sequence[Edit]) -> dict[Edit, Edit]:
     return pairs
 
 
-def _shown(column: str, expected: Edit, seen: Edit) -> Iterator[str]:
-    """Yield what each edit did to a column. Values appear only if one number or state differs from another."""
+def _shown(column: str, expected: Edit, seen: Edit) -> DataRow:
+    """Return what each edit did to a column. Values appear only if one number or state differs from another."""
     values = {row.get(column, NULL) for edit in (expected, seen) for row in (edit.old, edit.new)} - {NULL, ""}
     is_safe = len(values) > 1 and all(map(_NUMBER_OR_STATE.fullmatch, values))
-    for edit in (expected, seen):
+    olds = {edit.old[column] for edit in (expected, seen) if column in edit.old}
+    before = olds.pop() if is_safe and len(olds) == 1 else ""
+
+    def after(edit: Edit) -> str:
         if column not in edit.new:
-            yield "unchanged"
-        elif is_safe:
-            yield " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)
-        else:
-            yield "set" if expected.new.get(column) in (None, edit.new[column]) else "set to another value"
+            return before or "unchanged"
+        if not is_safe:
+            return "set" if expected.new.get(column) in (None, edit.new[column]) else "set to another value"
+        return edit.new[column] if before else " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)
+
+    return DataRow(seen.place(column), before, after(expected), after(seen))
 
 
 def _row_difference(expected: Sequence[Edit], seen: Sequence[Edit], kind: Kind, edit: Edit) -> Difference:
-    return Difference(
-        kind=kind, edit=edit, place=edit.name, expected=_counted(edit, expected), seen=_counted(edit, seen)
-    )
+    return Difference(kind=kind, edit=edit, row=DataRow(edit.name, "", _counted(edit, expected), _counted(edit, seen)))
 
 
 def _counted(edit: Edit, edits: Sequence[Edit]) -> str:

@@ -48,7 +48,7 @@ def outcome_of(
     proposals = [(each, _proposal(each, baseline)) for each in comparison.differences]
     declarations = sorted({proposal for _, proposal in proposals if proposal})
     unexplained = [each for each, proposal in proposals if not proposal]
-    if not _leaves_work(baseline, [each.place for each in declarations]):
+    if not leaves_work(baseline, [each.place for each in declarations]):
         declarations, unexplained = [], list(comparison.differences)
 
     deciding = unexplained or comparison.differences
@@ -72,14 +72,14 @@ def outcome_of(
     if not wrong:  # no role would settle this, so it has to be accepted
         return HandlerOutcome(state, missing or deciding)
     places = sorted({each.name for each in wrong})
-    is_declarable = _leaves_work(baseline, places) and not any(each.edit.is_send for each in missing)
+    is_declarable = leaves_work(baseline, places) and not any(each.edit.is_send for each in missing)
     return HandlerOutcome(
         state, doubled or missing, is_failure=True, places=places if is_declarable else (), declarations=declarations
     )
 
 
-def _leaves_work(baseline: BaselineEffect, places: Sequence[str]) -> bool:
-    """Return whether the handler would still have work to test if these places were ignored."""
+def leaves_work(baseline: BaselineEffect, places: Sequence[str]) -> bool:
+    """Return whether a step would still have work to test if these places were ignored."""
     roles = Roles(ignore=tuple(places))
     return not baseline.work or any(is_work(edit, roles) for edit in baseline.work)
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from rmqkit.audit.results import Result
-from rmqkit.checks import Party, Role, VerdictStatus
+from rmqkit.checks import Party, VerdictStatus
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 
@@ -109,41 +109,32 @@ def _label(result: Result) -> str:
 
 
 def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
-    """Yield one finding for each mistake in each request or tag. Its first result describes it."""
-    mistakes: dict[tuple[Party, Hashable], list[Result]] = defaultdict(list)
-    failures = {(_label(each), each.text) for each in results if each.outcome is Outcome.FAILED}
+    """Yield one finding for each fix that a kind of request or message needs. Its first result describes it."""
+    fixes: dict[tuple[Party, Hashable], list[Result]] = defaultdict(list)
+    failures = {(_label(each), each.kind_number, each.text) for each in results if each.outcome is Outcome.FAILED}
     for each in results:
-        is_settled = each.outcome is Outcome.REVIEW and (_label(each), each.text) in failures
+        is_question = each.outcome is Outcome.REVIEW
+        is_settled = is_question and (_label(each), each.kind_number, each.text) in failures
         if each.is_finding and each.party and not is_settled:
-            mistakes[each.party, (each.subject, each.outcome, each.mistake or each.experiment)].append(each)
-    for (party, _), sightings in mistakes.items():
+            fix = frozenset(each.declarations) if is_question and each.declarations else each.advice
+            mistake = each.mistake or each.experiment
+            fixes[each.party, (each.subject, each.kind_number, each.outcome, mistake, fix)].append(each)
+    for (party, _), sightings in fixes.items():
         first = sightings[0]
-        tag = [f"tag: {first.subject}"] if first.subject and party.role is Role.HANDLER else []
         yield ServiceFinding(
             outcome=first.outcome,
             title=f"{party.group or 'a producer'} {first.text}",
             parties=[party],
             faults=list(dict.fromkeys(each.experiment for each in sightings)),
             failures=[accepted_name(first)],
+            triggers=list(dict.fromkeys(each.trigger for each in sightings if each.trigger)),
             source=next((each.source for each in sightings if each.source), ()),
+            evidence=first.evidence,
             data=first.data,
-            evidence=[*tag, *first.evidence, *_variations(sightings)],
-            advice=first.advice,
+            errors=first.errors,
+            advice=f"{first.advice} {first.hint}".strip(),
             repeat=repeat(party, first.experiment) if repeat and first.column else "",
         )
-
-
-def _variations(sightings: Sequence[Result]) -> Iterator[str]:
-    """Describe the further results of a finding that are about other data, or need another fix."""
-    seen: set[str] = set()
-    for each in sightings:
-        symptom = each.text.partition(" if ")[0]
-        fix = each.advice.partition(". ")[0] if each.outcome is Outcome.FAILED else ""
-        if seen and fix not in seen:
-            yield f"it also {each.text}. {fix.removesuffix('.')}."
-        elif seen and symptom not in seen:
-            yield f"it also {each.text}"
-        seen |= {symptom, fix}
 
 
 def _gaps(gaps: Sequence[Result]) -> Iterator[ServiceFinding]:

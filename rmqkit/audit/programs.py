@@ -27,6 +27,7 @@ from rmqkit.audit.requests import Answer
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
 from rmqkit.services.command import read_tail, start_command
+from rmqkit.services.logged_errors import logged_errors
 from rmqkit.services.passwords import Passwords
 from rmqkit.system.platforms import shell_command
 from rmqkit.system.processes import GuardedProcess
@@ -84,6 +85,7 @@ class Log:
         self._passwords = passwords
         self._copier: threading.Thread | None = None
         self._offset = 0
+        self._marked_at = 0
 
     def start(self, argv: Sequence[str], env: Mapping[str, str]) -> GuardedProcess:
         """Start a program that appends to this log. Raises UsageError."""
@@ -99,9 +101,21 @@ class Log:
     def _copy(self, pipe: int) -> None:
         with os.fdopen(pipe, encoding="utf-8", errors="surrogateescape") as lines:
             for line in lines:
-                # The program must go on if the disk is full.
-                with suppress(OSError), self.path.open("a", encoding="utf-8", errors="surrogateescape") as file:
-                    file.write(self._passwords.hide_in_output(line))
+                self._append(line)
+
+    def _append(self, line: str) -> None:
+        # The program must go on if the disk is full.
+        with suppress(OSError), self.path.open("a", encoding="utf-8", errors="surrogateescape") as file:
+            file.write(self._passwords.hide_in_output(line))
+
+    def mark(self, label: str) -> None:
+        self._append(f"--- rmqkit: {label} ---\n")
+        self._marked_at = self.path.stat().st_size
+
+    def errors(self) -> list[str]:
+        with self.path.open(encoding="utf-8", errors="replace") as lines:
+            lines.seek(self._marked_at)
+            return [f"{self.path.name}: {error}" for error in logged_errors(lines)]
 
     def flush(self) -> None:
         """Wait for the last lines of a program that has ended."""
@@ -311,6 +325,15 @@ class Services:
                 name = "the service" if len(self._running) == 1 else f"service {number}"
                 what = f"{name} exited with code {service.process.wait()}"
                 raise ServiceError(what, hint=f"see {service.log.path.name}", details=service.log.tail())
+
+    def mark(self, label: str) -> None:
+        """Note in the logs what happens next."""
+        for log in self._logs:
+            log.mark(label)
+
+    def errors(self) -> list[str]:
+        """Return the errors that they have logged since the last mark."""
+        return [error for log in self._logs for error in log.errors()]
 
     def check_connected(self) -> None:
         """Raise UsageError if the services seem to use another RocketMQ."""

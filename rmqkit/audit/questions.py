@@ -39,13 +39,13 @@ def with_question(result: Result) -> Result:
     if len(proposed) < len(result.places):
         places = _array([*result.places, *(each.place for each in result.declarations)])
         hint = f"Only if this data is not work, declare it in rmqkit.toml: ignore = {places}"
-        return replace(result, advice=f"{result.advice} {hint}", declarations=())
+        return replace(result, hint="" if result.is_essential else hint, declarations=())
     if proposed and result.is_finding:
         result = replace(result, outcome=Outcome.REVIEW, declarations=[*result.declarations, *proposed])
     if result.outcome is not Outcome.REVIEW or not result.declarations:
         return result
     places = ", ".join(sorted({each.place for each in result.declarations}))
-    return replace(result, advice=f"{result.advice} Only if this data is not work, declare its role: {places}")
+    return replace(result, hint=f"Only if no balance, quota or decision depends on it, declare its role: {places}")
 
 
 def toml_answers(results: Sequence[Result], plan: AuditPlan) -> list[str]:

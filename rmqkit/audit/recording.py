@@ -304,6 +304,7 @@ class Recorder:
             reason = "it got only its first messages, because more kept coming"
             self.gaps += step.gaps("too-many", reason, "Let the traffic send fewer messages.")
             return None
+        lab.services.mark(f"recording: {step}")
         began = time.monotonic()
         try:
             step.failed = not lab.finish(lab.deliver(step, held.message.id))
@@ -315,6 +316,7 @@ class Recorder:
             self._accounted = None
             return None
         self._complete(step, began, (*held.chain, link))
+        step.errors = lab.services.errors()
         return step
 
     # ---- what belongs to a step --------------------------------------------------------------------------------------

@@ -24,8 +24,6 @@ class Mistake(Enum):
     CHECK_BACK = auto()
     """A check-back gets a wrong answer or none."""
     OPEN_TRANSACTION = auto()
-    BREAKDOWN = auto()
-    """The service exits or hangs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,21 +40,29 @@ class Result:
     party: Party | None = None
     subject: str = ""
     """The request, tag or table that it is about. It is the same in each audit."""
+    trigger: str = ""
+    kind_number: int = 0
+    """These two are those of its step."""
     outcome: Outcome
     text: str = ""
     """The title of a finding without the group, as in "does its work twice if …", or why nothing was tested."""
     mistake: Mistake | None = None
-    """The results of one party with the same mistake become one finding."""
+    """The results for one kind of step with the same mistake and advice become one finding."""
     source: Sequence[str] = ()
     evidence: Sequence[str] = ()
     data: Sequence[DataRow] = ()
+    errors: Sequence[str] = ()
     advice: str = ""
+    hint: str = ""
+    """How to declare that the data is not work."""
     notes: Sequence[str] = ()
     """Remarks about the party, each without its subject."""
     ignored: Mapping[str, str] = field(default_factory=dict)
     """The tables and columns whose differences did not count, with the reason."""
     places: Sequence[str] = ()
     """The data on which a failure rests, if declaring all of it would end the failure."""
+    is_essential: bool = False
+    """Whether the places are its messages or all of its work, so that no hint offers to ignore them."""
     declarations: Sequence[Declaration] = ()
     """The roles that would explain it."""
     repair_time_s: float | None = None

@@ -36,7 +36,7 @@ from rmqkit.audit.questions import with_question
 from rmqkit.audit.recording import Recorder, record
 from rmqkit.audit.results import Result, UntestableError, gap
 from rmqkit.audit.source import locate
-from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, party_of
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, identify, party_of
 from rmqkit.checks import Party
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
@@ -194,6 +194,7 @@ class Auditor:
             )
 
     def _choose(self, lab: Lab, steps: Sequence[AnyStep]) -> list[AnyStep]:
+        identify(steps)
         coverage = Coverage(steps, lab.roles)
         self._report(each for each in coverage.results if each.party or not self.plan.only)
         for step in steps:
@@ -222,6 +223,7 @@ class Auditor:
 
     def _plan(self, lab: Lab, step: AnyStep) -> list[Experiment]:
         """Return the experiments for a step, or report why there are none."""
+        lab.services.mark(f"baseline: {step}")
         experiments: list[Experiment] = []
         try:
             if isinstance(step, DeliveryStep):

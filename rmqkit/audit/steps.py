@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
-from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.effects import STATE, BaselineEffect
 from rmqkit.audit.plan import party_name
 from rmqkit.audit.requests import Answer, Request
 from rmqkit.audit.results import Result, gap
@@ -45,6 +45,10 @@ class Step(ABC):
     """The time until the answer or the commit."""
     late_s: float = 0.0
     """How long the work goes on after that."""
+    trigger: str = ""
+    """Which request or message of the traffic it is. This is safe to show."""
+    kind_number: int = 0
+    """The position of the first step of its kind."""
     is_lookalike: bool = False
     """Whether an earlier step has its kind. A number may still choose another branch, so it gets duplicates."""
     is_remembered: bool = False
@@ -117,6 +121,8 @@ class DeliveryStep(Step):
     message: Message
     failed: bool = False
     """Whether the handler still failed after its retries."""
+    errors: Sequence[str] = ()
+    """What the service logged during its recording."""
     doubled_at_first: Collection[str] = ()
     """The tables and keys in which the recorded delivery did more work than its repetitions."""
     needs_retry: bool | None = None
@@ -164,3 +170,36 @@ class Site(NamedTuple):
     table: str = ""
     message: Message | None = None
     number: int = 0
+
+
+def identify(steps: Sequence[AnyStep]) -> None:
+    """Set the ``trigger`` and the ``kind_number`` of each step."""
+    kinds: dict[Hashable, int] = {}
+    requests = [step for step in steps if isinstance(step, RequestStep)]
+    deliveries = [step for step in steps if isinstance(step, DeliveryStep)]
+    for position, step in enumerate(steps):
+        step.kind_number = kinds.setdefault(step.kind, position)
+    for step in requests:
+        step.trigger = step.subject + _position(step, [each for each in requests if each.subject == step.subject])
+    for step in deliveries:
+        peers = [each for each in deliveries if (each.party, each.subject) == (step.party, step.subject)]
+        marks = [f"tag {step.subject}"] if step.subject else []
+        marks += _distinguishing_state(step, peers)
+        step.trigger = f"a message on {step.party.topic}{' with ' if marks else ''}{' and '.join(marks)}"
+        step.trigger += _position(step, peers)
+        if sender := next((each for each in steps if step.message in each.sent), None):
+            step.trigger += f", sent by {sender.party.group if isinstance(sender, DeliveryStep) else sender.trigger}"
+
+
+def _position(step: Step, peers: Sequence[Step]) -> str:
+    return f" ({peers.index(step) + 1} of {len(peers)})" if len(peers) > 1 else ""
+
+
+def _distinguishing_state(step: DeliveryStep, peers: Sequence[DeliveryStep]) -> list[str]:
+    """Return a JSON field such as ``type=refund``, if it is the only one in which the messages have other words."""
+    own, *others = (Answer(body=each.message.body).fields for each in (step, *peers))
+    words = {name: {str(other[name]) for other in others if name in other} for name in own if name}
+    names = [name for name, values in words.items() if len(set(map(without_ids, values))) > 1]
+    if len(names) == 1 and all(map(STATE.fullmatch, words[names[0]])):
+        return [f"{without_ids(names[0])}={own[names[0]]}"]
+    return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import astuple, replace
 from typing import Final
 
 from rmqkit.artifacts.run_folder import escape_markdown
@@ -15,6 +15,9 @@ from rmqkit.services.assessment import Assessment, Cell, Outcome, ServiceFinding
 from rmqkit.system.terminal import table_lines
 
 _MAX_TRACE_LINES: Final = 8
+_MAX_DATA_ROWS: Final = 8
+_MAX_TRIGGERS: Final = 3
+_SHORT_COMMAND: Final = 40
 _INDENT: Final = "   "
 ANSWERS_CAPTION: Final = "Keep only what is true of your service, and put it in {file}:"
 
@@ -46,11 +49,35 @@ def tables(assessment: Assessment) -> tuple[list[list[list[str]]], list[str]]:
     return found, [f"({number}) not tested: {reason}" for number, reason in enumerate(reasons, 1)]
 
 
+def with_short_commands(findings: Sequence[ServiceFinding]) -> Iterator[ServiceFinding]:
+    """Yield the findings. After its first appearance, ``…`` stands for a long command of the user."""
+    shown = set()
+    for finding in findings:
+        options, _, command = finding.repeat.partition(" -- ")
+        yield replace(finding, repeat=f"{options} -- …") if command in shown else finding
+        if len(command) > _SHORT_COMMAND:
+            shown.add(command)
+
+
+def trigger_lines(finding: ServiceFinding) -> list[str]:
+    lines = [f"trigger: {trigger}" for trigger in finding.triggers[:_MAX_TRIGGERS]]
+    if more := finding.triggers[_MAX_TRIGGERS:]:
+        lines.append(f"and {len(more)} more of this kind")
+    return lines
+
+
+def _data_table(finding: ServiceFinding) -> list[list[str]]:
+    rows = [[_one_line(cell) or "-" for cell in astuple(row)] for row in finding.data[:_MAX_DATA_ROWS]]
+    if more := finding.data[_MAX_DATA_ROWS:]:
+        rows.append([f"and {len(more)} more", "", "", ""])
+    return [["Data", "before", "expected", "seen"], *rows] if rows else []
+
+
 def _described(findings: Sequence[ServiceFinding]) -> Iterator[tuple[ServiceFinding, str, list[str], list[str]]]:
     """Yield each finding with its heading, its facts and its advice. No advice is given twice."""
     first_with: dict[str, int] = {}
-    for number, finding in enumerate(findings, 1):
-        facts = [*finding.source, *finding.evidence]
+    for number, finding in enumerate(with_short_commands(findings), 1):
+        facts = [*trigger_lines(finding), *finding.source, *finding.evidence]
         if finding.faults:
             facts.append(f"faults: {', '.join(finding.faults)}")
         advice = []
@@ -91,6 +118,10 @@ def terminal_lines(assessment: Assessment, *, width: int | None, tails: bool = T
         lines += ["", *_wrapped(footnotes, width)]
     for finding, heading, facts, advice in _described(assessment.findings):
         lines += ["", *_wrapped([heading], width), *_wrapped([*facts, *_trace_lines(finding)], width, _INDENT)]
+        if finding.data:
+            indent = _INDENT * 2
+            lines += [indent + line for line in table_lines(_data_table(finding), width - len(indent))]
+        lines += _wrapped(finding.errors, width, _INDENT)
         if tails:
             lines += [f"{_INDENT}| {_one_line(line)}" for line in finding.tail]
         lines += _wrapped(advice, width, _INDENT)
@@ -118,12 +149,12 @@ def render_markdown(assessment: Assessment) -> str:
     """Return the same content as :func:`terminal_lines`."""
     blocks = [[f"## {assessment.status}: {escape_markdown(assessment.reason)}"]]
     found, footnotes = tables(assessment)
-    for columns, *rows in found:
-        table = [columns, ["---"] * len(columns), *rows]
-        blocks.append([f"| {' | '.join(map(escape_markdown, cells))} |" for cells in table])
+    blocks += map(_markdown_table, found)
     blocks.append(_bullets(footnotes))
     for finding, heading, facts, advice in _described(assessment.findings):
         blocks += [[f"### {escape_markdown(heading)}"], _bullets([*facts, *advice])]
+        blocks.append(_markdown_table(_data_table(finding)))
+        blocks.append(_code("Logged during the experiment:", finding.errors))
         blocks.append(_code("One of its messages:", _trace_lines(finding)))
         blocks.append(_code("End of the output:", finding.tail))
         blocks.append(_code("To repeat:", finding.repeat.splitlines()))
@@ -131,6 +162,13 @@ def render_markdown(assessment: Assessment) -> str:
         blocks.append(_code(ANSWERS_CAPTION.format(file=escape_markdown(file)), answers))
     blocks += [["### About the run"], _bullets(assessment.notes)]
     return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
+
+
+def _markdown_table(table: Sequence[Sequence[str]]) -> list[str]:
+    if not table:
+        return []
+    columns, *rows = table
+    return [f"| {' | '.join(map(escape_markdown, cells))} |" for cells in (columns, ["---"] * len(columns), *rows)]
 
 
 def _bullets(texts: Sequence[str]) -> list[str]:

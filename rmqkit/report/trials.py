@@ -13,7 +13,13 @@ from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.audit.summary import AuditSummary
 from rmqkit.history import History
-from rmqkit.report.assessment import ANSWERS_CAPTION, render_markdown, untested_reasons
+from rmqkit.report.assessment import (
+    ANSWERS_CAPTION,
+    render_markdown,
+    trigger_lines,
+    untested_reasons,
+    with_short_commands,
+)
 from rmqkit.report.message_path import path_of
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.judgement import assess
@@ -78,7 +84,7 @@ def render_page(results: ServiceResults) -> str:
     from rmqkit.report.templating import escape_controls, style, templates  # noqa: PLC0415 - slow to import
 
     template = templates(finalize=escape_controls).get_template("trials.html.jinja")
-    functions = {"path_of": path_of, "untested_reasons": untested_reasons}
+    functions = {each.__name__: each for each in (path_of, trigger_lines, untested_reasons, with_short_commands)}
     return template.render(
         functions,
         results=results,

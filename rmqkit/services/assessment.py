@@ -70,10 +70,14 @@ class ServiceFinding:
     faults: Sequence[str] = ()
     failures: Sequence[str] = ()
     """The names under which it can be accepted, such as those of tests."""
+    triggers: Sequence[str] = ()
+    """The requests or incoming messages that show it. They are of one kind."""
     source: Sequence[str] = ()
     """Where the service's code writes or sends."""
     evidence: Sequence[str] = ()
     data: Sequence[DataRow] = ()
+    errors: Sequence[str] = ()
+    """What the service logged during the experiment."""
     advice: str = ""
     trace: Trace | None = None
     """A message that it is about."""

@@ -8,6 +8,7 @@ import sqlite3
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -209,7 +210,8 @@ def consume(handler: Callable[[Body], None], consumer: GroupConsumer) -> None:
         while True:
             calls = [(each, workers.submit(handler, json.loads(each.body))) for each in consumer.poll(timeout_s=1)]
             for message, call in calls:
-                if call.exception():
+                if error := call.exception():
+                    traceback.print_exception(error)
                     consumer.send_back(message)
             if calls:
                 consumer.commit()

@@ -70,6 +70,12 @@ def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -
     ]
     summary = audit("wallet seen_set throws", messages, experiment=("redeliver", "failed-write"))
     assert failures(summary) == {"wallet": "redeliver", "seen_set": "failed-write", "throws": "none"}
+    findings = {each.parties[0].group: each for each in summary.assessment.findings}
+    assert findings["wallet"].triggers == ["a message on wallet with type=refund (2 of 2)"]
+    assert not findings["wallet"].errors
+    assert "database is locked (at gaps_service.py:" in findings["seen_set"].errors[0]
+    assert findings["throws"].errors
+    assert '<td class="differs">' in render_page(summary)
     assert not gaps(summary)
 
 
@@ -78,7 +84,7 @@ def test_work_that_a_cold_service_did_twice_is_not_the_baseline(audit: Audit) ->
     messages = [("cold_start", {"order": 1}), ("cold_call", {"order": 2})]
     summary = audit("cold_start cold_call", messages, experiment=("redeliver",))
     assert failures(summary) == {"cold_start": "redeliver"}
-    assert "once: 100 -> 110" in summary.assessment.findings[0].evidence[0]
+    assert summary.assessment.findings[0].data[0].expected == "110"
     assert gaps(summary) == {"audit:cold-start cold_call cold_call"}
 
 

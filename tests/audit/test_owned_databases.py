@@ -270,7 +270,7 @@ def test_the_same_command_gives_the_same_result_twice(rmq_cluster):
         session.run(open_sandbox(rmq_cluster))
         results.append(session.summary().assessment)
     assert results[0] == results[1]
-    assert "0 -> 2" in results[0].findings[0].evidence[0]
+    assert results[0].findings[0].data[0].seen == "2"
 
 
 def is_alive(process):

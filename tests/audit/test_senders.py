@@ -123,7 +123,7 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path, shown_code: dict[
         assessment = assess(auditor.results)
         found: dict[str, list[str]] = {row.party.group: [] for row in assessment.rows}
         for finding in assessment.findings:
-            print(finding.title, *finding.evidence, sep="\n  ")
+            print(finding.title, *finding.evidence, *finding.data, finding.advice, sep="\n  ")
             group = finding.parties[0].group if finding.parties else finding.title
             found.setdefault(group, []).append(" ".join([finding.outcome, *finding.faults[:1]]))
             shown_code[group] = shown_code.get(group, "") + code_at(finding.source)

@@ -35,8 +35,6 @@ class Observation:
     """Why the disturbance did not reach the service, if it did not."""
     is_unfinished: bool = False
     """Whether the handler still asks for a retry."""
-    stored_at_ack: Effect | None = None
-    """What the handler had stored at a crash, if it had already acknowledged its message."""
     had_last_chance: bool = False
     """Whether the service got more time than in the first run, or a restart. If that helps, there is no finding."""
     locked_table: str = ""
@@ -60,6 +58,8 @@ class Experiment(ABC):
     """What happened in each run in which the service exited or hung."""
     sites: Sequence[Site] = field(default=(), init=False)
     """The writes and sends whose source lines its finding shows."""
+    errors: Sequence[str] = field(default=(), init=False)
+    """What the service logged in the last run that showed a finding."""
 
     @property
     @abstractmethod
@@ -110,6 +110,7 @@ class Experiment(ABC):
 
             result = self.judge([observation])
             if result.is_finding:
+                self.errors = lab.services.errors()
                 for earlier in observations:
                     confirmed = self.judge([earlier, observation])
                     if confirmed.is_finding:
@@ -126,12 +127,14 @@ class Experiment(ABC):
         if self.column == RESTART and self.suspicion:
             lab.restart(lab.final_state)
         self.reset(lab)
+        lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
         try:
             return self.run(lab)
         except SilentConsumerError:
             raise
         except ServiceError as error:
             self.breakdowns.append(error.what)
+            self.errors = lab.services.errors()
             if len(self.breakdowns) > 1:
                 raise
         lab.kill()
@@ -152,9 +155,8 @@ class Experiment(ABC):
             return self.result(
                 Outcome.REVIEW,
                 f"exits or hangs in the experiment {self.name}",
-                mistake=Mistake.BREAKDOWN,
                 evidence=[reason, "its data was not checked"],
-                advice="Look for the cause in the service's log. If it exits or waits on purpose, accept this finding.",
+                advice="Handle the error, and give each call a timeout. If this is intended, accept this finding.",
             )
         notes = [f"showed a difference under {self.name} that no second run confirmed"] if self.suspicion else []
         return self.result(Outcome.NOT_TESTED, reason, advice=remedy, notes=notes)
@@ -166,6 +168,9 @@ class Experiment(ABC):
             column=self.column,
             party=self.party,
             subject=self.step.subject,
+            trigger=self.step.trigger,
+            kind_number=self.step.kind_number,
+            errors=self.errors,
             outcome=outcome,
             text=text,
             **fields,

@@ -13,7 +13,7 @@ from rmqkit.audit import waits
 from rmqkit.audit.databases import Block
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
-from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind
+from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, rows_of
 from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, with_stale_cache, written_per_delivery
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
@@ -33,6 +33,7 @@ from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
+from rmqkit.services.findings import listed
 from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
@@ -42,13 +43,25 @@ _MAX_WRITES: Final = len(_ORDINALS)
 """How many writes to one table are disturbed. More are a gap."""
 _COMMIT_COUNTS: Final = 5
 """How often commits are counted, because those of a job can fall into a delivery."""
-_MAX_LINES: Final = 3
 _MAX_SITES: Final = 2
 _MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
 
-_ATOMIC: Final = "Check for a duplicate and do the work in one atomic step."
-_ONE_TRANSACTION: Final = "Store the work and its dedup record in one transaction, or make each write idempotent."
+_ATOMIC: Final = (
+    "Both deliveries passed the check for a duplicate. Make it atomic: use a unique key or a conditional UPDATE, "
+    "or take a lock before the first read."
+)
+_ONE_TRANSACTION: Final = "Make all writes in one transaction with a dedup record, and skip them all for a duplicate."
+_MARKED_EARLY: Final = (
+    "The next delivery skipped the unfinished work. Commit the dedup record together with the work, not before it, "
+    "and ask for a retry if a lock is taken."
+)
+_SWALLOWED: Final = (
+    "The message was acknowledged although the write failed. Wait for the write, and ask for a retry after an error. "
+    "If another service makes the write, check its answer."
+)
+_ACKED_EARLY: Final = "The message was acknowledged while the write still waited. Wait until the work is stored."
+_REDIS_SCRIPT: Final = "No SQL transaction covers Redis. Make the change and set a dedup key in one Redis script."
 _FINISH: Final = "Make all writes in one transaction, or let the next delivery finish what the first one began."
 _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
@@ -76,9 +89,7 @@ class HandlerExperiment(Experiment):
 
     condition: ClassVar[str]
     """Completes "does its work twice if". It may contain ``{write}``."""
-    label: ClassVar[str] = "with the duplicate"
-    """Names the disturbed run in the evidence."""
-    if_doubled: ClassVar[str] = _ATOMIC
+    if_doubled: ClassVar[str] = _ONE_TRANSACTION
     """The advice for doubled work. The next two are for missing work, and for any other difference."""
     if_lost: ClassVar[str] = "A duplicate must leave the result of the first delivery as it is."
     if_different: ClassVar[str] = if_lost
@@ -90,6 +101,8 @@ class HandlerExperiment(Experiment):
     """The write that is disturbed, if any."""
     writes: Sequence[Write] = ()
     """All writes of the handler that can be disturbed."""
+    was_acked: bool = False
+    """Whether the handler acknowledged the delivery whose write was disturbed."""
 
     @property
     def party(self) -> Party:
@@ -152,16 +165,15 @@ class HandlerExperiment(Experiment):
         wrong = [] if self.causes_error else [each.edit.table for each in outcome.causes]
         self.sites = self._sites([self.write.table, *wrong])
         mistake, text, advice = self._describe(outcome, comparison)
-        evidence = comparison.lines(self.label)
-        if comparison.of(Kind.MISSING):
-            stored = [*(each for each in comparison.traces if each.reason), *comparison.done]
-            evidence += [f"stored: {each.place}   {each.seen}" for each in stored[:_MAX_LINES]]
+        kept = [*(each for each in comparison.traces if each.reason), *comparison.done]
+        stored = rows_of(kept) if comparison.of(Kind.MISSING) else []
         return replace(
             result,
             outcome=Outcome.FAILED if outcome.is_failure else Outcome.REVIEW,
             mistake=mistake,
             text=f"{text} if {self.condition.format(write=self.write)}",
-            evidence=evidence,
+            evidence=[f"left behind: {listed([row.place for row in stored])}"] if stored else [],
+            data=[*comparison.rows(), *stored],
             advice=advice,
             places=outcome.places,
             declarations=outcome.declarations,
@@ -180,9 +192,11 @@ class HandlerExperiment(Experiment):
         if outcome.state is not WorkState.DOUBLED:
             return self._describe_missing(outcome, comparison)
         if first.edit.is_send:
-            return Mistake.DOUBLED, "sends a second message with a new id", "Derive the id from the incoming message."
+            advice = f"Derive {first.column or 'its id'} from the incoming message, or store it with the work."
+            return Mistake.DOUBLED, "sends a second message with a new id", advice
         verb = "adds to" if first.edit.action is Action.INSERT and not first.original else "changes"
-        return Mistake.DOUBLED, f"{verb} {first.name} twice", self.if_doubled
+        needs_script = first.edit.is_redis and self.if_doubled in (_ONE_TRANSACTION, _ATOMIC)
+        return Mistake.DOUBLED, f"{verb} {first.name} twice", _REDIS_SCRIPT if needs_script else self.if_doubled
 
     def _describe_missing(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
         if outcome.state is WorkState.STUCK:
@@ -195,7 +209,11 @@ class HandlerExperiment(Experiment):
             advice = "Nothing took up the work again. If this is a compensation, accept this finding."
             return Mistake.LOST, "stores something else instead of its work", f"{advice} {IF_REPAIRED}"
         text = "loses part of its work" if comparison.done else "loses its work"
-        advice = _TWO_STORES if _is_done_only_in_sql(comparison) else self.if_lost
+        advice = self.if_lost
+        if _is_done_only_in_sql(comparison):
+            advice = _TWO_STORES
+        elif self.was_acked:
+            advice = _SWALLOWED if self.causes_error else _ACKED_EARLY
         return Mistake.LOST, text, f"{advice} {IF_REPAIRED}"
 
 
@@ -249,7 +267,7 @@ class SameId(HandlerExperiment):
             result,
             outcome=Outcome.REVIEW,
             evidence=[*result.evidence, f"{record.place()} expires after {record.lifetime_s:.0f} s"],
-            advice="A duplicate can come hours later. Keep the dedup record for days, or store it with the work.",
+            advice=LateCopy.if_doubled,
         )
 
 
@@ -267,6 +285,7 @@ class LateCopy(SameId):
 
     name = "redeliver-late"
     condition = "a duplicate arrives after its dedup record has expired"
+    if_doubled = "A duplicate can come hours later. Keep the dedup record for days, or store it with the work."
 
     def fits(self) -> bool:
         return bool(self._evicted())
@@ -456,6 +475,7 @@ class Race(WriteDisturbance):
     name = "deliver-concurrently"
     column = "race"
     condition = "a message is delivered twice at the same time"
+    if_doubled = _ATOMIC
 
     has_arrived: bool | None = None
     """Whether the last duplicate was seen to end or to wait in the database, while the first delivery was held."""
@@ -537,6 +557,7 @@ class Overtake(Disturbance):
     name = "overtake"
     column = "race"
     condition = "a duplicate arrives while the first delivery waits for its send"
+    if_doubled = _ATOMIC
 
     def fits(self) -> bool:
         return _has_sends(self.baseline) and self.step.handler.can_race
@@ -561,13 +582,9 @@ class FailedWrite(WriteDisturbance):
     name = "failed-write"
     column = "failure"
     condition = "{write} fails once"
-    label = "with the failure"
     causes_error = True
     if_different = _FINISH
-    if_doubled = _ONE_TRANSACTION
-    if_lost = (
-        f"Let the handler fail, for example with the exception, so that the message comes again. {_ONE_TRANSACTION}"
-    )
+    if_lost = _MARKED_EARLY
 
     may_have_timed_out: bool = False
     """Whether the handler asked for a retry so late that a timeout may have come before the error."""
@@ -593,6 +610,7 @@ class FailedWrite(WriteDisturbance):
             else:
                 missed = _NO_WRITE
         lab.wait_for_end(copy)
+        self.was_acked = copy.is_acked
         self.may_have_timed_out = prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
 
@@ -614,13 +632,8 @@ class Crash(WriteDisturbance):
     name = "crash"
     column = "crash"
     condition = "it crashes before {write}"
-    label = "after the crash"
     if_different = _FINISH
-    if_doubled = _ONE_TRANSACTION
-    if_lost = (
-        "Acknowledge a message only when its work is stored. Write the dedup record in the same transaction, "
-        "and ask for a retry (RECONSUME_LATER) if a lock is taken."
-    )
+    if_lost = _MARKED_EARLY
 
     def why_skipped(self, earlier: Sequence[Result]) -> str:
         failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
@@ -630,7 +643,7 @@ class Crash(WriteDisturbance):
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
             missed = "" if self.reach_write(lab, block, copy) else _NO_WRITE
-            was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
+            self.was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
             crashed = lab.state()
             if diff(crashed, lab.state()):
                 missed = "the data kept changing while a write waited"
@@ -640,34 +653,23 @@ class Crash(WriteDisturbance):
             if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
-        if observation.missed or observation.locked_table or not (was_acked or stored.changes):
+        if observation.missed or observation.locked_table or not (self.was_acked or stored.changes):
             return observation
 
         with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered
         lab.resume_from(crashed, with_restart=with_restart)
-        if was_acked:
-            observation = replace(self.observe(lab, copy), stored_at_ack=stored)
-        else:
-            observation = self.observe(lab, lab.deliver(self.step, copy.id))
+        observation = self.observe(lab, copy if self.was_acked else lab.deliver(self.step, copy.id))
         return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
 
     def state_at_crash(self, lab: Lab, block: Block, held: State) -> State:  # noqa: ARG002
         """Return the data that the crash leaves, given the data while the write is held."""
         return held
 
-    def judge(self, observations: Sequence[Observation]) -> Result:
-        result = super().judge(observations)
-        if result.outcome is Outcome.FAILED and all(each.stored_at_ack for each in observations):
-            remark = "it had acknowledged the message while that write was still waiting"
-            return replace(result, evidence=[*result.evidence, remark])
-        return result
-
 
 class CrashAfterRedis(Crash):
     """Crash as soon as Redis has made a write. A SQL transaction around it is rolled back, but the write stays."""
 
     condition = "it crashes right after {write}"
-    if_doubled = _TWO_STORES
 
     def fits(self) -> bool:
         is_redis = any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits)

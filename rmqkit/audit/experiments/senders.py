@@ -24,6 +24,7 @@ from rmqkit.audit.atomicity import (
 )
 from rmqkit.audit.coverage import possible_messages
 from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of
+from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
@@ -61,7 +62,12 @@ _UNACKED: Final = Answer(500)
 
 _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use a transactional message."
 _CHECKER: Final = (
-    "Answer a check-back from the database: commit if the local transaction's data is there, else roll back."
+    "Answer a check-back from the database: commit only if this transaction's change is there, else roll back."
+)
+_ONLY_SEND_OK: Final = "Count a message as sent only after SEND_OK: clients raise no error for the other statuses."
+_ROLLED_BACK: Final = (
+    "A transactional send also returns normally after a rollback. Report a success only if it returns SEND_OK, "
+    "and getLocalTransactionState() is COMMIT_MESSAGE."
 )
 _MISTAKES: Final = {
     Flaw.PARTIAL: Mistake.LOST,
@@ -73,6 +79,8 @@ _MISTAKES: Final = {
 _ADVICE: Final = {
     Flaw.PENDING: "Nothing retried the pending row. Retry it until SEND_OK, also after a failure or an old claim.",
     Flaw.PARTIAL: "Undo all of the work after a failure. A rollback in SQL does not undo a change in Redis.",
+    Flaw.FALSE_SUCCESS: "Pass the error on: tell the caller, or ask for a retry of the incoming message.",
+    Flaw.STUCK: "Let a retry go on from what the first delivery has stored.",
     Flaw.ORPHAN: f"Even a failed send may be stored, so handlers must check that the work is there. {_OUTBOX}",
     Flaw.EARLY: f"If the commit fails, or the service crashes before it, the message is already out. {_OUTBOX}",
     Flaw.DOUBLED: "A failed send may have been stored. Create the business id once, and repeat only the send.",
@@ -202,6 +210,8 @@ class Target:
     """What the step has stored by then."""
     unrepaired: list[Ruling | None] = field(default_factory=list)
     """The flaws that have outlasted --repair-time. They do not get that time again."""
+    if_refused: tuple[Ruling | None, bool] | None = None
+    """The ruling after a refusal, and whether the sender reported a success."""
 
     def shares_route(self, message: Message) -> bool:
         return Route.of(message) == Route.of(self.message)
@@ -250,7 +260,6 @@ class SenderExperiment(Experiment):
 
     condition: ClassVar[str] = ""
     """Ends the title of a finding. It may contain ``{table}``."""
-    if_unsent: ClassVar[str] = f"{_OUTBOX} Keep it until SEND_OK, or else undo all work, also in Redis, and fail."
 
     step: AnyStep
     sender: SenderBaseline
@@ -326,9 +335,12 @@ class SenderExperiment(Experiment):
             title.format(topic=route.topic, table=self.table),
             mistake=_MISTAKES.get(ruling.flaw, Mistake.UNSENT),
             evidence=[self._caller(seen[-1].run.answer), *outcome.evidence(ruling.flaw)],
-            advice=self._advice(ruling),
+            data=outcome.rows(ruling.flaw),
+            advice=self._advice(ruling, outcome),
             ignored=ignored,
             places=ruling.places,
+            is_essential=(outcome.is_success and bool(outcome.unsent))
+            or not leaves_work(self.sender.own, ruling.places),
             declarations=ruling.declarations,
             repair_time_s=waits.SLOW_RETRY_S if needs_time else None,
         )
@@ -341,13 +353,26 @@ class SenderExperiment(Experiment):
         if isinstance(self.step, DeliveryStep):
             end = "acknowledged its message" if is_success else "still asks for a retry"
             return f"the handler {end}; it sends as {sender_of(self.target.message)}"
-        got = "the same answer as" if is_success else "a different answer than"
-        return f"{self.step.subject} got {got} in the baseline ({answer})"
+        return f"the caller got {'the usual success' if is_success else 'no success'} ({answer})"
 
-    def _advice(self, ruling: Ruling) -> str:
-        advice = _ADVICE.get(ruling.flaw, self.if_unsent)
-        if ruling.flaw is Flaw.ORPHAN and self.target.message.is_transactional:
-            advice = f"Commit the message only if the local transaction has committed. {_CHECKER}"
+    def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:  # noqa: ARG002
+        """Return what to change. Experiments that return the same become one finding."""
+        if self.target.message.is_transactional and flaw is Flaw.ORPHAN:
+            return f"Commit the message only if the local transaction has committed. {_CHECKER}"
+        if self.target.message.is_transactional and flaw is Flaw.FALSE_SUCCESS:
+            return _ROLLED_BACK
+        early = self.outcome(self.sender.last_run).early_ruling()
+        if flaw is Flaw.ORPHAN and early and early.is_certain:
+            flaw = Flaw.EARLY
+        keep = _OUTBOX
+        if isinstance(self.step, DeliveryStep):
+            keep = "Store the message in an outbox with the work, or ask for a retry and send it for a duplicate, too."
+        elif self.sender.own.work and all(edit.is_redis for edit in self.sender.own.work):
+            keep = "Store the message in the same Redis script as the change, and let a job send it."
+        return _ADVICE.get(flaw, f"{keep} {_ONLY_SEND_OK}")
+
+    def _advice(self, ruling: Ruling, outcome: SenderOutcome) -> str:
+        advice = self.fix(ruling.flaw, outcome)
         if self._is_whole_command():
             advice = f"Let the command use http_proxy, so that each request is judged alone. {advice}"
         if ruling.doubt:
@@ -367,6 +392,15 @@ class RefusedSend(SenderExperiment):
         self.fail_sends(lab)
         return self.observe(lab, self.repetition.finish(), missed="" if self.repetition.failed else NO_SEND)
 
+    def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:
+        """A sender has overlooked the status if it reports a success, and does not react as to a refusal."""
+        fix = super().fix(flaw, outcome)
+        reaction = outcome.ruling(), outcome.is_success
+        if self.name == RefusedSend.name:
+            self.target.if_refused = reaction
+        is_overlooked = self.fate is Fate.LOSE and outcome.is_success and reaction != self.target.if_refused
+        return _ONLY_SEND_OK if is_overlooked and flaw is not Flaw.PENDING and fix != _ROLLED_BACK else fix
+
     def fail_sends(self, lab: Lab) -> None:
         repetition = self.repetition
         with self.target.meeting(lab, self.fate) as failed:
@@ -382,7 +416,6 @@ class LostSend(RefusedSend):
     name = "replica-timeout"
     column = "lost"
     condition = "if its send is lost with a status other than SEND_OK"
-    if_unsent = "Treat each status other than SEND_OK as a failed send. Clients raise no error for it."
     fate = Fate.LOSE
 
 
@@ -443,7 +476,6 @@ class FailedWrite(SenderExperiment):
     name = "failed-write"
     column = "commit"
     condition = "if its write to {table} fails"
-    if_unsent = "Make all writes in one transaction, including that to an outbox, and tell the caller if it fails."
 
     def fits(self) -> bool:
         """The writes are the same for all sends of a party, so only its first send gets this experiment."""
@@ -470,6 +502,14 @@ class FailedWrite(SenderExperiment):
         blamed = {_party(self.step, each) for each in self.sender.last_run.sent if Route.of(each) in outcome.unsent}
         return None if blamed and self.party not in blamed else outcome.ruling()
 
+    def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:
+        fix = super().fix(flaw, outcome)
+        if flaw is not Flaw.UNSENT and fix != _ADVICE[Flaw.ORPHAN]:
+            return fix
+        if any(edit.is_redis and edit.table == self.table for edit in self.sender.own.edits):
+            return "Check the result of each Redis command. If one fails, undo the rest, send nothing, and fail."
+        return "Make all writes, also to an outbox, in one transaction on one connection. If it fails, send nothing."
+
     def fail_writes(self, lab: Lab) -> str:
         repetition = self.repetition
         with lab.databases.block(self.table) as block:
@@ -490,7 +530,6 @@ class Crash(SenderExperiment):
     name = "crash"
     column = "crash"
     condition = "if it crashes before its send"
-    if_unsent = f"{_OUTBOX} Mark a row as sent only after SEND_OK."
 
     compensates: bool = False
     """Whether the sender undoes its work when a send is refused."""

@@ -8,8 +8,9 @@ from trial_records import attempt, deliver, event, history_of, refuse, results_o
 
 from rmqkit.checks import Trace, traces
 from rmqkit.history import EventKind
+from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.message_path import MAX_STEPS, path_of
-from rmqkit.report.trials import render_page
+from rmqkit.report.trials import assessment_of, render_page
 
 
 def page_of(name: str) -> str:
@@ -48,3 +49,16 @@ def test_arrows_go_through_the_broker_and_a_long_path_keeps_its_end() -> None:
     arrows = [(step.source, step.target) for step in path.steps]
     assert arrows[:3] + arrows[-1:] == [(0, 1), (1, 2), (2, 1), (1, 1)]
     assert len(arrows) == MAX_STEPS == len(events) - sum(step.omitted_before for step in path.steps)
+
+
+def test_a_long_command_appears_once() -> None:
+    command = "mvn test" + " -Dlong" * 10
+    trials = [
+        trial(fault, attempt(events, failed={fault: ""}), repeat=f"rmqkit run --faults {fault} -- {command}")
+        for fault, events in {"redeliver": send() + deliver(fault="redeliver"), "busy": refuse()}.items()
+    ]
+    results = results_of(*trials)
+    results.command = command
+    assessment = assessment_of(results)
+    for text in (render_page(results), render_markdown(assessment), "".join(terminal_lines(assessment, width=None))):
+        assert (text.count(command), text.count(" -- …")) == (1, 1)

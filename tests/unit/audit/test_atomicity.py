@@ -9,13 +9,21 @@ import pytest
 
 from rmqkit.audit.atomicity import Flaw, Route, Run, SenderBaseline, SenderOutcome, without_resends
 from rmqkit.audit.edits import Effect
-from rmqkit.audit.experiments.senders import RefusedSend, SendObservation, Target
+from rmqkit.audit.experiments.senders import (
+    FailedWrite,
+    LostSend,
+    RefusedSend,
+    SenderExperiment,
+    SendObservation,
+    Target,
+)
+from rmqkit.audit.questions import with_question
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Result
 from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.audit.state import Change, RedisRow
 from rmqkit.interceptor.gate import Message
-from rmqkit.services.assessment import Outcome
+from rmqkit.services.assessment import DataRow, Outcome
 
 NOW = 1_800_000_000.0
 EVENT = Message("orders", b'{"order": "A1"}', {"KEYS": "A1"})
@@ -93,11 +101,11 @@ class Case:
     def outcome(self) -> SenderOutcome:
         return SenderOutcome(self.baseline(), (self.at_send or self.usual).own, [self.disturbed])
 
-    def result(self, repair_time_s: float = 30) -> Result:
+    def result(self, repair_time_s: float = 30, kind: type[SenderExperiment] = RefusedSend) -> Result:
         target = Target(self.usual.sent[-1], 0)
         target.at_send = (self.at_send or self.usual).own
         seen = SendObservation(effect=self.disturbed.whole, run=self.disturbed, repair_time_s=repair_time_s)
-        result = RefusedSend(Mock(), Mock(), self.baseline(), target).judge([seen])
+        result = kind(Mock(), Mock(), self.baseline(), target).judge([seen])
         assert result.text.startswith(self.flaw.value.format(topic=target.message.topic) if self.flaw else "")
         return result
 
@@ -204,7 +212,7 @@ def test_a_row_that_nothing_retries_fails_after_the_proposed_time(roles: Roles, 
     result = case.result()
     assert result.outcome is Outcome.REVIEW
     assert result.advice.startswith("Nothing retried")
-    assert any(line.startswith("daifa") and "not retried" in line for line in result.evidence)
+    assert any(line.startswith("not retried: daifa") for line in result.evidence)
     assert result.repair_time_s
     assert case.result(result.repair_time_s).outcome is Outcome.FAILED
 
@@ -228,9 +236,10 @@ def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: boo
 
 def test_the_evidence_has_amounts_first_and_no_contents() -> None:
     own = [*(redis(f"{name}:7", None, "hunter", expires=True) for name in "abcde"), ORDER, STOCK]
-    evidence = Case(shipped(*own), run(*own, told=ERROR)).result().evidence
-    assert next(line for line in evidence if "stays" in line) == "redis:kucun:{id}   stays: 5 -> 4"
-    assert not [line for line in evidence if "hunter" in line or "A1" in line]
+    result = Case(shipped(*own), run(*own, told=ERROR)).result()
+    assert result.evidence[1].startswith("left behind: redis:kucun:{id}")
+    assert DataRow("redis:kucun:{id}", "5", "4", "4") in result.data
+    assert not [text for text in ("hunter", "A1") if text in str(result)]
 
 
 def test_an_answer_is_a_success_if_it_has_what_the_usual_ones_share() -> None:
@@ -254,3 +263,13 @@ def test_a_message_id_among_the_keys_is_no_new_business_key() -> None:
 def test_a_resend_may_have_a_new_time_but_no_new_id(number: int, outcome: Outcome) -> None:
     sent = [replace(EVENT, body=b"A1|%d" % each) for each in (number, number + 3000)]
     assert Case(run(sent=sent[:1]), run(sent=sent)).result().outcome is outcome
+
+
+def test_the_advice_fits_the_experiment() -> None:
+    orphan = Case(shipped(ORDER), shipped(told=ERROR), Flaw.ORPHAN)
+    assert orphan.result(kind=FailedWrite).advice.startswith("Make all writes")
+    rollback = Case(run(ORDER, sent=[HALF]), run(), Flaw.FALSE_SUCCESS, at_send=run())
+    assert "getLocalTransactionState" in rollback.result(kind=FailedWrite).advice
+    unsent = with_question(Case(shipped(ORDER), run(ORDER), Flaw.UNSENT).result(kind=LostSend))
+    assert unsent.advice.startswith("Count a message as sent only after SEND_OK")
+    assert not unsent.hint

@@ -79,3 +79,12 @@ def test_an_accepted_failure_covers_no_gap() -> None:
 def test_what_was_ignored_is_named() -> None:
     assessment = assess([billing("redeliver", Outcome.SURVIVED, ignored={"a.at": "times", "b.at": "times"})])
     assert "ignored (times): a.at, b.at" in assessment.notes
+
+
+def test_another_kind_of_message_or_another_fix_is_another_finding() -> None:
+    def findings(**other: Any) -> int:
+        results = [billing("busy", Outcome.FAILED, mistake=Mistake.UNSENT, **fields) for fields in ({}, other)]
+        return len(assess(results).findings)
+
+    assert findings(kind_number=1) == findings(advice="Check the status.") == 2
+    assert findings(trigger="the next order", hint="Declare it.") == 1

@@ -25,7 +25,7 @@ from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, RedisRow, State
 from rmqkit.audit.steps import DeliveryStep
 from rmqkit.interceptor.gate import Handler, Message
-from rmqkit.services.assessment import Outcome
+from rmqkit.services.assessment import DataRow, Outcome
 
 FAILED = Outcome.FAILED
 REVIEW = Outcome.REVIEW
@@ -103,14 +103,14 @@ def test_a_finding_shows_the_row_with_and_without_the_copy() -> None:
     result = judge(Race, [CHARGE], [TWO_CHARGES])
     assert result.outcome is FAILED
     assert result.text == "changes account.balance twice if a message is delivered twice at the same time"
-    assert result.evidence == ["account[2].balance   once: 100 -> 90   with the duplicate: 100 -> 80"]
-    assert result.advice == "Check for a duplicate and do the work in one atomic step."
-    assert judge(SameId, [CHARGE], [update("account", balance=(90, 80))]).evidence == result.evidence
+    assert result.data == [DataRow("account[2].balance", "100", "90", "80")]
+    assert result.advice.startswith("Both deliveries passed the check")
+    assert judge(SameId, [CHARGE], [update("account", balance=(90, 80))]).data == result.data
 
 
 def test_a_finding_shows_a_state_of_several_words() -> None:
     result = judge(FailedWrite, [update("orders", status=("NEW", "WAITING_FOR_SHIPMENT"))], [])
-    assert "NEW -> WAITING_FOR_SHIPMENT" in result.evidence[0]
+    assert result.data == [DataRow("orders[2].status", "NEW", "WAITING_FOR_SHIPMENT", "NEW")]
 
 
 COPIES = {
@@ -262,10 +262,9 @@ def test_what_is_left_after_a_failure(case: str) -> None:
 
 def test_a_loss_shows_the_dedup_record_that_caused_it() -> None:
     mark = key("done:1", None, "1")
-    assert judge(Crash, [mark, CHARGE], [mark]).evidence == [
-        "account[2].balance   once: 100 -> 90   after the crash: unchanged",
-        "stored: redis:done:{id}   1 new value",
-    ]
+    result = judge(Crash, [mark, CHARGE], [mark])
+    assert result.data[0] == DataRow("account[2].balance", "100", "90", "100")
+    assert result.evidence == ["left behind: redis:done:{id}"]
 
 
 def test_a_half_finished_row_is_named_with_advice() -> None:
@@ -414,7 +413,7 @@ def test_the_answers_settle_their_questions() -> None:
 def test_the_answers_keep_what_is_declared_and_leave_out_failures() -> None:
     question = replace(judge(SameId, *COPIES["log"][:2]), repair_time_s=120)
     failure = judge(SameId, *COPIES["goods.number"][:2])
-    assert failure.advice.endswith('ignore = ["goods.number"]')
+    assert failure.hint.endswith('ignore = ["goods.number"]')
     lines = toml_answers([question, failure], AuditPlan(ignore=("日志",)))
     assert lines == ['ignore = ["audit_log", "日志"]', 'repair-time = "120s"']
 
@@ -422,7 +421,8 @@ def test_the_answers_keep_what_is_declared_and_leave_out_failures() -> None:
 def test_a_question_begins_with_the_mistake_and_its_fix() -> None:
     result = judge(SameId, [ORDER, update("users", cur_count=(0, 1))], [update("users", cur_count=(1, 2))])
     assert result.text.startswith("changes users.cur_count twice")
-    assert result.advice.startswith("Check for a duplicate")
+    assert result.advice.startswith("Make all writes")
+    assert "quota" in result.hint
 
 
 @pytest.mark.parametrize("roles", [Roles(outbox=("*",)), Roles(cache=("*",))])
@@ -457,7 +457,7 @@ def test_evidence_has_no_free_text_and_no_new_values(secret: str) -> None:
     ]
     for change in changes:
         results = [judge(FailedWrite, [change], []), judge(FailedWrite, [change, CHARGE], [change])]
-        assert all(result.evidence for result in results)
+        assert all(result.data for result in results)
         assert not [text for text in (secret, "4711", "hunter") if text in str(results)]
 
 

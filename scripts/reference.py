@@ -26,6 +26,7 @@ from fastapi.openapi.utils import get_openapi
 import rmqkit
 from rmqkit.api.routes import router
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
+from rmqkit.audit.experiments.pairs import PAIR_EXPERIMENTS
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
 from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.checks.rules import RULES, Rule
@@ -235,6 +236,7 @@ def rules() -> Iterator[str]:
     for title, kinds in (
         ("On a handler", HANDLER_EXPERIMENTS),
         ("On the sends of a request or a handler", SENDER_EXPERIMENTS),
+        ("On two steps that change the same row", PAIR_EXPERIMENTS),
     ):
         rows = [(code(kind.name), kind.column, doc(kind)) for kind in kinds]
         yield table((title, "Column of the result", "Description"), rows)

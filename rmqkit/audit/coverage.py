@@ -59,7 +59,7 @@ class Coverage:
             self._check_sends(step)
             return bool(step.sent)
         # The same message may have done more at another time.
-        twins = [each for each in self._steps if isinstance(each, DeliveryStep) and _are_twins(each, step)]
+        twins = [each for each in self._steps if isinstance(each, DeliveryStep) and each.is_twin_of(step)]
         if step.handler.obstacle and not step.handler.is_broadcast:
             self.results += step.gaps("no-baseline", step.handler.obstacle, "Test it with `rmqkit run`.")
             return False
@@ -114,10 +114,6 @@ def unsent_rows(step: AnyStep, tables: Collection[str]) -> list[Result]:
     reason = f"it wrote to {listed(sorted(tables))}, but {seen}"
     party = step.party if isinstance(step, DeliveryStep) else None
     return [gap("no-send", reason, _FASTER_JOB, party=party, subject=step.subject)]
-
-
-def _are_twins(first: DeliveryStep, second: DeliveryStep) -> bool:
-    return (first.handler, first.subject, first.content) == (second.handler, second.subject, second.content)
 
 
 def fails_without_fault(step: DeliveryStep) -> Result:

@@ -18,13 +18,20 @@ from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Request
 from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Key, Row, State, diff
-from rmqkit.audit.steps import DeliveryStep, Step, form_of
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Step, form_of
 from rmqkit.errors import ServiceError, SilentConsumerError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
 from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)
+
+Running = Copy | Future[Answer]
+"""A delivery or a request that has begun."""
+
+
+def has_ended(running: Running) -> bool:
+    return running.has_ended if isinstance(running, Copy) else running.done()
 
 
 def _sends(state: State) -> dict[str, dict[Key, Row]]:
@@ -176,6 +183,15 @@ class Lab:
             raise ServiceError(f"the request got no answer within {self.limit_s:.0f} s")
         return future.result()
 
+    def begin(self, step: AnyStep, lane: int = 0) -> Running:
+        return self.deliver(step, lane=lane) if isinstance(step, DeliveryStep) else self.start(step.request)
+
+    def wait_for(self, running: Running) -> None:
+        if isinstance(running, Copy):
+            self.wait_for_end(running)
+        else:
+            self.answer(running)
+
     def fail_writes(self, block: Block, *, until: Callable[[], bool], timeout_s: float) -> None:
         """Fail each write that reaches a block, until the condition is true or the time is over."""
         deadline = Deadline.after(timeout_s)
@@ -257,14 +273,14 @@ class Lab:
         ended_at = time.monotonic()
         recorded = BaselineEffect([step.effect], self.roles)
 
-        def has_ended(state: State) -> bool:
+        def is_complete(state: State) -> bool:
             return not recorded.compare(self.effect(step.before, state)).of(Kind.MISSING)
 
         expect_within_s = waits.JOB_S if step.late_s or step.sent else waits.MIN_WAIT_S
         state = self.wait_quiet(
-            waits.QUIET_S + min(step.late_s, waits.MIN_WAIT_S), expect=has_ended, expect_within_s=expect_within_s
+            waits.QUIET_S + min(step.late_s, waits.MIN_WAIT_S), expect=is_complete, expect_within_s=expect_within_s
         )
-        if has_ended(state):
+        if is_complete(state):
             step.late_s = max(step.late_s, self.changed_at - ended_at)
         return state
 

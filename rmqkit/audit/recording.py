@@ -116,6 +116,8 @@ class Recorder:
 
     def __init__(self, lab: Lab) -> None:
         self.steps: list[AnyStep] = []
+        self.timeline: list[AnyStep] = []
+        """The steps in their order, with the requests that changed nothing."""
         self.gaps: list[Result] = []
         self.unexplained: set[str] = set()
         """The tables, keys and topics with changes that belong to no step."""
@@ -289,8 +291,11 @@ class Recorder:
     def _record_from(self, checkpoint: State, handler: Handler, held: _Held) -> None:
         self._accounted = self._lab.restore(checkpoint)
         self._collected = len(self._lab.gate.messages())  # those of repeated steps are not followed
+        first = len(self.timeline)
         self._record_delivery(handler, held)
         self._deliver_all()
+        for step in self.timeline[first:]:
+            step.is_rewound = True
 
     def _record_delivery(self, handler: Handler, held: _Held) -> DeliveryStep | None:
         lab = self._lab
@@ -362,6 +367,7 @@ class Recorder:
         if self.steps and step.effect.changes and not served and not self.is_patient:
             self._unverified.append(step)
         self._shared[step] = self._background_in(step.before, answered)
+        self.timeline.append(step)
         if step.effect.changes or isinstance(step, DeliveryStep):
             self.steps.append(step)
         if self.steps:

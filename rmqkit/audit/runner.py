@@ -27,9 +27,11 @@ from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, plan_handler
+from rmqkit.audit.experiments.pairs import PAIR_EXPERIMENTS, plan_pair
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, plan_sender
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
+from rmqkit.audit.pairing import Pairing
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Log, Services, TrafficSource, named_ports
 from rmqkit.audit.questions import with_question
@@ -93,7 +95,7 @@ class Auditor:
         if self.argv and not shutil.which(self.argv[0]):
             hint = "give a program and its arguments after --, without quotes around them"
             raise UsageError(f"{self.argv[0]!r} is not a program that can be run", hint=hint)
-        names = dict.fromkeys(kind.name for kind in (*HANDLER_EXPERIMENTS, *SENDER_EXPERIMENTS))
+        names = dict.fromkeys(kind.name for kind in (*HANDLER_EXPERIMENTS, *SENDER_EXPERIMENTS, *PAIR_EXPERIMENTS))
         for name in plan.experiment:
             if name not in names:
                 raise UsageError(f"there is no experiment {name!r}", hint=f"choose from {', '.join(names)}")
@@ -140,7 +142,10 @@ class Auditor:
             recorder = self._record(lab)
             stack.callback(lab.kill)
             try:
+                pairing = Pairing(lab, tuple(recorder.timeline))
                 self._examine(lab, self._choose(lab, recorder.steps))
+                if any(plan.includes(kind.name) for kind in PAIR_EXPERIMENTS):
+                    self._examine_pairs(lab, pairing)
                 self._examine(lab, self._choose(lab, recorder.record_late_handlers()))
             finally:
                 seen = {party for step in recorder.steps for party in step.parties}
@@ -220,6 +225,13 @@ class Auditor:
             self.results += [each.result(Outcome.NOT_TESTED, _ENDED_EARLY, advice=_RUN_AGAIN) for each in pending]
             for step in unplanned:
                 self._report(step.gaps("unfinished", _ENDED_EARLY, _RUN_AGAIN))
+
+    def _examine_pairs(self, lab: Lab, pairing: Pairing) -> None:
+        pairs = pairing.pairs()
+        self.results += pairing.gaps
+        for number, pair in enumerate(pairs, 1):
+            logger.info("auditing pair %d of %d: %s and %s", number, len(pairs), *pair.steps)
+            self._conduct(lab, [*plan_pair(lab, pair)], lambda _: True)
 
     def _plan(self, lab: Lab, step: AnyStep) -> list[Experiment]:
         """Return the experiments for a step, or report why there are none."""

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
 from rmqkit.audit.judgement import accepted_name, assess, open_gaps, unaccepted
 from rmqkit.audit.plan import AuditPlan
@@ -24,8 +23,6 @@ from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
-
-_ORDER_NOTE: Final = "an audit never changes the order of messages; `rmqkit run --faults reorder` does"
 
 
 class AuditSession:
@@ -94,7 +91,7 @@ class AuditSession:
 
     def _assess(self) -> Assessment:
         """An unfinished audit cannot pass, but a failure that it has seen stays a failure."""
-        notes = [*self._auditor.notes, _ORDER_NOTE, f"build: {self._build}"]
+        notes = [*self._auditor.notes, f"build: {self._build}"]
         assessment = assess(self._auditor.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
         if not self._unfinished:
             return replace(assessment, answers=self._answers())

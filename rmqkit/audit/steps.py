@@ -51,6 +51,8 @@ class Step(ABC):
     """The position of the first step of its kind."""
     is_lookalike: bool = False
     """Whether an earlier step has its kind. A number may still choose another branch, so it gets duplicates."""
+    is_rewound: bool = False
+    """Whether it was recorded from an earlier checkpoint, so that not all steps before it had run."""
     is_remembered: bool = False
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
     unrepeated: Collection[str] = ()
@@ -98,7 +100,7 @@ class RequestStep(Step):
     answer: Answer
 
     def __str__(self) -> str:
-        return f"{', '.join(map(str, self.parties))} ({self.subject})"
+        return f"{', '.join(map(str, self.parties))} ({self.subject})" if self.parties else self.subject
 
     @property
     def parties(self) -> list[Party]:
@@ -152,6 +154,10 @@ class DeliveryStep(Step):
         # The names of RocketMQ's own properties are in upper case.
         properties = sorted(item for item in self.message.properties.items() if not item[0].isupper())
         return f"{properties} {self.message.body.decode(errors='replace')}"
+
+    def is_twin_of(self, other: Step) -> bool:
+        """Return whether the same handler got the same content."""
+        return (self.parties, self.subject, self.content) == (other.parties, other.subject, other.content)
 
     def may_be_too_early(self, roles: Roles) -> bool:
         """Return whether a delayed message changed no existing work. A new row may be only a dedup record or a log."""

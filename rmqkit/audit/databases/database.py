@@ -12,7 +12,7 @@ from typing import ClassVar, Final, NamedTuple, Self
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
-from rmqkit.audit.state import State, Table
+from rmqkit.audit.state import Row, State, Table
 from rmqkit.errors import DatabaseError, MachineError, error_summary
 from rmqkit.resources import Closing, install_extra_command
 
@@ -76,6 +76,10 @@ class Database(Closing):
     def use_count(self) -> int:
         """Return a number that changes when another client connects, or in SQLite when it writes."""
 
+    def row_blocked(self, table: str, row: Row) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Make writes to a row wait. A server then lets them through in the order in which they came."""
+        return self.blocked(table)
+
     def neighbours(self) -> set[str]:
         """Return the databases of the server that may have data of its users."""
         return set()
@@ -94,9 +98,9 @@ class Database(Closing):
         """Return the ids of the sessions that wait at the block."""
         return []
 
-    def has_lock_wait(self) -> bool:
-        """Return whether a session waits for another session of the service, as for a locked row."""
-        return False
+    def lock_waits(self) -> int:
+        """Return how many sessions wait for another lock than that of a table, as for a row."""
+        return 0
 
     def kill(self, session: int) -> None:
         """Fail the statement that a session is running."""

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import Database, database_at
-from rmqkit.audit.state import State, Table
+from rmqkit.audit.state import Row, State, Table
 from rmqkit.errors import DatabaseError
 from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
@@ -27,10 +27,10 @@ class Block:
         with self._mutex, self._database.explained("list the sessions of"):
             return len(self._database.waiters())
 
-    def holds_two(self) -> bool:
-        """Return whether a second session waits, at the block or for a locked row."""
+    def held(self) -> int:
+        """Return how many sessions wait, at the block or for a locked row."""
         with self._mutex, self._database.explained("list the sessions of"):
-            return self.waiters() + self._database.has_lock_wait() > 1
+            return self.waiters() + self._database.lock_waits()
 
     def fail(self) -> int:
         """Fail the waiting statements, and return their number. Redis clients may send again."""
@@ -123,10 +123,10 @@ class Databases(Closing):
         return self._places[table][0].can_fail
 
     @contextmanager
-    def block(self, table: str) -> Iterator[Block]:
-        """Make writes to a table wait; in Redis and SQLite, all writes. Raises LockBusyError."""
+    def block(self, table: str, row: Row | None = None) -> Iterator[Block]:
+        """Make writes to a table or a row wait; in Redis and SQLite, all writes. Raises LockBusyError."""
         database, name = self._places[table]
         with ExitStack() as undo:
             with signals_deferred(), database.explained("block writes to"):
-                undo.enter_context(database.blocked(name))
+                undo.enter_context(database.row_blocked(name, row) if row else database.blocked(name))
             yield Block(database, self._mutex)

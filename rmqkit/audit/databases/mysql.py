@@ -150,9 +150,9 @@ class MySql(SqlDatabase, ServerDatabase):
         )
         return [session for (session,) in rows]
 
-    def has_lock_wait(self) -> bool:
+    def lock_waits(self) -> int:
         [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
-        return self.name in re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status)
+        return re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status).count(self.name)
 
     def kill(self, session: int) -> None:
         with suppress(sa.exc.OperationalError):  # it has ended

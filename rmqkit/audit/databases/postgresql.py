@@ -36,6 +36,7 @@ _SCHEMAS: Final = "SELECT oid, nspname FROM pg_namespace WHERE nspname !~ '^(pg_
 
 class PostgreSql(SqlDatabase, ServerDatabase):
     insert_option = "OVERRIDING SYSTEM VALUE"
+    _locker_pid: int | None = 0
 
     def connect(self) -> None:
         # Host and port are always given, so that PGHOST, PGHOSTADDR, PGPORT and PGSERVICE have no say.
@@ -106,14 +107,14 @@ class PostgreSql(SqlDatabase, ServerDatabase):
     def waiters(self) -> list[int]:
         rows = self.query(
             """SELECT pid FROM pg_stat_activity
-            WHERE backend_type = 'client backend' AND %s = ANY (pg_blocking_pids(pid))""",
+            WHERE backend_type = 'client backend' AND wait_event = 'relation' AND %s = ANY (pg_blocking_pids(pid))""",
             self._locker_pid,
         )
         return [pid for (pid,) in rows]
 
-    def has_lock_wait(self) -> bool:
+    def lock_waits(self) -> int:
         waiting = "wait_event_type = 'Lock' AND wait_event <> 'relation'"
-        return bool(self.query(f"SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND {waiting}"))
+        return len(self.query(f"SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND {waiting}"))
 
     def kill(self, session: int) -> None:
         self.query(f"SELECT pg_cancel_backend({session})")

@@ -81,6 +81,11 @@ def _digest(values: Sequence[Any]) -> str:
     return hashlib.blake2b(serialized(values), digest_size=12).hexdigest()
 
 
+def _parameters(values: Sequence[object]) -> tuple[object, ...]:
+    """Decimal numbers go back as the text that they came as."""
+    return tuple(str(value) if isinstance(value, Decimal) else value for value in values)
+
+
 class PackedTable(Mapping[Key, Row]):
     """Stays compressed until a row is needed, which happens only if the table changes."""
 
@@ -291,8 +296,7 @@ class SqlDatabase(Database):
             self.query(f"DELETE FROM {layout.source}")
             self.insert(layout, list(wanted.values()))
             return
-        condition = " AND ".join(f"{self.quote(column.name)} = {column.write}" for column in key)
-        self._run_for_each(f"DELETE FROM {layout.source} WHERE {condition}", keys)
+        self._run_for_each(f"DELETE FROM {layout.source} WHERE {self._condition(key)}", keys)
         self.insert(layout, [change.after for change in changes if change.after is not None])
 
     def insert(self, layout: Layout, rows: Sequence[Row]) -> None:
@@ -310,9 +314,23 @@ class SqlDatabase(Database):
         self._run_for_each(f"INSERT INTO {into} ({names}) {self.insert_option} VALUES ({placeholders})", values)
 
     def _run_for_each(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
-        """Decimal numbers go back as the text that they came as."""
-        values = [tuple(str(value) if isinstance(value, Decimal) else value for value in row) for row in rows]
-        self.session.exec_driver_sql(statement, values)
+        self.session.exec_driver_sql(statement, list(map(_parameters, rows)))
+
+    @contextmanager
+    def row_blocked(self, table: str, row: Row) -> Iterator[None]:
+        layout = self.layouts[table]
+        key = [column for column in layout.columns if column.name in layout.key]
+        if not key or not self.can_fail:
+            with self.blocked(table):
+                yield
+            return
+        select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(key)} FOR UPDATE"
+        with self.locked(table, lock=["BEGIN"], unlock=["ROLLBACK"]):
+            self.lock(table, [select], _parameters([row[column.name] for column in key]))
+            yield
+
+    def _condition(self, key: Sequence[Column]) -> str:
+        return " AND ".join(f"{self.quote(column.name)} = {column.write}" for column in key)
 
     @contextmanager
     def locked(self, table: str, *, lock: Sequence[str], unlock: Sequence[str]) -> Iterator[None]:
@@ -326,10 +344,10 @@ class SqlDatabase(Database):
                 for statement in unlock:
                     self.locker.exec_driver_sql(statement)
 
-    def lock(self, table: str, statements: Sequence[str]) -> None:
+    def lock(self, table: str, statements: Sequence[str], values: tuple[object, ...] = ()) -> None:
         """Run statements in the blocking session. Raises LockBusyError."""
         try:
             for statement in statements:
-                self.locker.exec_driver_sql(statement)
+                self.locker.exec_driver_sql(statement, values)
         except sa.exc.OperationalError as error:
             raise LockBusyError(f"cannot lock {table}: {error.orig}") from None

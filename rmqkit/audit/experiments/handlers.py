@@ -67,7 +67,7 @@ _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
-_NO_WRITE: Final = "no write waited at rmqkit's lock"
+NO_WRITE: Final = "no write waited at rmqkit's lock"
 _NO_SECOND_COPY: Final = "its client did not fetch the duplicate while the first delivery waited"
 _NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
 
@@ -438,12 +438,12 @@ class WriteDisturbance(Disturbance):
     def reach_write(self, lab: Lab, block: Block, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
-            return lab.until(lambda: copy.was_fetched, _arrival_s(self.step)) and self.let_run(lab, copy)
+            return lab.until(lambda: copy.was_fetched, arrival_s(self.step)) and self.let_run(lab, copy)
         for _ in range(self.write.number):
-            if not lab.until(block.waiters, _arrival_s(self.step)):
+            if not lab.until(block.waiters, arrival_s(self.step)):
                 return False
             block.advance()
-        return lab.until(block.waiters, _arrival_s(self.step))
+        return lab.until(block.waiters, arrival_s(self.step))
 
     def let_run(self, lab: Lab, copy: Copy, block: Block | None = None) -> bool:
         """Give a duplicate the time to get as far as it can. Return False if its client does not fetch it.
@@ -459,9 +459,15 @@ class WriteDisturbance(Disturbance):
         return True
 
 
-def _arrival_s(step: DeliveryStep) -> float:
+def arrival_s(step: DeliveryStep) -> float:
     """Return how long the handler gets to reach a write or a send."""
     return waits.CLIENT_TIMEOUT_S + waits.with_margin(step.took_s + step.late_s)
+
+
+def check_can_race(step: DeliveryStep) -> None:
+    if not step.handler.can_race:
+        remedy = "Give it two threads, or start a second instance with another --service. It also needs two queues."
+        raise UntestableError("its client takes only one delivery at a time, so no race happened", hint=remedy)
 
 
 def _has_sends(baseline: BaselineEffect) -> bool:
@@ -498,16 +504,14 @@ class Race(WriteDisturbance):
         return self.write.number == 0 and not self.step.handler.is_orderly
 
     def run(self, lab: Lab) -> Observation:
-        if not self.step.handler.can_race:
-            remedy = "Give it two threads, or start a second instance with another --service. It also needs two queues."
-            raise UntestableError("its client takes only one delivery at a time, so no race happened", hint=remedy)
+        check_can_race(self.step)
         with lab.databases.block(self.write.table) as block:
             first = lab.deliver(self.step)
             is_held = self.hold(lab, block, first)
             second = lab.deliver(self.step, first.id, lane=1)
-            missed = self.race(lab, block, first, second) if is_held else _NO_WRITE
+            missed = self.race(lab, block, first, second) if is_held else NO_WRITE
             if not missed:
-                has_arrived = lab.until(lambda: second.has_ended or block.holds_two(), self.extra_s)
+                has_arrived = lab.until(lambda: second.has_ended or block.held() > 1, self.extra_s)
                 self.has_arrived = has_arrived and (not first.has_ended or block.waiters() > 0)
         if not missed and not self.has_arrived and self._lags(lab, first, second):
             missed = "the duplicate was too slow to meet the first delivery, so no race happened"
@@ -522,7 +526,7 @@ class Race(WriteDisturbance):
         """Wait until the first delivery is blocked. In SQLite, both start together, because a write soon times out."""
         if lab.databases.can_fail(self.write.table):
             return self.reach_write(lab, block, first)
-        was_fetched = lab.until(lambda: first.was_fetched, _arrival_s(self.step))
+        was_fetched = lab.until(lambda: first.was_fetched, arrival_s(self.step))
         lab.until(lambda: first.has_ended, waits.QUIET_S)  # or a client that polls may take both as one batch
         return was_fetched
 
@@ -547,7 +551,7 @@ class Batch(Race):
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
             first, second = lab.gate.deliver_batch(self.step.group, self.step.message, [new_id()] * 2)
-            missed = self.race(lab, block, first, second) if self.hold(lab, block, first) else _NO_WRITE
+            missed = self.race(lab, block, first, second) if self.hold(lab, block, first) else NO_WRITE
         return self.observe(lab, first, second, missed=missed)
 
 
@@ -566,7 +570,7 @@ class Overtake(Disturbance):
         fates = iter([Fate.HOLD])
         with lab.gate.deciding(lambda send: next(fates, Fate.STORE) if self.is_own(send) else Fate.STORE) as sends:
             first = lab.deliver(self.step)
-            is_held = lab.until(lambda: any(map(self.is_own, sends)), _arrival_s(self.step))
+            is_held = lab.until(lambda: any(map(self.is_own, sends)), arrival_s(self.step))
             second = lab.deliver(self.step, first.id, lane=1)
             lab.until(lambda: second.has_ended, waits.MIN_WAIT_S)
             missed = "" if second.was_fetched else _NO_SECOND_COPY
@@ -608,7 +612,7 @@ class FailedWrite(WriteDisturbance):
                 missed = ""
                 self._let_fail(lab, block, copy)
             else:
-                missed = _NO_WRITE
+                missed = NO_WRITE
         lab.wait_for_end(copy)
         self.was_acked = copy.is_acked
         self.may_have_timed_out = prompt.passed and not copy.is_acked
@@ -642,7 +646,7 @@ class Crash(WriteDisturbance):
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
-            missed = "" if self.reach_write(lab, block, copy) else _NO_WRITE
+            missed = "" if self.reach_write(lab, block, copy) else NO_WRITE
             self.was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
             crashed = lab.state()
             if diff(crashed, lab.state()):
@@ -787,7 +791,7 @@ def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table:
     with suppress(LockBusyError), lab.databases.block(table) as block:
         copy = lab.deliver(step)
         while count <= _MAX_WRITES:
-            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), _arrival_s(step))
+            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), arrival_s(step))
             if not has_stopped or copy.has_ended:
                 break
             count += 1

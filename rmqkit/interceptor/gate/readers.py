@@ -103,6 +103,7 @@ class Reader(ABC):
             is_orderly=self.group.is_orderly,
             is_push=self.group.is_push,
             can_race=not self.group.is_orderly and self._has_two_lanes(),
+            members=len(self.group.client_ids),
             is_broadcast=self.group.is_broadcast,
             obstacle=obstacle,
         )

@@ -101,7 +101,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy(step.group, step.message, "id", state=state) for state in states]
     lab.databases.can_fail.return_value = False
-    lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, holds_two=lambda: True))
+    lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, held=lambda: 2))
     lab.gate.deciding.return_value = nullcontext([Send((Message(sent_to, b""),))])
     assert bool(kind(step, baseline).run(lab).missed) is is_missed
 

@@ -1,0 +1,331 @@
+"""The experiments on two steps that change the same row. The data must end as if one had run after the other."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from itertools import permutations, product
+from typing import Any, Final, Self
+
+from rmqkit.audit import waits
+from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of
+from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind
+from rmqkit.audit.experiments.experiment import IF_REPAIRED, Experiment, Observation
+from rmqkit.audit.experiments.handlers import NO_WRITE, arrival_s, check_can_race
+from rmqkit.audit.lab import Lab, Running, has_ended
+from rmqkit.audit.pairing import Pair
+from rmqkit.audit.requests import Answer
+from rmqkit.audit.results import Mistake, Result, UntestableError
+from rmqkit.audit.roles import DataRole, Declaration
+from rmqkit.audit.state import State
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Site
+from rmqkit.checks import Party
+from rmqkit.interceptor.gate import Copy
+from rmqkit.services.assessment import Outcome
+
+Order = tuple[AnyStep, ...]
+
+_MAX_TABLES: Final = 3
+_MAX_FOLLOWED: Final = 30
+_GUARD: Final = (
+    "Check and change the row in one step: use UPDATE … WHERE with the old state or version, and act on its row count, "
+    "or read with SELECT … FOR UPDATE. Any other lock must be the same for both, and hold across instances."
+)
+
+
+class SerialRuns:
+    """The results of a pair's steps if one runs after the other. Each is found when it is first needed."""
+
+    def __init__(self, lab: Lab, pair: Pair) -> None:
+        self._lab = lab
+        self._pair = pair
+        self._baselines: dict[tuple[Order, bool], BaselineEffect] = {}
+        self._answers: dict[AnyStep, list[Answer]] = defaultdict(list)
+
+    def rewind(self) -> State:
+        return self._lab.rewind(max(self._pair.steps, key=lambda step: step.is_remembered))
+
+    def baseline(self, order: Order, *, follow: bool = False) -> BaselineEffect:
+        if (order, follow) not in self._baselines:
+            runs = [self.run(order, follow=follow), self.run(order, follow=follow)]
+            self._baselines[order, follow] = BaselineEffect(runs, self._lab.roles)
+        if not self._baselines[order, follow].is_repeatable:
+            raise UntestableError("the two do different work in each run, even one after the other")
+        return self._baselines[order, follow]
+
+    def run(self, order: Order, *, follow: bool = False) -> Effect:
+        """A delivery that fails is retried at the end, since it may need the other step."""
+        lab = self._lab
+        start = self.rewind()
+        failed = []
+        for step in order:
+            running = lab.begin(step)
+            lab.wait_for(running)
+            lab.settle(step)
+            if isinstance(running, Copy) and not running.is_acked:
+                failed.append((step, running))
+            elif not isinstance(running, Copy) and step is order[0]:
+                self._answers[step].append(running.result())
+        for step, copy in failed:
+            lab.finish(copy)
+            lab.settle(step)
+        if follow:
+            self.follow()
+        return lab.effect(start)
+
+    def follow(self) -> None:
+        """Deliver the messages that were sent without a delay, and those that they lead to."""
+        lab = self._lab
+        for number in range(_MAX_FOLLOWED):
+            messages = [each for each in lab.sent() if not each.is_delayed]
+            if number >= len(messages):
+                return
+            for handler in lab.gate.handlers_of(messages[number]):
+                lab.finish(lab.gate.deliver(handler.group, messages[number]))
+                lab.settle(lab.slowest_deliveries.get(handler, self._pair.first))
+
+    def is_refused(self, step: AnyStep, running: Running) -> bool:
+        """Return whether a request got another answer than it always gets when it comes first."""
+        if isinstance(running, Copy):
+            return False
+        seen, *usual = ({each.status, *each.fields.items()} for each in (running.result(), *self._answers[step]))
+        return not set.intersection(*usual) <= seen
+
+
+@dataclass
+class PairExperiment(Experiment):
+    """Its results are in the row of ``step``, which is a delivery if the pair has one."""
+
+    step: AnyStep
+    other: AnyStep
+    pair: Pair
+    serial: SerialRuns
+    start: State = field(default_factory=State)
+
+    @property
+    def party(self) -> Party:
+        return self.step.parties[0]
+
+    def result(self, outcome: Outcome, text: str = "", **fields: Any) -> Result:
+        subject = f"{self.step.subject} with {_name(self.other)}".lstrip()
+        return replace(super().result(outcome, text, **fields), subject=subject)
+
+    def compare(self, baseline: BaselineEffect, effects: Sequence[Effect]) -> Comparison:
+        """Leave out times such as ``updated_at`` also in the rows that this baseline does not change."""
+        comparison = baseline.compare(*effects)
+        ignored = BaselineEffect(effects[:1], baseline.roles).ignored
+        differences = [each for each in comparison.differences if ignored.get(each.name) != IgnoreReason.TIME.value]
+        return replace(comparison, differences=differences)
+
+
+def _name(step: AnyStep) -> str:
+    return f"{step.party.topic} {step.subject}".rstrip() if isinstance(step, DeliveryStep) else step.subject
+
+
+class Reorder(PairExperiment):
+    """Deliver two messages without a delay in the opposite order. Another result is a question."""
+
+    name = "reorder"
+    column = "order"
+
+    def fits(self) -> bool:
+        return self.pair.is_unordered
+
+    def reset(self, lab: Lab) -> None:  # noqa: ARG002
+        self.baseline = self.serial.baseline(self.pair.steps)
+
+    def run(self, lab: Lab) -> Observation:  # noqa: ARG002
+        return Observation(effect=self.serial.run(self.pair.steps[::-1]))
+
+    def judge(self, observations: Sequence[Observation]) -> Result:
+        comparison = self.compare(self.baseline, [each.effect for each in observations])
+        # If each step adds its own row, as to a ledger, the order decides their running totals.
+        own_rows = [edit.name for edit in self.baseline.edits if edit.action is Action.INSERT]
+        if all(each.column and own_rows.count(each.edit.name) > 1 for each in comparison.differences):
+            return self.result(Outcome.SURVIVED)
+        return self.result(
+            Outcome.REVIEW,
+            f"leaves a different result if its message overtakes an earlier one ({_name(self.other)})",
+            evidence=[f"it overtook {self.other.trigger}"],
+            data=comparison.rows(),
+            advice="RocketMQ can deliver these two in either order. If both results are right, accept this. Otherwise, "
+            "store the early message or ask for a retry, or send both to one queue of an orderly consumer.",
+        )
+
+
+@dataclass
+class PairRace(PairExperiment):
+    """Hold two requests or deliveries at the row that both change, and let each write first."""
+
+    name = "pair"
+    column = "pair"
+
+    order: Order = ()
+    held: Edit = field(init=False)
+    lane: int = 1
+    """The lane of ``step``. The other step has the lane 0."""
+    allowed: list[Order] = field(init=False, default_factory=list)
+
+    def variants(self, lab: Lab) -> list[Self]:
+        # SQLite has one lock for all tables.
+        rows = {edit.table if lab.databases.can_fail(edit.table) else "": edit for edit in self.pair.contested}
+        lanes = [1]
+        has_instances = isinstance(self.step, DeliveryStep) and self.step.handler.members > 1
+        if has_instances and self.step.parties != self.other.parties:
+            lanes.append(0)  # one of the two is not the instance that runs the other step
+        variants = []
+        for edit, order, lane in product(list(rows.values())[:_MAX_TABLES], permutations(self.pair.steps), lanes):
+            variants.append(replace(self, order=order, lane=lane))
+            variants[-1].held = edit
+        return variants
+
+    def reset(self, lab: Lab) -> None:  # noqa: ARG002
+        if isinstance(self.step, DeliveryStep) and self.step.parties == self.other.parties:
+            check_can_race(self.step)
+        self.allowed = self.allowed or [self.order, self.order[::-1]]
+        for order in self.allowed:
+            self.serial.baseline(order)
+        self.start = self.serial.rewind()
+
+    def run(self, lab: Lab) -> Observation:
+        running, missed = self._race(lab)
+        is_acked = lab.finish(*(each for each in running if isinstance(each, Copy)))
+        served = [
+            step for step, each in zip(self.order, running, strict=True) if not self.serial.is_refused(step, each)
+        ]
+
+        def is_serial(state: State) -> bool:
+            return self._matches(lab.effect(self.start, state), self.allowed)
+
+        effect = lab.effect(self.start, lab.settle(max(self.order, key=lambda step: step.late_s), is_serial))
+        observation = Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
+        if missed or self._matches(effect, self.allowed):
+            return observation
+        if self.suspicion is Outcome.FAILED:
+            lab.wait_quiet(waits.QUIET_S, expect=is_serial, expect_within_s=lab.plan.repair_time_s or waits.JOB_S)
+        follow = bool(self.suspicion) and any(map(lab.gate.handlers_of, lab.sent()))
+        if follow:
+            self.serial.follow()
+        # A request that was refused, as for a lock that is taken, need not have happened.
+        self.allowed += [order for order in ((), self.order[:1], self.order[1:]) if set(served) <= set(order)]
+        return replace(observation, had_last_chance=self._matches(lab.effect(self.start), self.allowed, follow=follow))
+
+    def _race(self, lab: Lab) -> tuple[list[Running], str]:
+        """Run both steps to their end. Also return why they did not meet, else ""."""
+        leader, follower = self.order
+        shows_waiters = lab.databases.can_fail(self.held.table)
+        catch_up_s = waits.MIN_WAIT_S + waits.with_margin(follower.took_s + follower.late_s)
+        effect = self.pair.first.effect
+        changes = [each for each in effect.changes if each.table == self.held.table]
+        rows = {edit.key: each.before for each in changes for edit in edits_of(replace(effect, changes=[each]))}
+        with lab.databases.block(self.held.table, rows.get(self.held.key)) as block:
+            first = self._begin(lab, leader)
+            is_held = lab.until(block.held, arrival_s(leader) if shows_waiters else waits.QUIET_S)
+            second = self._begin(lab, follower)
+            has_arrived = lab.until(
+                lambda: block.held() > 1 or (has_ended(second) and not follower.late_s),
+                catch_up_s if shows_waiters else waits.REACTION_S + max(leader.took_s, follower.took_s),
+            )
+            missed = ""
+            if shows_waiters and not is_held:
+                missed = NO_WRITE
+            elif isinstance(second, Copy) and not second.was_fetched:
+                missed = "its client did not fetch the second message while the first one waited"
+            elif has_ended(first) and not leader.late_s and not block.held():
+                missed = "a write timed out before the other step had made its checks"
+        lab.wait_for(first)
+        if not has_arrived and not lab.until(lambda: has_ended(second), catch_up_s):
+            missed = "one step was too slow to meet the other, so no race happened"
+        lab.wait_for(second)
+        return [first, second], missed
+
+    def _begin(self, lab: Lab, step: AnyStep) -> Running:
+        running = lab.begin(step, lane=self.lane if step is self.step else 0)
+        if isinstance(running, Copy):
+            lab.until(lambda: running.was_fetched, waits.MIN_WAIT_S)
+        return running
+
+    def _matches(self, effect: Effect, orders: Sequence[Order], *, follow: bool = False) -> bool:
+        baselines = (self.serial.baseline(order, follow=follow) for order in orders)
+        return any(not self.compare(baseline, [effect]).differences for baseline in baselines)
+
+    def judge(self, observations: Sequence[Observation]) -> Result:
+        if observations[-1].had_last_chance:
+            return self.result(Outcome.SURVIVED)
+        effects = [each.effect for each in observations]
+        comparisons = {order: self.compare(self.serial.baseline(order), effects) for order in self.allowed}
+        order, nearest = min(
+            comparisons.items(), key=lambda item: (len(self._wrong(item[1])), len(item[1].differences))
+        )
+        if not nearest.differences:
+            return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
+        wrong = self._wrong(nearest)
+        self.sites = [Site(step, self.held.table) for step in (self.step, self.other)]
+        words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "neither"
+        result = self.result(
+            Outcome.REVIEW,
+            f"leaves data that neither order explains if it races with {_name(self.other)}",
+            mistake=Mistake.DIFFERENT,
+            evidence=[
+                f"it raced with {self.other.trigger or self.other}",
+                f"expected is the nearest serial result: {words}",
+            ],
+            data=nearest.rows(),
+            advice=f"If the loser compensates its work, accept this finding. If not: {_GUARD}",
+        )
+        is_open = any(each.is_unfinished for each in observations) or any(map(self._is_reaction, nearest.differences))
+        if wrong and not is_open:
+            places = sorted({each.name for each in wrong})
+            return replace(result, outcome=Outcome.FAILED, advice=f"{_GUARD} {IF_REPAIRED}", places=places)
+        proposals = list(map(self._proposal, nearest.differences))
+        return replace(result, declarations=list(filter(None, proposals)) if all(proposals) else ())
+
+    def _wrong(self, comparison: Comparison) -> list[Difference]:
+        """Return the differences that no role explains, in existing rows or in a new row that both steps write."""
+        upserts = {edit.name for edit in self.pair.contested if edit.action is Action.INSERT}
+        unexplained = [each for each in comparison.differences if not self._proposal(each)]
+        return [each for each in unexplained if each.edit.old or (each.column and each.edit.name in upserts)]
+
+    def _serial_edits(self, name: str) -> list[Edit]:
+        edits = [edit for step in self.order for edit in edits_of(step.effect)]
+        edits += [edit for order in self.allowed for edit in self.serial.baseline(order).edits]
+        return [edit for edit in edits if edit.name == name]
+
+    def _is_reaction(self, difference: Difference) -> bool:
+        """Return whether only the race writes this table, column or state. The service has then noticed the race."""
+        edit, column = difference.edit, difference.column
+        usual = self._serial_edits(edit.name)
+        if edit.action is not Action.UPDATE or not column:
+            return not usual
+        values = {each.new[column] for each in usual if column in each.new}
+        value = edit.new.get(column, NULL)
+        return not values or (value not in values and value.replace("_", "").isalpha())
+
+    def _proposal(self, difference: Difference) -> Declaration | None:
+        """Propose a role for a cache, and for what a write and its reversal leave: a version, a time or an id."""
+        edit, column = difference.edit, difference.column
+        if self.baseline.likely_role(edit) is DataRole.CACHE:
+            return Declaration(DataRole.CACHE, edit.container)
+        if difference.kind is Kind.MISSING or not difference.original or column not in edit.old:
+            return None
+        alone = [each for step in self.order for each in edits_of(step.effect) if each.name == edit.name and each.old]
+        counts_writes = all(each.increase(column) == 1 and len(each.new) > 1 for each in alone)
+        is_version = counts_writes and (edit.increase(column) or 0) > (difference.original.increase(column) or 1)
+        is_time = not difference.original.new and edit.time_of(edit.new[column]) is not None
+        varies = any(
+            difference.name in each.generated | each.unsteady for each in map(self.serial.baseline, self.allowed)
+        )
+        return Declaration(DataRole.IGNORE, difference.name) if is_version or is_time or varies else None
+
+
+PAIR_EXPERIMENTS: Final[Sequence[type[PairExperiment]]] = (PairRace, Reorder)
+
+
+def plan_pair(lab: Lab, pair: Pair) -> list[PairExperiment]:
+    """Return the chosen experiments that fit a pair."""
+    other, step = sorted(pair.steps, key=lambda step: (isinstance(step, DeliveryStep), bool(step.parties)))
+    baseline = BaselineEffect([step.effect], lab.roles)
+    serial = SerialRuns(lab, pair)
+    kinds = [kind for kind in PAIR_EXPERIMENTS if step.parties and lab.plan.includes(kind.name)]
+    return [variant for kind in kinds for variant in kind(step, baseline, other, pair, serial).variants(lab)]

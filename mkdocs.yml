@@ -1,18 +1,11 @@
+# The documentation site, which Zensical builds.
 site_name: rmqkit
 site_description: Integration and failover tests with real Apache RocketMQ clusters
 site_dir: build/site
 use_directory_urls: false # links also work without a web server
 strict: true
-validation:
-  omitted_files: warn
-  absolute_links: warn
-  unrecognized_links: warn
-  anchors: warn
-hooks:
-  - scripts/lib/site_links.py
 
 theme:
-  name: material
   font: false # the site loads nothing from other hosts
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
   palette:
@@ -22,9 +15,8 @@ extra_css: [site.css]
 
 plugins:
   - search:
-      lang: [en, zh]
-      # jieba puts \u200b between Chinese words.
-      separator: '[\s\u200b\-,:!=\[\]()"`/，。、：；（）]+|\.(?!\d)'
+      # Zensical finds Chinese words only on a site whose language is Chinese, so index each character.
+      separator: '[\s\-,:!=\[\]()"`/，。、：；（）]+|\.(?!\d)|(?=[\u4e00-\u9fff])|(?<=[\u4e00-\u9fff])'
 
 markdown_extensions:
   - sane_lists
@@ -40,14 +32,14 @@ nav:
       - Start: README.md
       - choosing.md
   - Tutorials:
-      - test-your-service.md
       - first-failover-test.md
       - compose.md
+      - test-your-service.md
       - dledger-quick-start.md
       - 简体中文:
-          - test-your-service.zh-CN.md
           - first-failover-test.zh-CN.md
           - compose.zh-CN.md
+          - test-your-service.zh-CN.md
   - Guides:
       - Test a service:
           - audit.md
@@ -97,10 +89,3 @@ nav:
       - reference/http-api.md
       - known-bugs.md
       - measurements.md
-  - Project:
-      - Overview: repository/README.md
-      - 概览: repository/README.zh-CN.md
-      - repository/CHANGELOG.md
-      - repository/SECURITY.md
-      - repository/CONTRIBUTING.md
-      - repository/ARCHITECTURE.md

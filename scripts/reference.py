@@ -68,6 +68,12 @@ def code(*names: object) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
+def cell(text: str) -> str:
+    """Escape the pipes in a cell. Code with a pipe needs HTML, because the site would show a backslash in backticks."""
+    text = re.sub(r"`([^`]+)`", lambda span: f"<code>{span[1]}</code>" if "|" in span[1] else span[0], text)
+    return " ".join(text.split()).replace("|", "&#124;")
+
+
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Return a table without its empty columns."""
     body = list(rows)
@@ -76,7 +82,7 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
         return ""
     lines = []
     for row in (header, ["---"] * len(header), *body):
-        cells = [" ".join(row[index].split()).replace("|", r"\|") for index in columns]
+        cells = [cell(row[index]) for index in columns]
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines)
 

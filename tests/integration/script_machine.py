@@ -99,7 +99,7 @@ esac
     "ruff": "#!/bin/sh\n",
     "lint-imports": "#!/bin/sh\n",
     "deptry": "#!/bin/sh\n",
-    "mkdocs": "#!/bin/sh\n",
+    "zensical": "#!/bin/sh\n",
     "mypy": "#!/bin/sh\n",
     "shellcheck": "#!/bin/sh\n",
 }
@@ -155,6 +155,8 @@ class Machine:
         ):
             shutil.copy(ROOT / "scripts" / name, self.root / "scripts" / name)
         shutil.copy(ROOT / "images/rocketmq/Dockerfile", self.root / "images/rocketmq")
+        (self.root / "docs").mkdir()
+        (self.root / "mkdocs.yml").touch()
         (self.root / "pyproject.toml").write_text("[project]\n")
         (self.root / "requirements-dev.txt").touch()
         for name, text in STUBS.items():
@@ -208,7 +210,7 @@ class Machine:
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
         (self.venv / "bin").mkdir(parents=True)
         (self.venv / "pyvenv.cfg").touch()
-        for name in ("ruff", "lint-imports", "deptry", "mkdocs", "mypy", "shellcheck"):
+        for name in ("ruff", "lint-imports", "deptry", "zensical", "mypy", "shellcheck"):
             shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self
 

@@ -23,8 +23,8 @@ from rmqkit.fixtures.plugin import pytest_addoption
 from rmqkit.settings import Settings
 
 ROOT = Path(__file__).resolve().parents[2]
-README = ROOT / "README.md"
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
+DOCS = ROOT / "docs"
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *DOCS.glob("*.md")])
 
 # Options of other tools that the documents mention without their command, mapped to the tool.
 FOREIGN_OPTIONS = {
@@ -257,9 +257,35 @@ def wrong_names(text: str) -> list[str]:
 
 
 def wrong_hosts(text: str) -> list[str]:
-    """Links to hosts that are not allowed. The stage ``lint`` checks all other links."""
+    """Links to hosts that are not allowed."""
     hosts = set(re.findall(r"https?://([^/\s)\"'`]+)", text)) - LINKED_HOSTS
     return [f"{host}: not a host that documents link to" for host in sorted(hosts)]
+
+
+def wrong_links(text: str, document: Path) -> list[str]:
+    """Relative links that lead nowhere in a clone, or on the site, which contains only docs/."""
+    wrong = []
+    for link in LINK.findall(prose(text)):
+        if "://" in link:
+            continue
+        path, _, anchor = link.partition("#")
+        target = (document.parent / path).resolve() if path else document
+        if not target.exists():
+            wrong.append(f"{link}: no such file")
+        elif document.is_relative_to(DOCS) and not target.is_relative_to(DOCS):
+            wrong.append(f"{link}: not on the site")
+        elif anchor and anchor not in anchors(target):
+            wrong.append(f"{link}: no such heading")
+    return wrong
+
+
+@cache
+def anchors(document: Path) -> set[str]:
+    """Return the anchors that GitHub gives to the headings, and the explicit ones."""
+    text = prose(document.read_text(encoding="utf-8"))
+    headings = re.findall(r"(?m)^#+ (.*)", text.lower())
+    explicit = set(re.findall(r'<a id="(.*?)"', text))
+    return explicit | {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
 
 
 def private_names(text: str) -> list[str]:
@@ -321,6 +347,16 @@ def test_code_blocks_are_closed_and_their_python_and_settings_parse(document: Pa
             list(yaml.safe_load_all(body))
 
 
+def test_all_relative_links_work() -> None:
+    pages = [*DOCUMENTS, *DOCS.glob("*/*.md"), ROOT / "examples" / "README.md", *ROOT.glob("examples/*/README.md")]
+    assert not [f"{page}: {wrong}" for page in pages for wrong in wrong_links(page.read_text(encoding="utf-8"), page)]
+
+
+def test_the_navigation_lists_every_page() -> None:
+    listed = re.findall(r"\S+\.md\b", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"))
+    assert sorted(listed) == sorted(page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md"))
+
+
 def blocks_of(name: str, language: str) -> list[str]:
     """Return a document's code blocks in one language."""
     return [body for found, body in FENCE.findall((ROOT / name).read_text(encoding="utf-8")) if found == language]
@@ -370,6 +406,9 @@ BAD: list[tuple[str, str]] = [
     ("set `RMQ_BROKER_HAEP=8g`", "RMQ_BROKER_HAEP: nothing reads this variable"),
     ("```python\ndef test_x(rmq_kill_laeder): ...\n```", "rmq_kill_laeder is neither"),
     ("[a page](https://example.invalid/x)", "not a host that documents link to"),
+    ("[a page](nowhere.md)", "no such file"),
+    ("[a section](faults.md#nowhere)", "no such heading"),
+    ("[a file](../LICENSE)", "not on the site"),
     ("taken from registry.example.com/base", "a registry's host name"),
     ("as on repo1.maven.org", "a registry's host name"),
     ("look at /root/.m2", "a path of one machine"),
@@ -379,6 +418,6 @@ BAD: list[tuple[str, str]] = [
 @pytest.mark.parametrize(("text", "expected"), BAD)
 def test_a_mistake_in_a_document_is_reported(text: str, expected: str) -> None:
     found = [*wrong_commands(text), *wrong_scripts(text), *wrong_options(text), *wrong_names(text)]
-    found += [*wrong_hosts(text), *private_names(text)]
+    found += [*wrong_hosts(text), *wrong_links(text, DOCS / "README.md"), *private_names(text)]
     assert len(found) == 1, found
     assert expected in found[0]

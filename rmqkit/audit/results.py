@@ -13,16 +13,11 @@ from rmqkit.services.assessment import DataRow, Outcome
 
 
 class Mistake(Enum):
-    """What a service does wrong. Several experiments can show the same mistake."""
+    """What a handler does wrong. Several experiments can show the same mistake."""
 
     DOUBLED = auto()
     LOST = auto()
     DIFFERENT = auto()
-    UNSENT = auto()
-    ORPHAN = auto()
-    """A message goes out without its data."""
-    CHECK_BACK = auto()
-    """A check-back gets a wrong answer or none."""
     OPEN_TRANSACTION = auto()
 
 

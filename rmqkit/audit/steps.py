@@ -181,29 +181,23 @@ class Site(NamedTuple):
 def identify(steps: Sequence[AnyStep]) -> None:
     """Set the ``trigger`` and the ``kind_number`` of each step."""
     kinds: dict[Hashable, int] = {}
-    requests = [step for step in steps if isinstance(step, RequestStep)]
-    deliveries = [step for step in steps if isinstance(step, DeliveryStep)]
     for position, step in enumerate(steps):
         step.kind_number = kinds.setdefault(step.kind, position)
-    for step in requests:
-        step.trigger = step.subject + _position(step, [each for each in requests if each.subject == step.subject])
-    for step in deliveries:
-        peers = [each for each in deliveries if (each.party, each.subject) == (step.party, step.subject)]
-        marks = [f"tag {step.subject}"] if step.subject else []
-        marks += _distinguishing_state(step, peers)
-        step.trigger = f"a message on {step.party.topic}{' with ' if marks else ''}{' and '.join(marks)}"
-        step.trigger += _position(step, peers)
-        if sender := next((each for each in steps if step.message in each.sent), None):
-            step.trigger += f", sent by {sender.party.group if isinstance(sender, DeliveryStep) else sender.trigger}"
+        peers = [each for each in steps if each.subject == step.subject]
+        origin = ""
+        step.trigger = step.subject
+        if isinstance(step, DeliveryStep):
+            peers = [each for each in peers if each.parties == step.parties]
+            marks = ([f"tag {step.subject}"] if step.subject else []) + _distinguishing_state(step, peers)
+            step.trigger = f"a message on {step.party.topic}{' with ' if marks else ''}{' and '.join(marks)}"
+            if sender := next((each for each in steps if step.message in each.sent), None):
+                origin = f", sent by {sender.party.group if isinstance(sender, DeliveryStep) else sender.trigger}"
+        step.trigger += f" ({peers.index(step) + 1} of {len(peers)}){origin}" if len(peers) > 1 else origin
 
 
-def _position(step: Step, peers: Sequence[Step]) -> str:
-    return f" ({peers.index(step) + 1} of {len(peers)})" if len(peers) > 1 else ""
-
-
-def _distinguishing_state(step: DeliveryStep, peers: Sequence[DeliveryStep]) -> list[str]:
+def _distinguishing_state(step: DeliveryStep, peers: Sequence[AnyStep]) -> list[str]:
     """Return a JSON field such as ``type=refund``, if it is the only one in which the messages have other words."""
-    own, *others = (Answer(body=each.message.body).fields for each in (step, *peers))
+    own, *others = (Answer(body=each.message.body).fields for each in (step, *peers) if isinstance(each, DeliveryStep))
     words = {name: {str(other[name]) for other in others if name in other} for name in own if name}
     names = [name for name, values in words.items() if len(set(map(without_ids, values))) > 1]
     if len(names) == 1 and all(map(STATE.fullmatch, words[names[0]])):

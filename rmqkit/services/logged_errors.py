@@ -7,6 +7,8 @@ import textwrap
 from collections.abc import Iterable
 from typing import Final
 
+from rmqkit.protocol.threads import JavaThread
+
 _MAX_ERRORS: Final = 3
 _MAX_LINE: Final = 2000
 _MAX_TEXT: Final = 200
@@ -16,12 +18,10 @@ _ERROR: Final = re.compile(
     r"(?<![\w.$])(?:[\w.$]+(?:Exception|Error): .*|\w+\.[\w.$]*(?:Exception|Error)(?=$|:)"
     r"|(?:panic(?: serving \S+)?|(?:fatal|runtime) error): .*)"
 )
-_PYTHON_FRAME: Final = re.compile(r'\s+File "(?:.*[/\\])?(.+)", line (\d+)')
-_OTHER_FRAME: Final = re.compile(r"[/(]([\w$-]+\.(?:go|java|kt)):(\d+)")
-_LIBRARY: Final = re.compile(
-    r"(site|dist)-packages|[/\\][Ll]ib[/\\](python|\w+\.py)|/pkg/mod/|/vendor/|/go[\d.-]*/src/(?!\w+\.)"
-    r"|\bat (java|javax|jakarta|jdk|sun|feign|redis|io\.(netty|lettuce|grpc)|com\.(sun|mysql|zaxxer|alibaba|baomidou"
-    r"|fasterxml|google)|org\.(apache|springframework|hibernate|mybatis|mariadb|postgresql|sqlite|redisson))\."
+_JAVA_FRAME: Final = re.compile(r"\s+at (?:\S*/)?(\S+)")
+_FILE_FRAME: Final = re.compile(r'\s+(?:File ")?(?:.*[/\\])?([\w-]+\.(?:py|go))(?:", line |:)(\d+)')
+_LIBRARY_FILE: Final = re.compile(
+    r"(site|dist)-packages|/lib/python|\\Lib\\|/pkg/mod/|/vendor/|/go[\d.-]*/src/(?!\w+\.)"
 )
 _VALUE: Final = re.compile(
     r"""(?<![^\Wb])['"].*|\{.*|[(\[][^)\]]*[,=].*|(?<==).+|\S*@\S+|\b(?=[\w+/-]*\d)[\w+/-]{6,}"""
@@ -36,8 +36,7 @@ def logged_errors(lines: Iterable[str]) -> list[str]:
     traceback: list[str] | None = None  # Python prints the frames first
     for raw in lines:
         line = _DECORATION.sub("", raw[:_MAX_LINE]).rstrip()
-        frame = _PYTHON_FRAME.match(line) or _OTHER_FRAME.search(line)
-        place = ":".join(frame.groups()) if frame and not _LIBRARY.search(line) else ""
+        place = _source_line(line)
         if line.endswith("Traceback (most recent call last):"):
             traceback, latest = [], ""
         elif line[:1].isspace():
@@ -53,6 +52,13 @@ def logged_errors(lines: Iterable[str]) -> list[str]:
             errors.setdefault(latest, "")
     found = [f"{error} (at {place})" if place else error for error, place in errors.items()]
     return found[:-1][: _MAX_ERRORS - 1] + found[-1:]
+
+
+def _source_line(line: str) -> str:
+    if java := _JAVA_FRAME.match(line):
+        return "".join(JavaThread(0, (java[1],)).source_lines())
+    frame = _FILE_FRAME.match(line)
+    return ":".join(frame.groups()) if frame and not _LIBRARY_FILE.search(line) else ""
 
 
 def _without_values(error: str) -> str:

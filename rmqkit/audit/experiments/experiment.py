@@ -156,7 +156,7 @@ class Experiment(ABC):
                 Outcome.REVIEW,
                 f"exits or hangs in the experiment {self.name}",
                 evidence=[reason, "its data was not checked"],
-                advice="Handle the error, and give each call a timeout. If this is intended, accept this finding.",
+                advice=f"Handle the errors of {self.name}, and set timeouts. If this is intended, accept this finding.",
             )
         notes = [f"showed a difference under {self.name} that no second run confirmed"] if self.suspicion else []
         return self.result(Outcome.NOT_TESTED, reason, advice=remedy, notes=notes)

@@ -204,7 +204,7 @@ class HandlerExperiment(Experiment):
             return Mistake.LOST, "fails on each retry", advice
         if all(each.edit.is_send for each in outcome.causes):
             advice = "Store the message in an outbox with the work, or send it again for a duplicate."
-            return Mistake.UNSENT, "does not send its message", f"{advice} {IF_REPAIRED}"
+            return Mistake.LOST, "does not send its message", f"{advice} {IF_REPAIRED}"
         if outcome.state is WorkState.RECORDED:
             advice = "Nothing took up the work again. If this is a compensation, accept this finding."
             return Mistake.LOST, "stores something else instead of its work", f"{advice} {IF_REPAIRED}"

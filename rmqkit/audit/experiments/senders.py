@@ -37,7 +37,7 @@ from rmqkit.audit.experiments.experiment import (
 from rmqkit.audit.experiments.handlers import short_lived, without_keys
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Mistake, Result, UntestableError
+from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, Site, sender_of
 from rmqkit.checks import Party
@@ -69,13 +69,6 @@ _ROLLED_BACK: Final = (
     "A transactional send also returns normally after a rollback. Report a success only if it returns SEND_OK, "
     "and getLocalTransactionState() is COMMIT_MESSAGE."
 )
-_MISTAKES: Final = {
-    Flaw.PARTIAL: Mistake.LOST,
-    Flaw.ORPHAN: Mistake.ORPHAN,
-    Flaw.EARLY: Mistake.ORPHAN,
-    Flaw.DOUBLED: Mistake.DOUBLED,
-    Flaw.DIFFERENT: Mistake.DIFFERENT,
-}
 _ADVICE: Final = {
     Flaw.PENDING: "Nothing retried the pending row. Retry it until SEND_OK, also after a failure or an old claim.",
     Flaw.PARTIAL: "Undo all of the work after a failure. A rollback in SQL does not undo a change in Redis.",
@@ -333,7 +326,6 @@ class SenderExperiment(Experiment):
         return self.result(
             Outcome.FAILED if ruling.is_certain and not needs_time else Outcome.REVIEW,
             title.format(topic=route.topic, table=self.table),
-            mistake=_MISTAKES.get(ruling.flaw, Mistake.UNSENT),
             evidence=[self._caller(seen[-1].run.answer), *outcome.evidence(ruling.flaw)],
             data=outcome.rows(ruling.flaw),
             advice=self._advice(ruling, outcome),
@@ -648,7 +640,7 @@ class LostCommit(SenderExperiment):
             reply = "it did not answer a check-back"
             outcome = Outcome.REVIEW
         text = f"drops the message of a committed transaction to {self.target.message.topic} {self.condition}"
-        return self.result(outcome, text, mistake=Mistake.CHECK_BACK, evidence=[reply], advice=_CHECKER)
+        return self.result(outcome, text, evidence=[reply], advice=_CHECKER)
 
 
 class CheckAfterRestart(LostCommit):

@@ -83,7 +83,7 @@ def test_what_was_ignored_is_named() -> None:
 
 def test_another_kind_of_message_or_another_fix_is_another_finding() -> None:
     def findings(**other: Any) -> int:
-        results = [billing("busy", Outcome.FAILED, mistake=Mistake.UNSENT, **fields) for fields in ({}, other)]
+        results = [billing("busy", Outcome.FAILED, mistake=Mistake.LOST, **fields) for fields in ({}, other)]
         return len(assess(results).findings)
 
     assert findings(kind_number=1) == findings(advice="Check the status.") == 2

@@ -24,9 +24,11 @@ _LIBRARY_FILE: Final = re.compile(
     r"(site|dist)-packages|/lib/python|\\Lib\\|/pkg/mod/|/vendor/|/go[\d.-]*/src/(?!\w+\.)"
 )
 _VALUE: Final = re.compile(
-    r"""(?<![^\Wb])['"].*|\{.*|[(\[][^)\]]*[,=].*|(?<==).+|\S*@\S+|\b(?=[\w+/-]*\d)[\w+/-]{6,}"""
+    r"""(?<![^\Wb]) (['"]) ([^'"{\\]*\1(?![\w'"]) | .*)  # quoted text, or all the rest if its end is unclear
+    | \{.* | [(\[][^)\]]*[,=].* | (?<==).+             # all from an object, a list or an assignment on
+    | \S*@\S+ | \b(?=[\w+/-]*\d)[\w+/-]{6,}            # addresses and ids""",
+    re.ASCII | re.VERBOSE,
 )
-"""What may be data: everything from a quotation mark, a list or an assignment on, addresses, and ids."""
 
 
 def logged_errors(lines: Iterable[str]) -> list[str]:

@@ -53,3 +53,7 @@ def test_an_error_is_quoted_once_with_the_line_of_the_service(prefix: str, outpu
 def test_values_are_left_out(value: str) -> None:
     (error,) = logged_errors([f"ValueError: can't store {value}"])
     assert error.replace("pin=", "") == "ValueError: can't store …"
+
+
+def test_the_words_between_values_stay() -> None:
+    assert logged_errors(["AttributeError: 'int' has no attribute 'x'"]) == ["AttributeError: … has no attribute …"]

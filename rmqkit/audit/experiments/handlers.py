@@ -498,7 +498,7 @@ class Race(WriteDisturbance):
             return result
         self.extra_s = waits.with_margin(waits.MIN_WAIT_S + self.step.took_s)
         patient = super().conduct(lab)
-        return patient if self.has_arrived or patient.mistake is Mistake.DOUBLED else result
+        return patient if self.has_arrived or patient.is_finding else result
 
     def fits(self) -> bool:
         return self.write.number == 0 and not self.step.handler.is_orderly

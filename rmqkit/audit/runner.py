@@ -40,7 +40,7 @@ from rmqkit.audit.results import Result, UntestableError, gap
 from rmqkit.audit.source import locate
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, identify, party_of
 from rmqkit.checks import Party
-from rmqkit.errors import ServiceError, UsageError
+from rmqkit.errors import RmqkitError, ServiceError, UsageError
 from rmqkit.interceptor.gate import Message, open_gate
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed
@@ -154,7 +154,10 @@ class Auditor:
                 self._report(idle_handlers(gate.handlers(), seen))
             seen.update(map(party_of, gate.handlers()))
             if self._sites and gate.has_seen_java_consumer():
-                self._add_source_lines(lab)
+                try:
+                    self._add_source_lines(lab)
+                except RmqkitError as error:  # the findings stand without them
+                    self.notes.append(f"stopped looking for source lines: {error.what}")
         if recorder.failure:
             raise recorder.failure
         if seen and not any(map(plan.selects, seen)):

@@ -10,8 +10,8 @@ from typing import Final
 from rmqkit.audit import waits
 from rmqkit.audit.experiments.senders import Repetition, Target
 from rmqkit.audit.lab import Lab
-from rmqkit.audit.steps import AnyStep, DeliveryStep, Site
-from rmqkit.errors import LockBusyError, ServiceError
+from rmqkit.audit.steps import DeliveryStep, Site
+from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Fate
 from rmqkit.protocol.threads import HANDLES_MESSAGE, HANDLES_REQUEST, SENDS_MESSAGE, USES_DATABASE
 
@@ -20,16 +20,16 @@ _MAX_WRITES: Final = 3
 
 
 def locate(lab: Lab, site: Site) -> list[str]:
-    """Return the lines of a send, or of the first writes to a table. There are none if the thread is not certain."""
+    """Return the lines of a site. There are none if the thread is not certain."""
     lines: list[str] = []
-    with suppress(LockBusyError, ServiceError):
-        repetition = Repetition(lab, site.step)
-        if site.message:
-            lines += _send(lab, repetition, Target(site.message, site.number))
-        elif isinstance(site.step, DeliveryStep) or site.step.request:
-            lines += _writes(lab, repetition, site.step, site.table)
-        lab.recover()
-        lab.settle(site.step)
+    repetition = Repetition(lab, site.step)
+    if site.message:
+        lines += _send(lab, repetition, Target(site.message, site.number or 0))
+    elif isinstance(site.step, DeliveryStep) or site.step.request:
+        with suppress(LockBusyError):
+            lines += _writes(lab, repetition, site)
+    lab.recover()
+    lab.settle(site.step)
     return lines
 
 
@@ -43,8 +43,10 @@ def _send(lab: Lab, repetition: Repetition, target: Target) -> Iterator[str]:
                 yield f"sends to {target.message.topic} at {frames}"
 
 
-def _writes(lab: Lab, repetition: Repetition, step: AnyStep, table: str) -> Iterator[str]:
+def _writes(lab: Lab, repetition: Repetition, site: Site) -> Iterator[str]:
     """Only one message or request is being handled, which tells its thread from those of jobs."""
+    step, table = site.step, site.table
+    wanted = range(_MAX_WRITES) if site.number is None else [site.number]
     entry = HANDLES_MESSAGE if isinstance(step, DeliveryStep) else HANDLES_REQUEST
     with lab.databases.block(table) as block:
         repetition.begin()
@@ -53,11 +55,11 @@ def _writes(lab: Lab, repetition: Repetition, step: AnyStep, table: str) -> Iter
             if frames := _waiting_frames(lab, entry, USES_DATABASE):
                 yield f"begins to write at {frames}"
             return
-        for _ in range(_MAX_WRITES):
+        for number in range(max(wanted) + 1):
             lab.until(lambda: repetition.has_returned() or block.waiters(), lab.limit_s)
             if repetition.has_returned():
                 return
-            if frames := _waiting_frames(lab, entry, USES_DATABASE):
+            if number in wanted and (frames := _waiting_frames(lab, entry, USES_DATABASE)):
                 yield f"writes to {table} at {frames}"
             block.advance()
 

@@ -170,12 +170,13 @@ AnyStep: TypeAlias = RequestStep | DeliveryStep
 
 
 class Site(NamedTuple):
-    """A step's writes to a table, or its send with this ``number`` on the route of a message."""
+    """A step's write to a table, or its send on the route of a message."""
 
     step: AnyStep
     table: str = ""
     message: Message | None = None
-    number: int = 0
+    number: int | None = None
+    """Which one, counted from 0, if that is known."""
 
 
 def identify(steps: Sequence[AnyStep]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from itertools import groupby, takewhile
+from itertools import takewhile
 from typing import Final
 
 # Patterns of the frames that show what a thread is doing.
@@ -40,8 +40,9 @@ class JavaThread:
         """Return its lines outside well-known libraries, without the filters that a request has passed."""
         frames = takewhile(lambda frame: not re.match(HANDLES_REQUEST, frame), self.frames)
         own = [found for frame in frames if not _LIBRARY.match(frame) and (found := _LOCATED.fullmatch(frame))]
-        # The compiler's bridge to a generic method has the same name, and the line of the class.
-        return [next(calls)["line"] for _, calls in groupby(own, key=lambda found: found["method"])]
+        if len(own) > 1 and own[-1]["method"] == own[-2]["method"]:
+            own.pop()  # a generic listener is entered through a bridge method, which has the line of its class
+        return [found["line"] for found in own]
 
 
 def threads_in(dump: str) -> set[JavaThread]:

@@ -182,6 +182,8 @@ class HandlerExperiment(Experiment):
     def _sites(self, tables: Sequence[str]) -> list[Site]:
         sites = {edit.table: Site(self.step, edit.table) for edit in self.baseline.edits if not edit.is_send}
         sites |= {SENDS + each.topic: Site(self.step, message=each) for each in reversed(self.step.sent)}
+        if self.write.table and (self.causes_error or self.write.number):
+            sites[self.write.table] = Site(self.step, self.write.table, number=self.write.number)
         return [sites[table] for table in dict.fromkeys(tables) if table in sites][:_MAX_SITES]
 
     def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:

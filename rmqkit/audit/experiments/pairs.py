@@ -261,7 +261,7 @@ class PairRace(PairExperiment):
         if not nearest.differences:
             return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
         wrong = self._wrong(nearest)
-        self.sites = [Site(step, self.held.table) for step in (self.step, self.other)]
+        self.sites = [Site(replace(step, before=self.start), self.held.table) for step in (self.step, self.other)]
         words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "neither"
         result = self.result(
             Outcome.REVIEW,

@@ -10,6 +10,7 @@ app//com.mysql.cj.NativeSession.execSQL(NativeSession.java:657)
 org.apache.ibatis.binding.MapperProxy.invoke(MapperProxy.java:86)
 jdk.proxy2/jdk.proxy2.$Proxy71.charge(Unknown Source)
 app//sunshine.Accounts.charge(Accounts.java:12)
+app//sunshine.Accounts.charge(Accounts.java:7)
 app//sunshine.Accounts$$Lambda$9/0x0000000800c0b000.run(Unknown Source)
 sunshine.Accounts$$SpringCGLIB$$0.charge(<generated>)
 sunshine.Billing.post(Billing.java:38)
@@ -23,5 +24,5 @@ sunshine.Login.doFilter(Login.java:20)
 def test_only_the_lines_of_the_service_are_shown(name: str, newline: str) -> None:
     dump = "".join(f"{name:40}{line}{newline}" for line in ["TID: 7 STATE: RUNNABLE", *FRAMES]) + "\n"
     (thread,) = threads_in(dump)
-    assert thread.source_lines() == ["Accounts.java:12", "Billing.java:38"]
+    assert thread.source_lines() == ["Accounts.java:12", "Accounts.java:7", "Billing.java:38"]
     assert list(map(thread.does, [HANDLES_REQUEST, USES_DATABASE, HANDLES_MESSAGE])) == [True, True, False]

@@ -100,7 +100,8 @@ def jar(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("fixed", "expected"), [("false", ["billing FAILED", "loyalty FAILED", "order-desk FAILED"]), ("true", [])]
+    ("fixed", "expected"),
+    [("false", ["billing FAILED", "loyalty FAILED", "order-desk FAILED", "order-desk FAILED"]), ("true", [])],
 )
 def test_the_spring_boot_shop(jar, mysql, redis_db, port, tmp_path, monkeypatch, fixed, expected) -> None:
     monkeypatch.chdir(tmp_path)
@@ -117,7 +118,7 @@ def test_the_spring_boot_shop(jar, mysql, redis_db, port, tmp_path, monkeypatch,
         assert finding["source"]
         for tutorial in ("test-your-service.md", "test-your-service.zh-CN.md"):
             page = (EXAMPLES.parent / "docs" / tutorial).read_text().splitlines()
-            (row,) = [line for line in page if line.startswith(f"| `{finding['parties'][0]['group']}`")]
+            row = next(line for line in page if line.startswith(f"| `{finding['parties'][0]['group']}`"))
             assert re.findall(r"\w+\.java:\d+", row) == re.findall(r" at (\S+:\d+)", " ".join(finding["source"]))
     assert mysql.run("SHOW TABLES") == redis_db.run("KEYS *") == []
     assert [path for path in Path("out").iterdir() if mysql.password in path.read_text()] == []

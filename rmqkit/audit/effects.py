@@ -29,8 +29,10 @@ _LEAST_ID: Final = 10**12
 """A number that jumps by more in an undisturbed run is taken for an id."""
 _NEIGHBOURS: Final = 20
 """In a bulk write, a row is compared only with those near its position."""
-STATE: Final = re.compile(r"[A-Z]?[a-z_]{1,15}|[A-Z]{1,16}(_[A-Z]{1,16}){0,3}|[\u4e00-\u9fff]{1,4}")
-_NUMBER_OR_STATE: Final = re.compile(r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*|" + STATE.pattern)
+_NUMBER_OR_STATE: Final = re.compile(
+    r"-?\d{1,10}(\.\d+)?|\d{4}-\d\d-\d\d[ T\d:.+Z-]*"
+    r"|[A-Z]?[a-z_]{1,15}|[A-Z]{1,16}(_[A-Z]{1,16}){0,3}|[\u4e00-\u9fff]{1,4}"
+)
 
 
 class Kind(Enum):

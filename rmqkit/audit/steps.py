@@ -6,10 +6,10 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
-from rmqkit.audit.effects import STATE, BaselineEffect
+from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.plan import party_name
 from rmqkit.audit.requests import Answer, Request
 from rmqkit.audit.results import Result, gap
@@ -18,6 +18,9 @@ from rmqkit.audit.state import State
 from rmqkit.checks import Party, Role
 from rmqkit.checks.activity import stable_name
 from rmqkit.interceptor.gate import Handler, Message
+
+_TYPE_FIELD: Final = re.compile(r"[a-z_]*(type|kind|status)|event|action|op|operation", re.IGNORECASE)
+_TYPE: Final = re.compile(r"\d{1,2}|[A-Za-z_.]{1,30}|[\u4e00-\u9fff]{1,4}")
 
 
 def sender_of(message: Message) -> Party:
@@ -189,18 +192,14 @@ def identify(steps: Sequence[AnyStep]) -> None:
         step.trigger = step.subject
         if isinstance(step, DeliveryStep):
             peers = [each for each in peers if each.parties == step.parties]
-            marks = ([f"tag {step.subject}"] if step.subject else []) + _distinguishing_state(step, peers)
+            marks = ([f"tag {step.subject}"] if step.subject else []) + _type_fields(step.message)
             step.trigger = f"a message on {step.party.topic}{' with ' if marks else ''}{' and '.join(marks)}"
             if sender := next((each for each in steps if step.message in each.sent), None):
                 origin = f", sent by {sender.party.group if isinstance(sender, DeliveryStep) else sender.trigger}"
         step.trigger += f" ({peers.index(step) + 1} of {len(peers)}){origin}" if len(peers) > 1 else origin
 
 
-def _distinguishing_state(step: DeliveryStep, peers: Sequence[AnyStep]) -> list[str]:
-    """Return a JSON field such as ``type=refund``, if it is the only one in which the messages have other words."""
-    own, *others = (Answer(body=each.message.body).fields for each in (step, *peers) if isinstance(each, DeliveryStep))
-    words = {name: {str(other[name]) for other in others if name in other} for name in own if name}
-    names = [name for name, values in words.items() if len(set(map(without_ids, values))) > 1]
-    if len(names) == 1 and all(map(STATE.fullmatch, words[names[0]])):
-        return [f"{without_ids(names[0])}={own[names[0]]}"]
-    return []
+def _type_fields(message: Message) -> list[str]:
+    """Return JSON fields such as ``type=refund``. Any other field may be a secret."""
+    fields = Answer(body=message.body).fields.items()
+    return [f"{name}={value}" for name, value in fields if _TYPE_FIELD.fullmatch(name) and _TYPE.fullmatch(str(value))]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-import textwrap
 from collections.abc import Iterable
+from itertools import chain, pairwise
 from typing import Final
 
 from rmqkit.protocol.threads import JavaThread
@@ -21,12 +21,13 @@ _ERROR: Final = re.compile(
 _JAVA_FRAME: Final = re.compile(r"\s+at (?:\S*/)?(\S+)")
 _FILE_FRAME: Final = re.compile(r'\s+(?:File ")?(?:.*[/\\])?([\w-]+\.(?:py|go))(?:", line |:)(\d+)')
 _LIBRARY_FILE: Final = re.compile(
-    r"(site|dist)-packages|/lib/python|\\Lib\\|/pkg/mod/|/vendor/|/go[\d.-]*/src/(?!\w+\.)"
+    r"(site|dist)-packages|/lib/python|\\Lib\\|/pkg/mod/|/vendor/|\w/go[\d.-]*/src/|/src/runtime/"
 )
 _VALUE: Final = re.compile(
     r"""(?<![^\Wb]) (['"]) ([^'"{\\]*\1(?![\w'"]) | .*)  # quoted text, or all the rest if its end is unclear
     | \{.* | [(\[][^)\]]*[,=].* | (?<==).+             # all from an object, a list or an assignment on
-    | \S*@\S+ | \b(?=[\w+/-]*\d)[\w+/-]{6,}            # addresses and ids""",
+    | (?i:password|token|secret|密码).+
+    | \S*@\S+ | \d{3,}(\ \d+)+ | \b(?=[\w+/-]*\d)[\w+/-]{6,}  # addresses and ids""",
     re.ASCII | re.VERBOSE,
 )
 
@@ -36,8 +37,8 @@ def logged_errors(lines: Iterable[str]) -> list[str]:
     errors: dict[str, str] = {}
     latest = ""
     traceback: list[str] | None = None  # Python prints the frames first
-    for raw in lines:
-        line = _DECORATION.sub("", raw[:_MAX_LINE]).rstrip()
+    texts = (_DECORATION.sub("", line[:_MAX_LINE]).rstrip() for line in lines)
+    for previous, line in pairwise(chain([""], texts)):
         place = _source_line(line)
         if line.endswith("Traceback (most recent call last):"):
             traceback, latest = [], ""
@@ -46,12 +47,14 @@ def logged_errors(lines: Iterable[str]) -> list[str]:
                 traceback.append(place)
             elif latest:
                 errors[latest] = errors[latest] or place
-        elif traceback is not None and re.match(r"[A-Za-z_][\w.]*(: |$)", line):
+        elif traceback is not None and re.match(r"(?![A-Z]+\b)[A-Za-z_][\w.]*(: |$)", line):
             errors.setdefault(_without_values(line), "".join(traceback[-1:]))
             traceback = None
         elif error := _ERROR.search(line):
             latest = _without_values(error[0])
             errors.setdefault(latest, "")
+        elif previous.lstrip().startswith(("at ", "... ")):  # the end of a Java trace
+            latest = ""
     found = [f"{error} (at {place})" if place else error for error, place in errors.items()]
     return found[:-1][: _MAX_ERRORS - 1] + found[-1:]
 
@@ -65,4 +68,5 @@ def _source_line(line: str) -> str:
 
 def _without_values(error: str) -> str:
     kind, colon, text = error.partition(": ")
-    return kind + colon + textwrap.shorten(_VALUE.sub("…", text), _MAX_TEXT, placeholder=" …")
+    text = _VALUE.sub("…", text)
+    return kind + colon + (text if len(text) <= _MAX_TEXT else f"{text[:_MAX_TEXT]}…")

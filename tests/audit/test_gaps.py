@@ -64,7 +64,7 @@ def gaps(summary: AuditSummary) -> set[str]:
 def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -> None:
     messages = [
         ("wallet", {"order": 1, "type": "pay"}),
-        ("wallet", {"order": 1, "type": "refund"}),
+        ("wallet", {"order": 1, "type": "refund", "mima": "letmein"}),
         ("seen_set", {"order": 2}),
         ("throws", {"order": 3}),
     ]

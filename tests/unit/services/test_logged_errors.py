@@ -20,7 +20,7 @@ panic({0x6b2a40, 0xc00001a0f0})
 github.com/apache/rocketmq-client-go/v2/primitive.(*SendResult).String(0xc0)
 \t/go/pkg/mod/github.com/apache/rocketmq-client-go/v2@v2.1.0/primitive/result.go:57 +0x2e
 main.open.func1()
-\t/app/open.go:76 +0x1d
+\t/go/src/app/open.go:76 +0x1d
 """
 PYTHON = """\
 Traceback (most recent call last):
@@ -30,6 +30,7 @@ Traceback (most recent call last):
     execute(CANARY)
   File "/venv/site-packages/psycopg/cursor.py", line 97, in execute
     raise error
+INFO: another thread
 psycopg.errors.QueryCanceled: canceling statement
 """
 
@@ -48,11 +49,26 @@ def test_an_error_is_quoted_once_with_the_line_of_the_service(prefix: str, outpu
 
 
 @pytest.mark.parametrize(
-    "value", ["'CANARY'", '{"a": "CANARY"}', "(1, CANARY)", "pin=CANARY", "CANARY@example.com", "CANARY4711"]
+    "value",
+    [
+        "'CANARY'",
+        '{"a": "CANARY"}',
+        "(1, CANARY)",
+        "pin=CANARY",
+        "CANARY@example.com",
+        "CANARY4711",
+        "token CANARY",
+        "4111 1111",
+    ],
 )
 def test_values_are_left_out(value: str) -> None:
     (error,) = logged_errors([f"ValueError: can't store {value}"])
     assert error.replace("pin=", "") == "ValueError: can't store …"
+
+
+def test_an_error_gets_no_line_from_the_next_trace() -> None:
+    lines = ["a.BadException: x", "\tat java.util.A.b(A.java:1)", "shop.Failure: y", "\tat shop.Job.run(Job.java:9)"]
+    assert logged_errors(lines) == ["a.BadException: x"]
 
 
 def test_the_words_between_values_stay() -> None:

@@ -244,7 +244,10 @@ def rules() -> Iterator[str]:
         ("On the sends of a request or a handler", SENDER_EXPERIMENTS),
         ("On two steps that change the same row", PAIR_EXPERIMENTS),
     ):
-        rows = [(code(kind.name), kind.column, doc(kind)) for kind in kinds]
+        variants: dict[tuple[str, str], list[str]] = {}
+        for kind in kinds:
+            variants.setdefault((kind.name, kind.column), []).append(doc(kind))
+        rows = [(code(name), column, " Variant: ".join(texts)) for (name, column), texts in variants.items()]
         yield table((title, "Column of the result", "Description"), rows)
 
 

@@ -120,8 +120,8 @@ def test_the_commands_for_a_running_cluster_work(rmq_cluster: Cluster, tmp_path:
         script = re.sub(r"[\d.]+:9876", rmq_cluster.namesrv_addr, Command(page, start).script())
         return run(script, tmp_path)
 
-    run_here("consumer-groups", "rmqkit create-consumer-group")
+    run_here("operations", "rmqkit create-consumer-group")
     assert "shop" in rmq_cluster.broker(rmq_cluster.leader()).subscription_groups()
-    assert "consumer group shop: 0 members" in run_here("consumer-groups", "rmqkit status")
+    assert "consumer group shop: 0 members" in run_here("operations", "rmqkit status --namesrv")
     run(f"rmqkit create-topic TopicTest --namesrv {rmq_cluster.namesrv_addr}", tmp_path)
     assert "no acknowledged message was lost" in run_here("scaling", "rmqkit load run")

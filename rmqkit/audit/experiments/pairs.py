@@ -124,7 +124,7 @@ def _name(step: AnyStep) -> str:
 
 
 class Reorder(PairExperiment):
-    """Deliver two messages without a delay in the opposite order. Another result is a question."""
+    """Deliver two messages without a delay in the opposite order. A different result needs your review."""
 
     name = "reorder"
     column = "order"

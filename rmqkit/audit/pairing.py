@@ -106,7 +106,7 @@ class Pairing:
         if self._rows[first].keys() & self._rows[second].keys():
             return True
         is_timeout = isinstance(second, DeliveryStep) and second.message.is_delayed
-        return self._updates(first) and (is_timeout or not self._updates(second))
+        return self._updates(first) and not second.is_rewound and (is_timeout or not self._updates(second))
 
     def _updates(self, step: AnyStep) -> bool:
         return len(self._rows[step]) > len(self._new_rows[step])

@@ -51,7 +51,7 @@ class Shop:
 
     def is_new(self) -> bool:
         lock = " FOR UPDATE" if self.name == "for_update" else ""
-        return self.sql("SELECT state FROM orders WHERE id = :id" + lock).scalar() == NEW
+        return bool(self.sql("SELECT state FROM orders WHERE id = :id" + lock).scalar() == NEW)
 
     def move(self, state: int) -> bool:
         is_guarded = self.name in ("guarded", "refunds", "queued_guarded") or (self.name, state) == ("half", PAID)

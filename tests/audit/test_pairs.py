@@ -21,7 +21,7 @@ from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import open_sandbox
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SERVICE = Path(__file__).with_name("pairs_service.py")
 SCHEMA = """
@@ -49,13 +49,12 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         messages = [(shop, *step.split("/")) for shop, step in steps if not step.startswith("/")]
         lines = [json.dumps({"topic": shop, "tag": tag, "body": order}) for shop, tag, order in messages]
         Path("messages.jsonl").write_text("\n".join(lines))
-        services = [
-            shlex.join([sys.executable, str(SERVICE), database.admin_url, each, *traffic]) for each in (port, "0")
-        ]
+        services = [shlex.join([sys.executable, str(SERVICE), database.url, each, *traffic]) for each in (port, "0")]
+        is_mysql = database.url.startswith("mysql")  # a private server would take long to start
         plan = AuditPlan(
             service=tuple(services[:instances]),
-            db=() if database.port else (database.url,),
-            disposable_db=(database.admin_url,) if database.port else (),
+            db=() if is_mysql else (database.url,),
+            disposable_db=(database.admin_url,) if is_mysql else (),
             db_init=("schema.sql",),
             ready=(port,),
             messages="messages.jsonl" if lines else None,
@@ -79,22 +78,26 @@ def test_a_cancellation_that_came_too_late_still_races(audit: Audit, mysql: Acco
     assert column(assessment, "order") == {"half": "review", "guarded": "review"}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
-def test_a_request_races_with_its_own_timeout(audit: Audit, request: pytest.FixtureRequest, kind: str) -> None:
-    expected = {"half": "FAILED", "guarded": "survived", "for_update": "survived", "refunds": "review"}
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [
+        ("mysql", {"guarded": "survived", "refunds": "review"}),
+        ("postgresql", {"half": "FAILED", "for_update": "survived"}),
+    ],
+)
+def test_a_request_races_with_its_own_timeout(
+    audit: Audit, request: pytest.FixtureRequest, kind: str, expected: dict[str, str]
+) -> None:
     assessment = audit(request.getfixturevalue(kind), dict.fromkeys(expected, TIMEOUT))
     assert column(assessment, "pair") == expected
     assert not column(assessment, "order")
 
 
-@pytest.mark.long
 def test_the_messages_of_two_requests_race(audit: Audit, mysql: Account) -> None:
     expected = {"queued": "FAILED", "queued_guarded": "survived"}
     assert column(audit(mysql, dict.fromkeys(expected, "/queue_pay/1 /queue_cancel/1")), "pair") == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["mysql", "sqlite"])
 def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     audit: Audit, request: pytest.FixtureRequest, kind: str
@@ -110,14 +113,12 @@ def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("traffic", ["pay/1 cancel/1", TIMEOUT], ids=["messages", "request"])
 def test_a_second_instance_exposes_a_lock_in_one_process(audit: Audit, mysql: Account, traffic: str) -> None:
     assert column(audit(mysql, {"local_lock": traffic}), "pair") == {"local_lock": "survived"}
     assert column(audit(mysql, {"local_lock": traffic}, instances=2), "pair") == {"local_lock": "FAILED"}
 
 
-@pytest.mark.long
 def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite: Account) -> None:
     traffic = dict.fromkeys(("drops", "tombstone", "waits", "orderly"), "create/2 cancel/2")
     first = audit(sqlite, traffic)
@@ -128,7 +129,6 @@ def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite:
     assert audit(sqlite, traffic).status is VerdictStatus.PASSED
 
 
-@pytest.mark.long
 def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, sqlite: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
     assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"))

@@ -13,6 +13,8 @@ import pytest
 from official_clients import JAVA, QUICK_START, command_of
 from renaming import STYLES, renamer
 
+from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
+from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
@@ -154,7 +156,13 @@ def test_a_source_line_is_never_that_of_another_thread(audit: Audit, shown_code:
 @pytest.mark.parametrize("first", range(0, len(EXPECTED), 5))
 def test_each_mistake_is_one_finding_and_nothing_correct_fails(audit: Audit, first: int) -> None:
     names = list(EXPECTED)[first : first + 5]
-    assert audit(*names) == {name: EXPECTED[name] for name in names}
+    without_pairs = tuple(kind.name for kind in (*HANDLER_EXPERIMENTS, *SENDER_EXPERIMENTS))  # all share the stock
+    assert audit(*names, experiments=without_pairs) == {name: EXPECTED[name] for name in names}
+
+
+@pytest.mark.long
+def test_correct_senders_may_race_for_the_stock(audit: Audit) -> None:
+    assert audit("outbox", "tx", experiments=("pair",)) == {"tx": []}
 
 
 @pytest.mark.long

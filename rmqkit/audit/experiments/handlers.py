@@ -28,7 +28,7 @@ from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
-from rmqkit.audit.steps import DeliveryStep, Site
+from rmqkit.audit.steps import DeliveryStep, Site, Step
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
@@ -461,8 +461,8 @@ class WriteDisturbance(Disturbance):
         return True
 
 
-def arrival_s(step: DeliveryStep) -> float:
-    """Return how long the handler gets to reach a write or a send."""
+def arrival_s(step: Step) -> float:
+    """Return how long a step gets to reach a write or a send."""
     return waits.CLIENT_TIMEOUT_S + waits.with_margin(step.took_s + step.late_s)
 
 

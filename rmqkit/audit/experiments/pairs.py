@@ -26,7 +26,6 @@ from rmqkit.services.assessment import Outcome
 
 Order = tuple[AnyStep, ...]
 
-_MAX_TABLES: Final = 3
 _MAX_FOLLOWED: Final = 30
 _GUARD: Final = (
     "Check and change the row in one step: use UPDATE … WHERE with the old state or version, and act on its row count, "
@@ -162,10 +161,12 @@ class PairRace(PairExperiment):
     column = "pair"
 
     order: Order = ()
-    held: Edit = field(init=False)
+    table: str = ""
+    key: str = ""
     lane: int = 1
     """The lane of ``step``. The other step has the lane 0."""
     allowed: list[Order] = field(init=False, default_factory=list)
+    """The serial orders whose results are right."""
 
     def variants(self, lab: Lab) -> list[Self]:
         # SQLite has one lock for all tables.
@@ -174,11 +175,8 @@ class PairRace(PairExperiment):
         has_instances = isinstance(self.step, DeliveryStep) and self.step.handler.members > 1
         if has_instances and self.step.parties != self.other.parties:
             lanes.append(0)  # one of the two is not the instance that runs the other step
-        variants = []
-        for edit, order, lane in product(list(rows.values())[:_MAX_TABLES], permutations(self.pair.steps), lanes):
-            variants.append(replace(self, order=order, lane=lane))
-            variants[-1].held = edit
-        return variants
+        choices = product(rows.values(), permutations(self.pair.steps), lanes)
+        return [replace(self, table=edit.table, key=edit.key, order=order, lane=lane) for edit, order, lane in choices]
 
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
         if isinstance(self.step, DeliveryStep) and self.step.parties == self.other.parties:
@@ -214,12 +212,12 @@ class PairRace(PairExperiment):
     def _race(self, lab: Lab) -> tuple[list[Running], str]:
         """Run both steps to their end. Also return why they did not meet, else ""."""
         leader, follower = self.order
-        shows_waiters = lab.databases.can_fail(self.held.table)
+        shows_waiters = lab.databases.can_fail(self.table)
         catch_up_s = waits.MIN_WAIT_S + waits.with_margin(follower.took_s + follower.late_s)
         effect = self.pair.first.effect
-        changes = [each for each in effect.changes if each.table == self.held.table]
+        changes = [each for each in effect.changes if each.table == self.table]
         rows = {edit.key: each.before for each in changes for edit in edits_of(replace(effect, changes=[each]))}
-        with lab.databases.block(self.held.table, rows.get(self.held.key)) as block:
+        with lab.databases.block(self.table, rows.get(self.key)) as block:
             first = self._begin(lab, leader)
             is_held = lab.until(block.held, arrival_s(leader) if shows_waiters else waits.QUIET_S)
             second = self._begin(lab, follower)
@@ -261,7 +259,7 @@ class PairRace(PairExperiment):
         if not nearest.differences:
             return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
         wrong = self._wrong(nearest)
-        self.sites = [Site(replace(step, before=self.start), self.held.table) for step in (self.step, self.other)]
+        self.sites = [Site(replace(step, before=self.start), self.table) for step in (self.step, self.other)]
         words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "neither"
         result = self.result(
             Outcome.REVIEW,

@@ -73,7 +73,7 @@ class Pairing:
                 if isinstance(error, ServiceError):
                     self._lab.kill()
             if len(pairs) > MAX_PAIRS or number >= _MAX_CANDIDATES:
-                reason = f"over {MAX_PAIRS} change the same row, or over {_MAX_CANDIDATES} may; the rest did not race"
+                reason = "too many may share a row, so only the first were tested"
                 self.gaps.append(gap("too-many", reason, "Split the audit with --only.", subject="pairs of steps"))
                 break
         return list(pairs.values())[:MAX_PAIRS]

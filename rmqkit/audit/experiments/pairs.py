@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -9,8 +10,9 @@ from itertools import permutations, product
 from typing import Any, Final, Self
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of
+from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of, without_times
 from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind
+from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import IF_REPAIRED, Experiment, Observation
 from rmqkit.audit.experiments.handlers import NO_WRITE, arrival_s, check_can_race
 from rmqkit.audit.lab import Lab, Running, has_ended
@@ -19,7 +21,7 @@ from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole, Declaration
 from rmqkit.audit.state import State
-from rmqkit.audit.steps import AnyStep, DeliveryStep, Site
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, form_of
 from rmqkit.checks import Party
 from rmqkit.interceptor.gate import Copy
 from rmqkit.services.assessment import Outcome
@@ -27,6 +29,7 @@ from rmqkit.services.assessment import Outcome
 Order = tuple[AnyStep, ...]
 
 _MAX_FOLLOWED: Final = 30
+_LONG_NUMBER: Final = re.compile(r"\d{8,}")
 _GUARD: Final = (
     "Check and change the row in one step: use UPDATE … WHERE with the old state or version, and act on its row count, "
     "or read with SELECT … FOR UPDATE. Any other lock must be the same for both, and hold across instances."
@@ -86,10 +89,18 @@ class SerialRuns:
 
     def is_refused(self, step: AnyStep, running: Running) -> bool:
         """Return whether a request got another answer than it always gets when it comes first."""
-        if isinstance(running, Copy):
-            return False
-        seen, *usual = ({each.status, *each.fields.items()} for each in (running.result(), *self._answers[step]))
-        return not set.intersection(*usual) <= seen
+        return not isinstance(running, Copy) and is_unusual(running.result(), self._answers[step], step.effect)
+
+
+def is_unusual(answer: Answer, usual: Sequence[Answer], effect: Effect) -> bool:
+    """Return whether an answer lacks what the usual ones share, apart from times, ids and the amounts written."""
+    amounts = {edit.new[column] for edit in edits_of(effect) for column in edit.amounts()} - {"0", "1"}
+
+    def marks(one: Answer) -> set[object]:
+        fields = {(path, _LONG_NUMBER.sub("", without_times(str(value)))) for path, value in one.fields.items()}
+        return {str(one), *((path, value) for path, value in fields if value not in amounts)}
+
+    return not set.intersection(*map(marks, usual)) <= marks(answer)
 
 
 @dataclass
@@ -139,9 +150,7 @@ class Reorder(PairExperiment):
 
     def judge(self, observations: Sequence[Observation]) -> Result:
         comparison = self.compare(self.baseline, [each.effect for each in observations])
-        # If each step adds its own row, as to a ledger, the order decides their running totals.
-        own_rows = [edit.name for edit in self.baseline.edits if edit.action is Action.INSERT]
-        if all(each.column and own_rows.count(each.edit.name) > 1 for each in comparison.differences):
+        if all(map(self._is_running_total, comparison.differences)):
             return self.result(Outcome.SURVIVED)
         return self.result(
             Outcome.REVIEW,
@@ -151,6 +160,14 @@ class Reorder(PairExperiment):
             advice="RocketMQ can deliver these two in either order. If both results are right, accept this. Otherwise, "
             "store the early message or ask for a retry, or send both to one queue of an orderly consumer.",
         )
+
+    def _is_running_total(self, difference: Difference) -> bool:
+        """Return whether it is a number in a table to which each step adds its own row, as to a ledger."""
+        edit = difference.edit
+        if edit.old or edit.increase(difference.column) is None:
+            return False
+        added = ({each.name for each in edits_of(step.effect) if not each.old} for step in self.pair.steps)
+        return edit.name in set.intersection(*added) - {each.name for each in self.pair.contested}
 
 
 @dataclass
@@ -197,7 +214,9 @@ class PairRace(PairExperiment):
             return self._matches(lab.effect(self.start, state), self.allowed)
 
         effect = lab.effect(self.start, lab.settle(max(self.order, key=lambda step: step.late_s), is_serial))
-        observation = Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
+        usual_sends = {form_of(message) for step in self.order for message in step.sent}
+        is_postponed = any(each.is_delayed and form_of(each) not in usual_sends for each in lab.sent())
+        observation = Observation(effect=effect, missed=missed, is_unfinished=is_postponed or not is_acked)
         if missed or self._matches(effect, self.allowed):
             return observation
         if self.suspicion is Outcome.FAILED:
@@ -260,14 +279,14 @@ class PairRace(PairExperiment):
             return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
         wrong = self._wrong(nearest)
         self.sites = [Site(replace(step, before=self.start), self.table) for step in (self.step, self.other)]
-        words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "neither"
+        words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "both refused"
         result = self.result(
             Outcome.REVIEW,
             f"leaves data that neither order explains if it races with {_name(self.other)}",
             mistake=Mistake.DIFFERENT,
             evidence=[
                 f"it raced with {self.other.trigger or self.other}",
-                f"expected is the nearest serial result: {words}",
+                f"the table compares with the closest serial order ({words})",
             ],
             data=nearest.rows(),
             advice=f"If the loser compensates its work, accept this finding. If not: {_GUARD}",
@@ -275,7 +294,14 @@ class PairRace(PairExperiment):
         is_open = any(each.is_unfinished for each in observations) or any(map(self._is_reaction, nearest.differences))
         if wrong and not is_open:
             places = sorted({each.name for each in wrong})
-            return replace(result, outcome=Outcome.FAILED, advice=f"{_GUARD} {IF_REPAIRED}", places=places)
+            works = [BaselineEffect([step.effect], self.baseline.roles) for step in self.order]
+            return replace(
+                result,
+                outcome=Outcome.FAILED,
+                advice=f"{_GUARD} {IF_REPAIRED}",
+                places=places,
+                is_essential=not all(leaves_work(work, places) for work in works),
+            )
         proposals = list(map(self._proposal, nearest.differences))
         return replace(result, declarations=list(filter(None, proposals)) if all(proposals) else ())
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections import Counter
-from collections.abc import Hashable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import Final
@@ -24,6 +24,7 @@ MAX_PAIRS: Final = 20
 _MAX_CANDIDATES: Final = 200
 _MAX_LOOKALIKES: Final = 3
 """How many candidates with the same two kinds of step are tried."""
+_STATE: Final = re.compile(r"\D+|-?\d{1,3}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +44,10 @@ class Pair:
     def is_unordered(self) -> bool:
         """Whether both are messages without a delay."""
         return all(isinstance(step, DeliveryStep) and not step.message.is_delayed for step in self.steps)
+
+
+def _is_queued_behind(later: AnyStep, earlier: AnyStep) -> bool:
+    return isinstance(later, DeliveryStep) and later.handler.is_orderly and later.parties == earlier.parties
 
 
 class Pairing:
@@ -75,8 +80,33 @@ class Pairing:
             if len(pairs) > MAX_PAIRS or number >= _MAX_CANDIDATES:
                 reason = "too many may share a row, so only the first were tested"
                 self.gaps.append(gap("too-many", reason, "Split the audit with --only.", subject="pairs of steps"))
-                break
-        return list(pairs.values())[:MAX_PAIRS]
+                return list(pairs.values())[:MAX_PAIRS]
+        if self._lab.plan.includes("pair"):
+            self.gaps += self._unpaired(pairs.values())
+        return list(pairs.values())
+
+    def _unpaired(self, pairs: Iterable[Pair]) -> Iterator[Result]:
+        """Yield a gap for two kinds of step that lead from one state to different ones, but never met at a row."""
+        met = {(edit.name, frozenset(step.wording for step in pair.steps)) for pair in pairs for edit in pair.contested}
+        exits: dict[tuple[str, str, str], dict[Hashable, tuple[AnyStep, str]]] = defaultdict(dict)
+        for step in filter(self._can_repeat, self._timeline):
+            for edit in self._rows[step].values():
+                for column, state in edit.new.items():
+                    if edit.old and _STATE.fullmatch(state):
+                        exits[edit.name, edit.pattern(column), edit.old[column]][step.wording] = (step, state)
+        for (table, place, _), ways in exits.items():
+            for (first, one), (second, other) in combinations(ways.values(), 2):
+                meeting = (table, frozenset([first.wording, second.wording]))
+                if one == other or meeting in met or _is_queued_behind(second, first):
+                    continue
+                if self._is_selected(first, second):
+                    met.add(meeting)
+                    reason = f"they give {place} different values, but never in the same row, so they did not race"
+                    remedy = "Let the traffic do both to one row: for example, pay and then cancel the same order."
+                    yield gap("no-pair", reason, remedy, subject=f"{first.name} and {second.name}")
+
+    def _is_selected(self, first: AnyStep, second: AnyStep) -> bool:
+        return any(map(self._lab.plan.selects, [*first.parties, *second.parties]))
 
     def _candidates(self) -> Iterator[tuple[AnyStep, AnyStep, list[AnyStep]]]:
         """Yield two steps, and the causes of the second. Those with the most ids in common come first."""
@@ -99,7 +129,7 @@ class Pairing:
 
     def _may_conflict(self, first: AnyStep, second: AnyStep) -> bool:
         """A later step that changed no existing row, or a timeout, may only have come too late."""
-        if first.is_rewound or not any(map(self._lab.plan.selects, [*first.parties, *second.parties])):
+        if first.is_rewound or not self._is_selected(first, second):
             return False
         if isinstance(second, DeliveryStep) and second.is_twin_of(first):
             return False
@@ -124,8 +154,9 @@ class Pairing:
         creates_row = not self._new_rows[earlier].isdisjoint(self._rows[later])
         if isinstance(later, RequestStep):
             return creates_row
-        is_ahead = later.handler.is_orderly and later.parties == earlier.parties
-        return self._senders[later] is earlier or is_ahead or (creates_row and not may_overtake)
+        return (
+            self._senders[later] is earlier or _is_queued_behind(later, earlier) or (creates_row and not may_overtake)
+        )
 
     def _try(self, first: AnyStep, second: AnyStep, causes: Sequence[AnyStep]) -> Pair | None:
         """Run the second step ahead of the first. Its causes run again, to show that they do not need the first."""
@@ -162,6 +193,8 @@ class Pairing:
         step = replace(recorded, before=checkpoint)
         if isinstance(step, DeliveryStep):
             step.late_s = max(step.late_s, lab.slowest_deliveries[step.handler].late_s)
+        if step.late_s:  # the recording may have caught a job just before its run
+            step.late_s = max(step.late_s, waits.FAST_JOB_S / 2)
         start = lab.rewind(step)
         lab.wait_for(lab.begin(step))
         ended_at = time.monotonic()

@@ -88,7 +88,17 @@ class Step(ABC):
                 for column, value in edit.new.items():
                     if edit.time_of(value) is None:  # an update within the same second leaves a time as it is
                         shape.add((edit.name, without_ids(column), (edit.increase(column) or 0) < 0))
-        return tuple(self.parties), self.subject, without_ids(self.content), frozenset(shape)
+        return tuple(self.parties), self.wording, frozenset(shape)
+
+    @property
+    def wording(self) -> Hashable:
+        """Its input without numbers and ids."""
+        return self.name, without_ids(self.content)
+
+    @property
+    def name(self) -> str:
+        """Its request, or its topic and tag."""
+        return self.subject
 
     def gaps(self, kind: str, reason: str, remedy: str) -> list[Result]:
         """Return a gap for each of its parties."""
@@ -157,6 +167,10 @@ class DeliveryStep(Step):
         # The names of RocketMQ's own properties are in upper case.
         properties = sorted(item for item in self.message.properties.items() if not item[0].isupper())
         return f"{properties} {self.message.body.decode(errors='replace')}"
+
+    @property
+    def name(self) -> str:
+        return f"{self.party.topic} {self.subject}".rstrip()
 
     def is_twin_of(self, other: Step) -> bool:
         """Return whether the same handler got the same content."""

@@ -129,6 +129,15 @@ def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite:
     assert audit(sqlite, traffic).status is VerdictStatus.PASSED
 
 
+def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: Account) -> None:
+    apart = "/create/2 pay/1 cancel/2"
+    assessment = audit(sqlite, {"guarded": apart})
+    assert assessment.answers == {ACCEPTED_FILE: ["audit:no-pair guarded pay and guarded cancel (not tested)"]}
+    assessment = audit(sqlite, {"guarded": f"{apart} cancel/1"})
+    assert column(assessment, "pair") == {"guarded": "survived"}
+    assert "no-pair" not in str(assessment.answers)
+
+
 def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, sqlite: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
     assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"))

@@ -118,7 +118,7 @@ class PairExperiment(Experiment):
         return self.step.parties[0]
 
     def result(self, outcome: Outcome, text: str = "", **fields: Any) -> Result:
-        subject = f"{self.step.subject} with {_name(self.other)}".lstrip()
+        subject = f"{self.step.subject} with {self.other.name}".lstrip()
         return replace(super().result(outcome, text, **fields), subject=subject)
 
     def compare(self, baseline: BaselineEffect, effects: Sequence[Effect]) -> Comparison:
@@ -127,10 +127,6 @@ class PairExperiment(Experiment):
         ignored = BaselineEffect(effects[:1], baseline.roles).ignored
         differences = [each for each in comparison.differences if ignored.get(each.name) != IgnoreReason.TIME.value]
         return replace(comparison, differences=differences)
-
-
-def _name(step: AnyStep) -> str:
-    return f"{step.party.topic} {step.subject}".rstrip() if isinstance(step, DeliveryStep) else step.subject
 
 
 class Reorder(PairExperiment):
@@ -154,7 +150,7 @@ class Reorder(PairExperiment):
             return self.result(Outcome.SURVIVED)
         return self.result(
             Outcome.REVIEW,
-            f"leaves a different result if its message overtakes an earlier one ({_name(self.other)})",
+            f"leaves a different result if its message overtakes an earlier one ({self.other.name})",
             evidence=[f"it overtook {self.other.trigger}"],
             data=comparison.rows(),
             advice="RocketMQ can deliver these two in either order. If both results are right, accept this. Otherwise, "
@@ -282,7 +278,7 @@ class PairRace(PairExperiment):
         words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "both refused"
         result = self.result(
             Outcome.REVIEW,
-            f"leaves data that neither order explains if it races with {_name(self.other)}",
+            f"leaves data that neither order explains if it races with {self.other.name}",
             mistake=Mistake.DIFFERENT,
             evidence=[
                 f"it raced with {self.other.trigger or self.other}",

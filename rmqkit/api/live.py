@@ -316,23 +316,24 @@ class Live:
         """Return messages of ``topic`` that have ``key`` in their id, keys or first 200 characters, newest first.
 
         The page begins with the message whose id is ``start``, so new traffic does not move it. If there is no such
-        message, it begins with the newest. The query of ``traces`` is too slow for polling.
+        message, the page is empty. ``dead_letters`` leaves out all other messages.
         """
         events = self._window.events()
         found = _search(events, key=key, topic=topic)
         if dead_letters:
             dead = {_identity(event) for event in events if event.kind is EventKind.DEAD_LETTER}
             found = [identity for identity in found if identity in dead]
-        ids = [_id_of(identity) for identity in found]
-        first = ids.index(start) if start in ids else 0
+        first = 0
+        if start:
+            first = next((index for index, identity in enumerate(found) if _id_of(identity) == start), len(found))
         end = first + limit
-        newer = ids[first - limit] if first > limit else ""
+        newer = _id_of(found[first - limit]) if first > limit else ""
         return MessagePage(
             messages=self._follow(found[first:end], events),
             total=len(found),
             skipped=first,
             newer=newer if first else None,
-            older=ids[end] if end < len(ids) else None,
+            older=_id_of(found[end]) if end < len(found) else None,
         )
 
     def message(self, message: str) -> Message:
@@ -474,7 +475,7 @@ class BoundedLive(Live):
 
 
 def _search(events: Iterable[ClientEvent], *, key: str = "", topic: str = "") -> list[_Identity]:
-    """Return the messages that match, newest first. A later delivery does not change the place of a message."""
+    """Return the messages that match, newest first. The query of ``traces`` is too slow for polling."""
     key = key.casefold()
     found: dict[_Identity, None] = {}
     for event in events:

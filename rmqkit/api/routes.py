@@ -206,7 +206,7 @@ def inject_fault(session: CurrentSession, step: NewFault) -> FaultStatus:
 
 @router.get("/brokers")
 def list_brokers(session: CurrentSession) -> list[BrokerStatus]:
-    """Return the brokers. A `state` is `leader`, `follower` or `unreachable`, or `running` while there is no leader."""
+    """Return the brokers. A `state` is `leader`, `follower` or `unreachable`, or `running` if no leader is agreed."""
     return session.live.brokers()
 
 

@@ -139,6 +139,8 @@ def test_pages_reach_every_message_and_new_traffic_does_not_move_them(page: Page
 
     page.get_by_role("searchbox").fill("ORDER")
     expect(bodies.first).to_have_text("order-103")
+    dropped = call(api, "GET /messages/newest?start=dropped")
+    assert (dropped["messages"], dropped["older"]) == ([], None)
 
 
 def test_dead_letters_are_filtered(page: Page, client: Client) -> None:
@@ -226,7 +228,7 @@ def test_delays_faults_and_a_kill(page: Page, client: Client) -> None:
 
     click(page, "Kill the leader")
     expect(page.locator("#notice")).to_contain_text("was killed")
-    expect(page.locator("#cluster")).to_contain_text("no leader")
+    expect(page.locator("#cluster")).to_contain_text("no agreed leader")
     assert client.produce("refused") != SEND_OK
     click(page, "Undo")
     expect(page.locator("#notice")).to_contain_text("was undone")

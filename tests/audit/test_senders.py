@@ -58,7 +58,7 @@ EXPECTED = {
     "outbox-new-id": ["FAILED lost-ack"],
     "long-timeout": ["FAILED lost-ack", "review crash"],
     "tx-ignores-rollback": ["FAILED replica-timeout"],
-    "timeout-keeps-stock": ["FAILED busy", "FAILED lost-ack"],
+    "timeout-keeps-stock": ["FAILED busy", "FAILED lost-ack", "FAILED failed-write"],
     "optional-timeout": ["review busy"],
     "swallows-handler": ["FAILED busy"],
     "insists-handler": ["FAILED crash"],

@@ -23,6 +23,6 @@ DEPOSIT = Effect(
         (200, {"balance": 107, "at": "2026-03-01 10:00:03", "number": "P20260301100003"}, False),
     ],
 )
-def test_a_time_or_a_balance_is_no_refusal(status: int, fields: dict, *, is_refused: bool) -> None:
+def test_a_time_or_a_balance_is_no_refusal(status: int, fields: dict[str, object], *, is_refused: bool) -> None:
     answer = Answer(status, body=json.dumps(USUAL | fields).encode())
     assert is_unusual(answer, [Answer(200, body=json.dumps(USUAL).encode())], DEPOSIT) is is_refused

@@ -159,6 +159,7 @@ def test_dead_letters_are_filtered(page: Page, client: Client) -> None:
     expect(page.locator("#findings")).to_contain_text(f"%DLQ%{client.name}")
 
 
+@pytest.mark.long
 def test_the_leader_is_shown_before_and_after_a_failover(page: Page, rmq_version: str) -> None:
     with serve(rmq_version, "dledger" if rmq_version.startswith("4.") else "controller") as server:
         page.goto(f"{server.url}/#token={server.token}")

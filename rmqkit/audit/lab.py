@@ -199,10 +199,12 @@ class Lab:
             self.until(lambda: until() or block.fail(), deadline.left_s)
 
     def kill(self) -> None:
-        """End the services without a warning."""
+        """End the services without a warning. A traffic command that is between two requests goes on."""
+        is_waiting = not all(answer.done() for answer in self._answers)
         with signals_deferred():
             self.services.kill()
-            self.traffic.stop()
+            if is_waiting:
+                self.traffic.stop()
         self.gate.abandon()
         self._answers.clear()
 

@@ -204,7 +204,7 @@ def test_a_service_that_dies_without_a_disturbance_is_an_error(shop: Shop) -> No
     ],
 )
 def test_a_handler_that_hangs_or_dies_does_not_stop_the_others(shop: Shop, quirk: str, reason: str) -> None:
-    shop.audit(f"{quirk} twice", shop.order, time_limit_s=20, only=(f"{quirk}-*", "twice-*"))
+    shop.audit(f"{quirk} twice", f"{shop.order} && {shop.pay}", time_limit_s=20, only=(f"{quirk}-*", "twice-*"))
     assert shop.outcomes(quirk) == {reason}
     assert shop.outcomes("twice") == {Outcome.FAILED}
 

@@ -21,7 +21,7 @@ from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import open_sandbox
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 SERVICE = Path(__file__).with_name("pairs_service.py")
 SCHEMA = """
@@ -78,6 +78,7 @@ def test_a_cancellation_that_came_too_late_still_races(audit: Audit, mysql: Acco
     assert column(assessment, "order") == {"half": "review", "guarded": "review"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [
@@ -93,11 +94,13 @@ def test_a_request_races_with_its_own_timeout(
     assert not column(assessment, "order")
 
 
+@pytest.mark.long
 def test_the_messages_of_two_requests_race(audit: Audit, mysql: Account) -> None:
     expected = {"queued": "FAILED", "queued_guarded": "survived"}
     assert column(audit(mysql, dict.fromkeys(expected, "/queue_pay/1 /queue_cancel/1")), "pair") == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["mysql", "sqlite"])
 def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     audit: Audit, request: pytest.FixtureRequest, kind: str
@@ -113,12 +116,14 @@ def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("traffic", ["pay/1 cancel/1", TIMEOUT], ids=["messages", "request"])
 def test_a_second_instance_exposes_a_lock_in_one_process(audit: Audit, mysql: Account, traffic: str) -> None:
     assert column(audit(mysql, {"local_lock": traffic}), "pair") == {"local_lock": "survived"}
     assert column(audit(mysql, {"local_lock": traffic}, instances=2), "pair") == {"local_lock": "FAILED"}
 
 
+@pytest.mark.long
 def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite: Account) -> None:
     traffic = dict.fromkeys(("drops", "tombstone", "waits", "orderly"), "create/2 cancel/2")
     first = audit(sqlite, traffic)
@@ -129,6 +134,7 @@ def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite:
     assert audit(sqlite, traffic).status is VerdictStatus.PASSED
 
 
+@pytest.mark.long
 def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: Account) -> None:
     apart = "/create/2 pay/1 cancel/2"
     assessment = audit(sqlite, {"guarded": apart})
@@ -138,6 +144,7 @@ def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: 
     assert "no-pair" not in str(assessment.answers)
 
 
+@pytest.mark.long
 def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, sqlite: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
     assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"))

@@ -273,11 +273,11 @@ def test_a_half_finished_row_is_named_with_advice() -> None:
     assert "one transaction" in result.advice
 
 
-def test_a_missing_message_is_its_own_mistake_whatever_else_differs() -> None:
+def test_a_missing_message_has_its_own_fix_whatever_else_differs() -> None:
     once = [ORDER, SUCCESS, send(orderId=1)]
     unsent = judge(FailedWrite, once, [ORDER, APOLOGY[0]])
     assert unsent.text.startswith("does not send its message")
-    assert unsent.mistake != judge(FailedWrite, once, []).mistake
+    assert unsent.advice != judge(FailedWrite, once, []).advice
 
 
 def test_one_transaction_is_not_advised_for_sql_and_redis() -> None:

@@ -50,11 +50,9 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         lines = [json.dumps({"topic": shop, "tag": tag, "body": order}) for shop, tag, order in messages]
         Path("messages.jsonl").write_text("\n".join(lines))
         services = [shlex.join([sys.executable, str(SERVICE), database.url, each, *traffic]) for each in (port, "0")]
-        is_mysql = database.url.startswith("mysql")  # a private server would take long to start
         plan = AuditPlan(
             service=tuple(services[:instances]),
-            db=() if is_mysql else (database.url,),
-            disposable_db=(database.admin_url,) if is_mysql else (),
+            db=(database.url,),
             db_init=("schema.sql",),
             ready=(port,),
             messages="messages.jsonl" if lines else None,

@@ -123,7 +123,10 @@ def test_the_compose_file_on_three_hosts_survives_a_dead_host(
     with ThreadPoolExecutor() as pool:
         list(pool.map(up, three_hosts))
     nameservers = ";".join(f"{host.address}:9876" for host in three_hosts)
-    output = shell.run(readme_block("rmqkit status").replace("10.0.0.1", three_hosts[0].address), cwd=tmp_path)
+    status, measure = readme_block("rmqkit status").replace("10.0.0.1", three_hosts[0].address).splitlines()
+    shell.run(status, cwd=tmp_path)
+    output = shell.run(f"{measure} || [ $? = 1 ]", cwd=tmp_path)  # a cold or busy broker refuses some sends
+    assert re.search(r"sent \d+: [1-9]\d* acknowledged", output)
     assert "no acknowledged message was lost" in output
 
     with Cluster.attach(nameservers, timeout_s=180) as cluster, under_load(cluster, "orders") as load:

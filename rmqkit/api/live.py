@@ -126,7 +126,8 @@ class Message:
 class MessagePage:
     """A part of the ``total`` messages that match, after ``skipped`` newer ones.
 
-    ``newer`` and ``older`` are the ``start`` of the pages beside it, or None. The first page starts at "".
+    Pass ``newer`` or ``older`` as ``start`` to get the previous or next page. Each is None if there is no such page.
+    An empty ``start`` selects the first page.
     """
 
     messages: list[Message]

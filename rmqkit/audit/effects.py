@@ -397,7 +397,9 @@ def _shown(column: str, expected: Edit, seen: Edit) -> DataRow:
             return before or "unchanged"
         if not is_safe:
             return "set" if expected.new.get(column) in (None, edit.new[column]) else "set to another value"
-        return edit.new[column] if before else " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)
+        if before:
+            return edit.new[column]
+        return " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)
 
     return DataRow(seen.place(column), before, after(expected), after(seen))
 

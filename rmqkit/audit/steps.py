@@ -210,7 +210,9 @@ def identify(steps: Sequence[AnyStep]) -> None:
             step.trigger = f"a message on {step.party.topic}{' with ' if marks else ''}{' and '.join(marks)}"
             if sender := next((each for each in steps if step.message in each.sent), None):
                 origin = f", sent by {sender.party.group if isinstance(sender, DeliveryStep) else sender.trigger}"
-        step.trigger += f" ({peers.index(step) + 1} of {len(peers)}){origin}" if len(peers) > 1 else origin
+        if len(peers) > 1:
+            step.trigger += f" ({peers.index(step) + 1} of {len(peers)})"
+        step.trigger += origin
 
 
 def _type_fields(message: Message) -> list[str]:

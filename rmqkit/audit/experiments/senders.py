@@ -203,8 +203,7 @@ class Target:
     """What the step has stored by then."""
     unrepaired: list[Ruling | None] = field(default_factory=list)
     """The flaws that have outlasted --repair-time. They do not get that time again."""
-    if_refused: tuple[Ruling | None, bool] | None = None
-    """The ruling after a refusal, and whether the sender reported a success."""
+    if_refused: SenderOutcome | None = None
 
     def shares_route(self, message: Message) -> bool:
         return Route.of(message) == Route.of(self.message)
@@ -353,8 +352,7 @@ class SenderExperiment(Experiment):
             return f"Commit the message only if the local transaction has committed. {_CHECKER}"
         if self.target.message.is_transactional and flaw is Flaw.FALSE_SUCCESS:
             return _ROLLED_BACK
-        early = self.outcome(self.sender.last_run).early_ruling()
-        if flaw is Flaw.ORPHAN and early and early.is_certain:
+        if flaw is Flaw.ORPHAN and self.sends_early():
             flaw = Flaw.EARLY
         keep = _OUTBOX
         if isinstance(self.step, DeliveryStep):
@@ -362,6 +360,11 @@ class SenderExperiment(Experiment):
         elif self.sender.own.work and all(edit.is_redis for edit in self.sender.own.work):
             keep = "Store the message in the same Redis script as the change, and let a job send it."
         return _ADVICE.get(flaw, f"{keep} {_ONLY_SEND_OK}")
+
+    def sends_early(self) -> bool:
+        """Return whether even an undisturbed run sends before it commits."""
+        early = self.outcome(self.sender.last_run).early_ruling()
+        return early is not None and early.is_certain
 
     def _advice(self, ruling: Ruling, outcome: SenderOutcome) -> str:
         advice = self.fix(ruling.flaw, outcome)
@@ -382,16 +385,10 @@ class RefusedSend(SenderExperiment):
 
     def run(self, lab: Lab) -> SendObservation:
         self.fail_sends(lab)
-        return self.observe(lab, self.repetition.finish(), missed="" if self.repetition.failed else NO_SEND)
-
-    def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:
-        """A sender has overlooked the status if it reports a success, and does not react as to a refusal."""
-        fix = super().fix(flaw, outcome)
-        reaction = outcome.ruling(), outcome.is_success
+        seen = self.observe(lab, self.repetition.finish(), missed="" if self.repetition.failed else NO_SEND)
         if self.name == RefusedSend.name:
-            self.target.if_refused = reaction
-        is_overlooked = self.fate is Fate.LOSE and outcome.is_success and reaction != self.target.if_refused
-        return _ONLY_SEND_OK if is_overlooked and flaw is not Flaw.PENDING and fix != _ROLLED_BACK else fix
+            self.target.if_refused = self.outcome(seen.run)
+        return seen
 
     def fail_sends(self, lab: Lab) -> None:
         repetition = self.repetition
@@ -409,6 +406,15 @@ class LostSend(RefusedSend):
     column = "lost"
     condition = "if its send is lost with a status other than SEND_OK"
     fate = Fate.LOSE
+
+    def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:
+        """A sender has overlooked the status if it reports a success, and does not react as to a refusal."""
+        refused = self.target.if_refused
+        is_like_refusal = refused is not None and refused.is_success and refused.ruling() == outcome.ruling()
+        was_rolled_back = self.target.message.is_transactional and flaw is Flaw.FALSE_SUCCESS
+        if outcome.is_success and not is_like_refusal and not was_rolled_back and flaw is not Flaw.PENDING:
+            return _ONLY_SEND_OK
+        return super().fix(flaw, outcome)
 
 
 class UnansweredSend(RefusedSend):
@@ -495,9 +501,9 @@ class FailedWrite(SenderExperiment):
         return None if blamed and self.party not in blamed else outcome.ruling()
 
     def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:
-        fix = super().fix(flaw, outcome)
-        if flaw is not Flaw.UNSENT and fix != _ADVICE[Flaw.ORPHAN]:
-            return fix
+        sends_anyway = flaw is Flaw.ORPHAN and not self.target.message.is_transactional and not self.sends_early()
+        if flaw is not Flaw.UNSENT and not sends_anyway:
+            return super().fix(flaw, outcome)
         if any(edit.is_redis and edit.table == self.table for edit in self.sender.own.edits):
             return "Check the result of each Redis command. If one fails, undo the rest, send nothing, and fail."
         return "Make all writes, also to an outbox, in one transaction on one connection. If it fails, send nothing."

@@ -127,17 +127,7 @@ class SenderBaseline:
         return replace(run, handled=self.last_run.handled, whole=self.last_run.whole)
 
     def is_success(self, answer: Answer) -> bool:
-        """Return whether an answer has all that the usual ones share. Many services report errors with HTTP 200."""
-        if answer.status != self.last_run.answer.status:
-            return False
-        seen = answer.fields
-        usual = [each.fields for each in self._answers]
-        for path in set(usual[0]).intersection(*usual):
-            for form in (without_times, without_ids):
-                values = {form(str(fields[path])) for fields in usual}
-                if len(values) == 1 and form(str(seen.get(path))) not in values:
-                    return False
-        return True
+        return answer.resembles(self._answers)
 
 
 class SenderOutcome:

@@ -12,7 +12,7 @@ import secrets
 import socketserver
 import threading
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, as_completed
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -23,6 +23,7 @@ from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
 from rmqkit.audit import waits
+from rmqkit.audit.edits import without_ids, without_times
 from rmqkit.spec.layout import LOOPBACK
 
 Headers = tuple[tuple[str, str], ...]
@@ -61,6 +62,23 @@ class Answer:
             return dict(_leaves(json.loads(text), ""))
         except ValueError:
             return {"": text}
+
+    @property
+    def is_error(self) -> bool:
+        return not self.status or self.status >= HTTPStatus.BAD_REQUEST
+
+    def resembles(self, others: Sequence[Answer]) -> bool:
+        """Return whether it has all that the others share. Many services report errors with HTTP 200."""
+        if self.status != others[-1].status:
+            return False
+        seen = self.fields
+        usual = [each.fields for each in others]
+        for path in set(usual[0]).intersection(*usual):
+            for form in (without_times, without_ids):
+                values = {form(str(fields[path])) for fields in usual}
+                if len(values) == 1 and form(str(seen.get(path))) not in values:
+                    return False
+        return True
 
     def __str__(self) -> str:
         """Return the status and the result codes in the body, but nothing that could be a credential."""

@@ -8,6 +8,7 @@ from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
+from rmqkit.audit import waits
 from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.plan import party_name
@@ -99,6 +100,16 @@ class Step(ABC):
     def name(self) -> str:
         """Its request, or its topic and tag."""
         return self.subject
+
+    @property
+    def arrival_s(self) -> float:
+        """How long it gets to reach a write or a send."""
+        return waits.CLIENT_TIMEOUT_S + waits.with_margin(self.took_s + self.late_s)
+
+    @property
+    def catch_up_s(self) -> float:
+        """How long it usually needs to reach a write. This is for waits whose end cannot be seen."""
+        return waits.REACTION_S + self.took_s + min(self.took_s, waits.REACTION_S)
 
     def gaps(self, kind: str, reason: str, remedy: str) -> list[Result]:
         """Return a gap for each of its parties."""

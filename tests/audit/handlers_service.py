@@ -248,7 +248,11 @@ class Purchase:
         remembered.discard("charging")
 
     def stalled_duplicate(self) -> None:
-        self.slow_second_connection(10)
+        self.slow_second_connection(6)
+
+    def beside_a_job(self) -> None:
+        """The relay also waits at rmqkit's lock, and looks like the duplicate there."""
+        self.slow_second_connection(1)
 
     def one_thread(self) -> None:
         self.check_then_act()
@@ -344,6 +348,8 @@ class Purchase:
 
 
 def relay() -> None:
+    if "beside_a_job" in GROUPS:
+        sql("DELETE FROM account WHERE id = 'expired'")
     for account in sql("SELECT id FROM inbox WHERE status = 'new'"):
         with transaction():
             if sql("UPDATE inbox SET status = 'done' WHERE id = :id AND status = 'new'", id=account).rowcount:

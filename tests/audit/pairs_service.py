@@ -100,12 +100,15 @@ class Shop:
         update = "UPDATE account SET balance = :balance, rev = rev + 1 WHERE id = :shop AND rev = :rev"
         if not self.sql(update, balance=balance, rev=rev).rowcount and self.name != "lost_update":
             raise LookupError(rev)
-        self.sql("INSERT INTO ledger VALUES (:uuid, :amount, :balance)", amount=int(self.order), balance=balance)
+        amount = int(self.order)
+        if self.name == "bonus" and rev == 0:
+            amount *= 3
+        self.sql("INSERT INTO ledger VALUES (:uuid, :amount, :balance)", amount=amount, balance=balance)
 
 
 def attempt(shop: str, action: str, order: str) -> bool:
-    lock = locks[shop] if shop in ("local_lock", "try_lock") else threading.Lock()
-    if not lock.acquire(blocking=shop != "try_lock"):
+    lock = locks[shop] if shop.endswith("_lock") else threading.Lock()
+    if not lock.acquire(blocking=not shop.endswith("try_lock")):
         return False
     try:
         with engine.begin() as connection:
@@ -138,7 +141,7 @@ def consume(shop: str) -> object:
 class Desk(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         is_done = attempt(*self.path.split("/")[1:])
-        self.send_response(200)
+        self.send_response(200 if is_done or "quiet" in self.path else 409)
         self.end_headers()
         self.wfile.write(f'{{"jieguo": {is_done:d}, "trace": "{uuid.uuid4()}"}}'.encode())
 

@@ -161,9 +161,15 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
 def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
     expected = {
         **dict.fromkeys(("atomic", "waits_for_lock"), "survived"),
-        **dict.fromkeys(("one_thread", "stalled_duplicate"), "not tested deliver-concurrently"),
-        "slow_second_connection": "FAILED deliver-concurrently",
+        **dict.fromkeys(("slow_second_connection", "stalled_duplicate"), "FAILED deliver-concurrently"),
+        "one_thread": "not tested deliver-concurrently",
     }
+    check(mysql, expected, experiment=("deliver-concurrently",))
+
+
+@pytest.mark.long
+def test_a_waiting_job_is_not_taken_for_the_duplicate(check: Check, mysql: Account) -> None:
+    expected = {"beside_a_job": "FAILED deliver-concurrently", "atomic": "survived"}
     check(mysql, expected, experiment=("deliver-concurrently",))
 
 

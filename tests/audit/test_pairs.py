@@ -115,6 +115,19 @@ def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
 
 
 @pytest.mark.long
+def test_a_refusal_without_an_error_status_is_a_question(audit: Audit, mysql: Account) -> None:
+    assessment = audit(mysql, {"quiet_try_lock": "/deposit/5 deposit/7"})
+    assert column(assessment, "pair") == {"quiet_try_lock": "review"}
+    assert "may lose a request" in assessment.findings[0].title
+
+
+@pytest.mark.long
+def test_only_a_running_total_may_depend_on_the_order(audit: Audit, sqlite: Account) -> None:
+    assessment = audit(sqlite, dict.fromkeys(("retries", "bonus"), "deposit/5 deposit/7"))
+    assert column(assessment, "order") == {"retries": "survived", "bonus": "review"}
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("traffic", ["pay/1 cancel/1", TIMEOUT], ids=["messages", "request"])
 def test_a_second_instance_exposes_a_lock_in_one_process(audit: Audit, mysql: Account, traffic: str) -> None:
     assert column(audit(mysql, {"local_lock": traffic}), "pair") == {"local_lock": "survived"}

@@ -19,6 +19,8 @@ from rmqkit.services.assessment import Outcome
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
 FAILS_WITHOUT_CRASH: Final = "it already fails without a crash"
 NO_SEND: Final = "it sent nothing this time"
+NO_WRITE: Final = "no write waited at rmqkit's lock"
+NOT_FETCHED: Final = "its client did not fetch the second message while the first one waited"
 RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import ClassVar, Final, Self
+from typing import ClassVar, Final, Self, cast
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases import Block
@@ -19,16 +19,19 @@ from rmqkit.audit.experiments.experiment import (
     FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
     NO_SEND,
+    NO_WRITE,
+    NOT_FETCHED,
     RESTART,
     RUNS_DISAGREE,
     Experiment,
     Observation,
 )
+from rmqkit.audit.experiments.racing import Racing, check_can_race
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
-from rmqkit.audit.steps import DeliveryStep, Site, Step
+from rmqkit.audit.steps import DeliveryStep, Site
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
@@ -67,8 +70,6 @@ _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
-NO_WRITE: Final = "no write waited at rmqkit's lock"
-_NO_SECOND_COPY: Final = "its client did not fetch the duplicate while the first delivery waited"
 _NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
 
 
@@ -440,36 +441,14 @@ class WriteDisturbance(Disturbance):
     def reach_write(self, lab: Lab, block: Block, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
-            return lab.until(lambda: copy.was_fetched, arrival_s(self.step)) and self.let_run(lab, copy)
+            was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
+            lab.until(lambda: copy.has_ended, self.step.catch_up_s)
+            return was_fetched
         for _ in range(self.write.number):
-            if not lab.until(block.waiters, arrival_s(self.step)):
+            if not lab.until(block.waiters, self.step.arrival_s):
                 return False
             block.advance()
-        return lab.until(block.waiters, arrival_s(self.step))
-
-    def let_run(self, lab: Lab, copy: Copy, block: Block | None = None) -> bool:
-        """Give a duplicate the time to get as far as it can. Return False if its client does not fetch it.
-
-        It need not reach the block, because it may wait for a lock that rmqkit cannot see.
-        """
-        if not lab.until(lambda: copy.was_fetched, waits.MIN_WAIT_S):
-            return False
-        time_s = waits.REACTION_S + self.step.took_s + min(self.step.took_s, waits.REACTION_S)
-        if lab.databases.can_fail(self.write.table):
-            time_s = max(time_s, waits.MIN_WAIT_S)  # it may be the first to need a second connection to the server
-        lab.until(lambda: copy.has_ended or (block is not None and block.waiters() > 1), time_s)
-        return True
-
-
-def arrival_s(step: Step) -> float:
-    """Return how long a step gets to reach a write or a send."""
-    return waits.CLIENT_TIMEOUT_S + waits.with_margin(step.took_s + step.late_s)
-
-
-def check_can_race(step: DeliveryStep) -> None:
-    if not step.handler.can_race:
-        remedy = "Give it two threads, or start a second instance with another --service. It also needs two queues."
-        raise UntestableError("its client takes only one delivery at a time, so no race happened", hint=remedy)
+        return lab.until(block.waiters, self.step.arrival_s)
 
 
 def _has_sends(baseline: BaselineEffect) -> bool:
@@ -477,7 +456,7 @@ def _has_sends(baseline: BaselineEffect) -> bool:
 
 
 @dataclass
-class Race(WriteDisturbance):
+class Race(WriteDisturbance, Racing):
     """Hold one delivery at a write until a duplicate has made the same checks."""
 
     name = "deliver-concurrently"
@@ -485,60 +464,18 @@ class Race(WriteDisturbance):
     condition = "a message is delivered twice at the same time"
     if_doubled = _ATOMIC
 
-    has_arrived: bool | None = None
-    """Whether the last duplicate was seen to end or to wait in the database, while the first delivery was held."""
-    extra_s: float = 0.0
-    """How much longer than usual a duplicate gets to arrive."""
-
-    def conduct(self, lab: Lab) -> Result:
-        """A duplicate that was not seen may wait for a lock elsewhere, or be slow. A longer hold tells them apart.
-
-        The short hold comes first, because the longer one can make the write time out.
-        """
-        result = super().conduct(lab)
-        if result.is_finding or self.has_arrived is not False or not lab.databases.can_fail(self.write.table):
-            return result
-        self.extra_s = waits.with_margin(waits.MIN_WAIT_S + self.step.took_s)
-        patient = super().conduct(lab)
-        return patient if self.has_arrived or patient.is_finding else result
-
     def fits(self) -> bool:
         return self.write.number == 0 and not self.step.handler.is_orderly
 
-    def run(self, lab: Lab) -> Observation:
+    def begin(self, lab: Lab) -> Iterator[Copy]:
         check_can_race(self.step)
-        with lab.databases.block(self.write.table) as block:
-            first = lab.deliver(self.step)
-            is_held = self.hold(lab, block, first)
-            second = lab.deliver(self.step, first.id, lane=1)
-            missed = self.race(lab, block, first, second) if is_held else NO_WRITE
-            if not missed:
-                has_arrived = lab.until(lambda: second.has_ended or block.held() > 1, self.extra_s)
-                self.has_arrived = has_arrived and (not first.has_ended or block.waiters() > 0)
-        if not missed and not self.has_arrived and self._lags(lab, first, second):
-            missed = "the duplicate was too slow to meet the first delivery, so no race happened"
-        return self.observe(lab, first, second, missed=missed)
+        first = lab.deliver(self.step)
+        yield first
+        yield lab.deliver(self.step, first.id, lane=1)
 
-    def _lags(self, lab: Lab, first: Copy, second: Copy) -> bool:
-        """Return whether the duplicate ends much later than one that has only waited for the first delivery."""
-        lab.wait_for_end(first)
-        return not lab.until(lambda: second.has_ended, waits.MIN_WAIT_S + waits.with_margin(self.step.took_s))
-
-    def hold(self, lab: Lab, block: Block, first: Copy) -> bool:
-        """Wait until the first delivery is blocked. In SQLite, both start together, because a write soon times out."""
-        if lab.databases.can_fail(self.write.table):
-            return self.reach_write(lab, block, first)
-        was_fetched = lab.until(lambda: first.was_fetched, arrival_s(self.step))
-        lab.until(lambda: first.has_ended, waits.QUIET_S)  # or a client that polls may take both as one batch
-        return was_fetched
-
-    def race(self, lab: Lab, block: Block, first: Copy, second: Copy) -> str:
-        """Let the duplicate catch up. Return why the race did not happen, else ""."""
-        if not self.let_run(lab, second, block):
-            return _NO_SECOND_COPY
-        if first.state is CopyState.RETRY and not block.waiters():
-            return "its write timed out before the duplicate had made its checks"
-        return ""
+    def run(self, lab: Lab) -> Observation:
+        copies, missed = self.race(lab, self.step, self.step, table=self.write.table)
+        return self.observe(lab, *cast("list[Copy]", copies), missed=missed)
 
 
 class Batch(Race):
@@ -550,11 +487,8 @@ class Batch(Race):
     def fits(self) -> bool:
         return self.write == self.writes[0]
 
-    def run(self, lab: Lab) -> Observation:
-        with lab.databases.block(self.write.table) as block:  # in case it passes the messages to threads of its own
-            first, second = lab.gate.deliver_batch(self.step.group, self.step.message, [new_id()] * 2)
-            missed = self.race(lab, block, first, second) if self.hold(lab, block, first) else NO_WRITE
-        return self.observe(lab, first, second, missed=missed)
+    def begin(self, lab: Lab) -> Iterator[Copy]:
+        yield from lab.gate.deliver_batch(self.step.group, self.step.message, [new_id()] * 2)
 
 
 class Overtake(Disturbance):
@@ -572,10 +506,10 @@ class Overtake(Disturbance):
         fates = iter([Fate.HOLD])
         with lab.gate.deciding(lambda send: next(fates, Fate.STORE) if self.is_own(send) else Fate.STORE) as sends:
             first = lab.deliver(self.step)
-            is_held = lab.until(lambda: any(map(self.is_own, sends)), arrival_s(self.step))
+            is_held = lab.until(lambda: any(map(self.is_own, sends)), self.step.arrival_s)
             second = lab.deliver(self.step, first.id, lane=1)
             lab.until(lambda: second.has_ended, waits.MIN_WAIT_S)
-            missed = "" if second.was_fetched else _NO_SECOND_COPY
+            missed = "" if second.was_fetched else NOT_FETCHED
             if not second.has_ended and self.step.took_s > waits.MIN_WAIT_S:
                 missed = "it takes longer than a send can be held, so the duplicate did not overtake it"
         return self.observe(lab, first, second, missed=missed if is_held else NO_SEND)
@@ -793,7 +727,7 @@ def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table:
     with suppress(LockBusyError), lab.databases.block(table) as block:
         copy = lab.deliver(step)
         while count <= _MAX_WRITES:
-            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), arrival_s(step))
+            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), step.arrival_s)
             if not has_stopped or copy.has_ended:
                 break
             count += 1

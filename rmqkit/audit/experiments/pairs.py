@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from decimal import Decimal
 from itertools import permutations, product
 from typing import Any, Final, Self
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of, without_times
+from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind
 from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import IF_REPAIRED, Experiment, Observation
-from rmqkit.audit.experiments.handlers import NO_WRITE, arrival_s, check_can_race
-from rmqkit.audit.lab import Lab, Running, has_ended
+from rmqkit.audit.experiments.racing import Racing, check_can_race
+from rmqkit.audit.lab import Lab, Running
 from rmqkit.audit.pairing import Pair
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Mistake, Result, UntestableError
 from rmqkit.audit.roles import DataRole, Declaration
-from rmqkit.audit.state import State
+from rmqkit.audit.state import Row, State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, form_of
 from rmqkit.checks import Party
 from rmqkit.interceptor.gate import Copy
@@ -29,7 +29,6 @@ from rmqkit.services.assessment import Outcome
 Order = tuple[AnyStep, ...]
 
 _MAX_FOLLOWED: Final = 30
-_LONG_NUMBER: Final = re.compile(r"\d{8,}")
 _GUARD: Final = (
     "Check and change the row in one step: use UPDATE … WHERE with the old state or version, and act on its row count, "
     "or read with SELECT … FOR UPDATE. Any other lock must be the same for both, and hold across instances."
@@ -42,19 +41,20 @@ class SerialRuns:
     def __init__(self, lab: Lab, pair: Pair) -> None:
         self._lab = lab
         self._pair = pair
-        self._baselines: dict[tuple[Order, bool], BaselineEffect] = {}
+        self._runs: dict[tuple[Order, bool], list[Effect]] = {}
         self._answers: dict[AnyStep, list[Answer]] = defaultdict(list)
 
     def rewind(self) -> State:
         return self._lab.rewind(max(self._pair.steps, key=lambda step: step.is_remembered))
 
-    def baseline(self, order: Order, *, follow: bool = False) -> BaselineEffect:
-        if (order, follow) not in self._baselines:
-            runs = [self.run(order, follow=follow), self.run(order, follow=follow)]
-            self._baselines[order, follow] = BaselineEffect(runs, self._lab.roles)
-        if not self._baselines[order, follow].is_repeatable:
+    def baseline(self, order: Order, *, follow: bool = False, ignore: Collection[str] = ()) -> BaselineEffect:
+        if (order, follow) not in self._runs:
+            self._runs[order, follow] = [self.run(order, follow=follow), self.run(order, follow=follow)]
+        roles = self._lab.roles
+        baseline = BaselineEffect(self._runs[order, follow], replace(roles, ignore=(*roles.ignore, *ignore)))
+        if not baseline.is_repeatable:
             raise UntestableError("the two do different work in each run, even one after the other")
-        return self._baselines[order, follow]
+        return baseline
 
     def run(self, order: Order, *, follow: bool = False) -> Effect:
         """A delivery that fails is retried at the end, since it may need the other step."""
@@ -87,20 +87,10 @@ class SerialRuns:
                 lab.finish(lab.gate.deliver(handler.group, messages[number]))
                 lab.settle(lab.slowest_deliveries.get(handler, self._pair.first))
 
-    def is_refused(self, step: AnyStep, running: Running) -> bool:
-        """Return whether a request got another answer than it always gets when it comes first."""
-        return not isinstance(running, Copy) and is_unusual(running.result(), self._answers[step], step.effect)
-
-
-def is_unusual(answer: Answer, usual: Sequence[Answer], effect: Effect) -> bool:
-    """Return whether an answer lacks what the usual ones share, apart from times, ids and the amounts written."""
-    amounts = {edit.new[column] for edit in edits_of(effect) for column in edit.amounts()} - {"0", "1"}
-
-    def marks(one: Answer) -> set[object]:
-        fields = {(path, _LONG_NUMBER.sub("", without_times(str(value)))) for path, value in one.fields.items()}
-        return {str(one), *((path, value) for path, value in fields if value not in amounts)}
-
-    return not set.intersection(*map(marks, usual)) <= marks(answer)
+    def is_usual(self, step: AnyStep, answer: Answer) -> bool:
+        """Return whether a request got the answer that it gets when it comes first."""
+        usual = self._answers[step]
+        return answer.resembles(usual) and answer.fields.keys() == usual[-1].fields.keys()
 
 
 @dataclass
@@ -139,14 +129,15 @@ class Reorder(PairExperiment):
         return self.pair.is_unordered
 
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
-        self.baseline = self.serial.baseline(self.pair.steps)
+        totals = set.intersection(*map(self._running_totals, self.pair.steps))
+        self.baseline = self.serial.baseline(self.pair.steps, ignore=totals)
 
     def run(self, lab: Lab) -> Observation:  # noqa: ARG002
         return Observation(effect=self.serial.run(self.pair.steps[::-1]))
 
     def judge(self, observations: Sequence[Observation]) -> Result:
         comparison = self.compare(self.baseline, [each.effect for each in observations])
-        if all(map(self._is_running_total, comparison.differences)):
+        if not comparison.differences:
             return self.result(Outcome.SURVIVED)
         return self.result(
             Outcome.REVIEW,
@@ -157,17 +148,21 @@ class Reorder(PairExperiment):
             "store the early message or ask for a retry, or send both to one queue of an orderly consumer.",
         )
 
-    def _is_running_total(self, difference: Difference) -> bool:
-        """Return whether it is a number in a table to which each step adds its own row, as to a ledger."""
-        edit = difference.edit
-        if edit.old or edit.increase(difference.column) is None:
-            return False
-        added = ({each.name for each in edits_of(step.effect) if not each.old} for step in self.pair.steps)
-        return edit.name in set.intersection(*added) - {each.name for each in self.pair.contested}
+    def _running_totals(self, step: AnyStep) -> set[str]:
+        """Return the columns of a step's new rows that copy a contested amount, as a ledger copies the balance."""
+        contested = {edit.name for edit in self.pair.contested}
+        edits = edits_of(step.effect)
+        amounts: set[Decimal] = set()
+        for edit in edits:
+            if edit.name in contested:
+                amounts.update(Decimal(row[column]) for column in edit.amounts() for row in (edit.old, edit.new))
+        amounts -= {Decimal(0), Decimal(1)}  # any flag has these
+        new_rows = [edit for edit in edits if edit.action is Action.INSERT and edit.name not in contested]
+        return {edit.pattern(column) for edit in new_rows for column in edit.new if edit.increase(column) in amounts}
 
 
 @dataclass
-class PairRace(PairExperiment):
+class PairRace(PairExperiment, Racing):
     """Hold two requests or deliveries at the row that both change, and let each write first."""
 
     name = "pair"
@@ -180,6 +175,8 @@ class PairRace(PairExperiment):
     """The lane of ``step``. The other step has the lane 0."""
     allowed: list[Order] = field(init=False, default_factory=list)
     """The serial orders whose results are right."""
+    doubtful: list[Order] = field(init=False, default_factory=list)
+    """Those that are right if an unusual answer without an error status means that the request was refused."""
 
     def variants(self, lab: Lab) -> list[Self]:
         # SQLite has one lock for all tables.
@@ -194,17 +191,15 @@ class PairRace(PairExperiment):
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
         if isinstance(self.step, DeliveryStep) and self.step.parties == self.other.parties:
             check_can_race(self.step)
-        self.allowed = self.allowed or [self.order, self.order[::-1]]
+        self.allowed = [self.order, self.order[::-1]]
+        self.doubtful = []
         for order in self.allowed:
             self.serial.baseline(order)
         self.start = self.serial.rewind()
 
     def run(self, lab: Lab) -> Observation:
-        running, missed = self._race(lab)
+        running, missed = self.race(lab, *self.order, table=self.table, row=self._contested_row())
         is_acked = lab.finish(*(each for each in running if isinstance(each, Copy)))
-        served = [
-            step for step, each in zip(self.order, running, strict=True) if not self.serial.is_refused(step, each)
-        ]
 
         def is_serial(state: State) -> bool:
             return self._matches(lab.effect(self.start, state), self.allowed)
@@ -220,44 +215,33 @@ class PairRace(PairExperiment):
         follow = bool(self.suspicion) and any(map(lab.gate.handlers_of, lab.sent()))
         if follow:
             self.serial.follow()
-        # A request that was refused, as for a lock that is taken, need not have happened.
-        self.allowed += [order for order in ((), self.order[:1], self.order[1:]) if set(served) <= set(order)]
-        return replace(observation, had_last_chance=self._matches(lab.effect(self.start), self.allowed, follow=follow))
+        repaired = lab.effect(self.start)
+        self._allow_refusals(running)
+        return replace(observation, had_last_chance=self._matches(repaired, self.allowed, follow=follow))
 
-    def _race(self, lab: Lab) -> tuple[list[Running], str]:
-        """Run both steps to their end. Also return why they did not meet, else ""."""
-        leader, follower = self.order
-        shows_waiters = lab.databases.can_fail(self.table)
-        catch_up_s = waits.MIN_WAIT_S + waits.with_margin(follower.took_s + follower.late_s)
+    def begin(self, lab: Lab) -> Iterator[Running]:
+        for step in self.order:
+            yield lab.begin(step, lane=self.lane if step is self.step else 0)
+
+    def _contested_row(self) -> Row | None:
         effect = self.pair.first.effect
         changes = [each for each in effect.changes if each.table == self.table]
         rows = {edit.key: each.before for each in changes for edit in edits_of(replace(effect, changes=[each]))}
-        with lab.databases.block(self.table, rows.get(self.key)) as block:
-            first = self._begin(lab, leader)
-            is_held = lab.until(block.held, arrival_s(leader) if shows_waiters else waits.QUIET_S)
-            second = self._begin(lab, follower)
-            has_arrived = lab.until(
-                lambda: block.held() > 1 or (has_ended(second) and not follower.late_s),
-                catch_up_s if shows_waiters else waits.REACTION_S + max(leader.took_s, follower.took_s),
-            )
-            missed = ""
-            if shows_waiters and not is_held:
-                missed = NO_WRITE
-            elif isinstance(second, Copy) and not second.was_fetched:
-                missed = "its client did not fetch the second message while the first one waited"
-            elif has_ended(first) and not leader.late_s and not block.held():
-                missed = "a write timed out before the other step had made its checks"
-        lab.wait_for(first)
-        if not has_arrived and not lab.until(lambda: has_ended(second), catch_up_s):
-            missed = "one step was too slow to meet the other, so no race happened"
-        lab.wait_for(second)
-        return [first, second], missed
+        return rows.get(self.key)
 
-    def _begin(self, lab: Lab, step: AnyStep) -> Running:
-        running = lab.begin(step, lane=self.lane if step is self.step else 0)
-        if isinstance(running, Copy):
-            lab.until(lambda: running.was_fetched, waits.MIN_WAIT_S)
-        return running
+    def _allow_refusals(self, running: Sequence[Running]) -> None:
+        """A request that was refused, as for a lock that is taken, need not have happened."""
+        unusual = {
+            step: each.result()
+            for step, each in zip(self.order, running, strict=True)
+            if not isinstance(each, Copy) and not self.serial.is_usual(step, each.result())
+        }
+        for order in ((), self.order[:1], self.order[1:]):
+            absent = set(self.order) - set(order)
+            if absent <= unusual.keys():
+                self.serial.baseline(order)
+                is_certain = all(unusual[step].is_error for step in absent)
+                (self.allowed if is_certain else self.doubtful).append(order)
 
     def _matches(self, effect: Effect, orders: Sequence[Order], *, follow: bool = False) -> bool:
         baselines = (self.serial.baseline(order, follow=follow) for order in orders)
@@ -267,12 +251,21 @@ class PairRace(PairExperiment):
         if observations[-1].had_last_chance:
             return self.result(Outcome.SURVIVED)
         effects = [each.effect for each in observations]
-        comparisons = {order: self.compare(self.serial.baseline(order), effects) for order in self.allowed}
+        orders = [*self.allowed, *self.doubtful]
+        comparisons = {order: self.compare(self.serial.baseline(order), effects) for order in orders}
         order, nearest = min(
             comparisons.items(), key=lambda item: (len(self._wrong(item[1])), len(item[1].differences))
         )
-        if not nearest.differences:
+        if not nearest.differences and order in self.allowed:
             return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
+        if not nearest.differences:
+            dropped = " and ".join(step.name for step in self.order if step not in order)
+            return self.result(
+                Outcome.REVIEW,
+                f"may lose a request if it races with {self.other.name}",
+                evidence=[f"{dropped} changed nothing, and got an unusual answer, but no error status"],
+                advice=f"If that answer tells the caller that nothing was done, accept this finding. If not: {_GUARD}",
+            )
         wrong = self._wrong(nearest)
         self.sites = [Site(replace(step, before=self.start), self.table) for step in (self.step, self.other)]
         words = ", then ".join("this one" if step is self.step else "the other" for step in order) or "both refused"

@@ -82,9 +82,10 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
 @pytest.mark.parametrize(
     ("kind", "states", "sent_to", "is_missed"),
     [
-        (Race, [CopyState.RUNNING, CopyState.RUNNING], "paid", False),
+        (Race, [CopyState.RUNNING, CopyState.ACKED], "paid", False),
         (Race, [CopyState.RUNNING, CopyState.WAITING], "paid", True),
-        (Race, [CopyState.RETRY, CopyState.RUNNING], "paid", True),
+        (Race, [CopyState.RUNNING, CopyState.RUNNING], "paid", True),
+        (Race, [CopyState.RETRY, CopyState.ACKED], "paid", True),
         (Overtake, [CopyState.RUNNING, CopyState.ACKED], "paid", False),
         (Overtake, [CopyState.RUNNING, CopyState.WAITING], "paid", True),
         (Overtake, [CopyState.RUNNING, CopyState.ACKED], "heartbeats", True),
@@ -101,7 +102,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy(step.group, step.message, "id", state=state) for state in states]
     lab.databases.can_fail.return_value = False
-    lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, held=lambda: 2))
+    lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, held=lambda: 0))
     lab.gate.deciding.return_value = nullcontext([Send((Message(sent_to, b""),))])
     assert bool(kind(step, baseline).run(lab).missed) is is_missed
 
@@ -148,7 +149,7 @@ def test_a_client_that_cannot_race_is_a_gap() -> None:
     handler = Handler("billing", "orders", can_race=False)
     step = DeliveryStep(before=State(), handler=handler, message=Message("orders", b""))
     (race,) = Race(step, Mock(), writes=[Write("account")]).variants(Mock())
-    result = race.conduct(Mock())
+    result = race.conduct(MagicMock())
     assert result.outcome is Outcome.NOT_TESTED
     assert "second instance" in result.advice
 

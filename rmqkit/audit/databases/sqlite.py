@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import sqlite3
-import subprocess
 import sys
 import zlib
 from collections.abc import Collection, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
@@ -18,12 +17,6 @@ from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase, serialized
 from rmqkit.audit.state import Table
 
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'"
-
-
-def _header(path: Path) -> bytes:
-    """Read in another process, because closing the file in this one would drop the locks of rmqkit's sessions."""
-    script = "import sys; sys.stdout.buffer.write(open(sys.argv[1], 'rb').read(100))"
-    return subprocess.check_output([sys.executable, "-ISc", script, path]) if path.exists() else b""
 
 
 class Sqlite(SqlDatabase):
@@ -36,6 +29,7 @@ class Sqlite(SqlDatabase):
         self.name = self._path.stem
         self._inode: int | None = None
         self._openings = 0
+        self._files: dict[Path, BinaryIO] = {}
         self._version: Hashable = None
 
     def use_count(self) -> int:
@@ -45,8 +39,16 @@ class Sqlite(SqlDatabase):
         """Read the change counter in the header of the WAL index, or else of the database (sqlite.org/walformat)."""
         index = Path(f"{self._path}-shm")
         if index.exists():
-            return int.from_bytes(_header(index)[8:12], sys.byteorder)
-        return int.from_bytes(_header(self._path)[24:28], "big")
+            return int.from_bytes(self._header(index)[8:12], sys.byteorder)
+        return int.from_bytes(self._header(self._path)[24:28], "big")
+
+    def _header(self, path: Path) -> bytes:
+        """The file stays open as long as the sessions, because closing it would drop their locks."""
+        if path not in self._files:
+            self._files[path] = self.closing.enter_context(path.open("rb", buffering=0))
+            self.closing.callback(self._files.pop, path)
+        self._files[path].seek(0)
+        return self._files[path].read(100)
 
     def release_file(self) -> None:
         """An open session keeps the old write-ahead log in use, and a new file of the same name then fails."""

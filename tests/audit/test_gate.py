@@ -247,7 +247,7 @@ def test_every_kind_of_send_is_kept(gate: Gate, start: Start, language: str) -> 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["LZ4", "ZSTD"])
 def test_bodies_are_decompressed(gate: Gate, start: Start, method: str) -> None:
-    start(JAVA, f"-Drocketmq.message.compressType={method}").produce("order" * 2000)
+    assert start(JAVA, f"-Drocketmq.message.compressType={method}").produce("order" * 2000) == SEND_OK
     assert bodies(gate) == ["order" * 2000]
 
 
@@ -269,7 +269,7 @@ def test_a_transaction_is_checked_back_on_demand(gate: Gate, start: Start, langu
 
     client.kill()
     gate.forget_transactions()
-    start(language).produce("undecided", mode="transaction")
+    assert start(language).produce("undecided", mode="transaction") == SEND_OK
     assert gate.check_back(lost)
     until(lambda: lost.answers)
     assert bodies(gate) == ["committed", "lost"]

@@ -259,7 +259,7 @@ def test_message_traces_are_left_to_the_broker(gate: Gate, start: Start) -> None
 @pytest.mark.parametrize("language", [long(JAVA), GO])
 def test_a_transaction_is_checked_back_on_demand(gate: Gate, start: Start, language: str) -> None:
     client = start(language)
-    client.produce("committed", mode="transaction")
+    assert client.produce("committed", mode="transaction") == SEND_OK
     until(gate.messages)
     with gate.losing_decisions():
         client.produce("lost", mode="transaction")

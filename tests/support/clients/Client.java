@@ -97,6 +97,8 @@ public class Client {
                 }
             });
             producer.start();
+            // On a busy machine, loading Netty would use up the 3 s of the first send.
+            new io.netty.channel.socket.nio.NioSocketChannel().unsafe().closeForcibly();
             shutdowns.add(producer::shutdown);
         }
         return producer;

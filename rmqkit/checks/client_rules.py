@@ -263,6 +263,8 @@ CLIENT_RULES = (
         -- Two members that divide the queues have the same client id.
         SELECT DISTINCT client_group AS about, a.client AS example
         FROM pairs WHERE a.client = b.client AND NOT a.is_broadcast AND a.description IS NOT NULL
+          -- A client that connects again may close its old connection a moment later.
+          AND NOT (a.left_ns - b.joined_ns < 1e9 AND b.left_ns - a.left_ns > 1e9)
         """,
         text="two members of {about} have the same client id, so both read the same queues and nobody reads the others",
         advice="give each process its own instance name",

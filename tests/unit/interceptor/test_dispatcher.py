@@ -173,6 +173,18 @@ def test_members_are_compared_only_if_they_run_together(first, second, endpoint,
     assert {finding.kind for finding in judge(wire.history).violations} == wire.findings().keys()
 
 
+@pytest.mark.parametrize(("overlap_s", "stays", "found"), [(0.5, True, False), (0.5, False, True), (3, True, True)])
+def test_a_client_that_connects_again_is_no_second_member(overlap_s, stays, found) -> None:
+    wire = Wire()
+    old, new = Client(wire).join("a"), Client(wire).join("a")
+    new.receive()
+    wire.advance(overlap_s)
+    wire.dispatcher.disconnect(old.connection)
+    if not stays:
+        wire.dispatcher.disconnect(new.connection)
+    assert ("duplicate-client-id" in wire.findings()) is found
+
+
 @pytest.mark.parametrize(("commit", "looked_up", "found"), [(1, 0, False), (5, 0, True), (5, 5, False)])
 def test_a_commit_beyond_the_deliveries_is_a_violation_unless_it_is_a_seek(commit, looked_up, found) -> None:
     wire = Wire()

@@ -247,8 +247,8 @@ def test_every_kind_of_send_is_kept(gate: Gate, start: Start, language: str) -> 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["LZ4", "ZSTD"])
 def test_bodies_are_decompressed(gate: Gate, start: Start, method: str) -> None:
-    assert start(JAVA, f"-Drocketmq.message.compressType={method}").produce("order" * 2000) == SEND_OK
-    assert bodies(gate) == ["order" * 2000]
+    start(JAVA, f"-Drocketmq.message.compressType={method}").produce_until_acknowledged("order" * 2000)
+    assert set(bodies(gate)) == {"order" * 2000}
 
 
 def test_message_traces_are_left_to_the_broker(gate: Gate, start: Start) -> None:

@@ -239,9 +239,11 @@ class PairRace(PairExperiment, Racing):
         for order in ((), self.order[:1], self.order[1:]):
             absent = set(self.order) - set(order)
             if absent <= unusual.keys():
-                self.serial.baseline(order)
-                is_certain = all(unusual[step].is_error for step in absent)
-                (self.allowed if is_certain else self.doubtful).append(order)
+                self.serial.baseline(order)  # run it now, because judge must do no I/O
+                if all(unusual[step].is_error for step in absent):
+                    self.allowed.append(order)
+                else:
+                    self.doubtful.append(order)
 
     def _matches(self, effect: Effect, orders: Sequence[Order], *, follow: bool = False) -> bool:
         baselines = (self.serial.baseline(order, follow=follow) for order in orders)

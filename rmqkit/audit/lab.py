@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases import Block, Databases
+from rmqkit.audit.databases import Database, Databases
 from rmqkit.audit.edits import SENDS, Effect, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
@@ -192,7 +192,7 @@ class Lab:
         else:
             self.answer(running)
 
-    def fail_writes(self, block: Block, *, until: Callable[[], bool], timeout_s: float) -> None:
+    def fail_writes(self, block: Database, *, until: Callable[[], bool], timeout_s: float) -> None:
         """Fail each write that reaches a block, until the condition is true or the time is over."""
         deadline = Deadline.after(timeout_s)
         while not deadline.passed and not until():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
-from decimal import Decimal
 from typing import Any, Final
 
 Key = tuple[Hashable, ...]
@@ -17,14 +16,8 @@ Table = Mapping[Key, Row]
 _EXPIRY_TOLERANCE_S: Final = 0.05
 
 
-class StoredRow(dict[str, Any]):
-    """A row of which the database stores more than the columns show. That part is restored, but it is no effect."""
-
-    hidden: Hashable = None
-
-
-class RedisRow(StoredRow):
-    """A Redis key, with the columns ``key``, ``value`` and ``expires`` (a bool). A stream also has ``groups``.
+class RedisRow(dict[str, Any]):
+    """A Redis key, with the columns ``key``, ``value`` and ``expires`` (a bool).
 
     The value is text, a dict (hash, sorted set), a list (list, stream) or a frozenset. The attributes are not compared.
     """
@@ -57,40 +50,12 @@ class Change:
     before: Row | None
     after: Row | None
 
-    @property
-    def columns(self) -> list[str]:
-        """The columns that differ."""
-        if self.before is None or self.after is None:
-            return list(self.before or self.after or ())
-        return [name for name, value in self.after.items() if self.before.get(name) != value]
-
 
 def has_expired(row: Row | None, at: float) -> bool:
     """Whether the row is a Redis key whose lifetime is over at this time."""
     if not isinstance(row, RedisRow) or row.expires_at is None:
         return False
     return row.expires_at <= at + _EXPIRY_TOLERANCE_S
-
-
-def hidden_part(row: Row | None) -> Hashable:
-    """Return SQLite's rowid, a digest of the type and bytes of a Redis value, or None."""
-    return row.hidden if isinstance(row, StoredRow) else None
-
-
-def altered_columns(before: Row, after: Row) -> list[str]:
-    """Return the columns of ``after`` that differ at all, even as 1 and 1.0 do, or 0 and -0."""
-    return [name for name, value in after.items() if _exact(before.get(name)) != _exact(value)]
-
-
-def _exact(value: object) -> object:
-    return (repr(value),) if isinstance(value, float | Decimal) else value
-
-
-def is_identical(first: Row | None, second: Row | None) -> bool:
-    """Whether two rows are equal, also in the form of their numbers and in their hidden parts."""
-    if first != second or hidden_part(first) != hidden_part(second):
-        return False
-    return not altered_columns(first or {}, second or {})
 
 
 def diff(before: State, after: State, *, is_same: Callable[[Row | None, Row], bool] = operator.eq) -> list[Change]:

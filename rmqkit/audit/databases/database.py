@@ -69,16 +69,12 @@ class Database(Closing):
         """Make the rows equal to those of a checkpoint, and return them. Tables that it lacks become empty."""
 
     @abstractmethod
-    def blocked(self, table: str) -> AbstractContextManager[None]:
-        """Make writes to the table wait. Raises LockBusyError."""
+    def blocked(self, table: str, row: Row | None) -> AbstractContextManager[None]:
+        """Make writes to a table or a row wait; in Redis and SQLite, all writes. Raises LockBusyError."""
 
     @abstractmethod
     def use_count(self) -> int:
         """Return a number that changes when another client connects, or in SQLite when it writes."""
-
-    def row_blocked(self, table: str, row: Row) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Make writes to a row wait. A server then lets them through in the order in which they came."""
-        return self.blocked(table)
 
     def neighbours(self) -> set[str]:
         """Return the databases of the server that may have data of its users."""
@@ -92,15 +88,22 @@ class Database(Closing):
         return 0
 
     def advance(self) -> None:
-        """Let the waiting statements through, and block the next ones."""
+        """Let the waiters through (in SQL, to the end of their transaction), and block again. Raises LockBusyError."""
 
     def waiters(self) -> list[int]:
         """Return the ids of the sessions that wait at the block."""
         return []
 
-    def lock_waits(self) -> int:
-        """Return how many sessions wait for another lock than that of a table, as for a row."""
-        return 0
+    def held(self) -> int:
+        """Return how many sessions wait, at the block or for a locked row."""
+        return len(self.waiters())
+
+    def fail(self) -> int:
+        """Fail the waiting statements, and return their number. Redis clients may send again."""
+        sessions = self.waiters()
+        for session in sessions:
+            self.kill(session)
+        return len(sessions)
 
     def kill(self, session: int) -> None:
         """Fail the statement that a session is running."""
@@ -173,12 +176,10 @@ class ServerDatabase(Database):
 def database_at(address: Address) -> Database:
     """Return a database that is not connected yet. Raises MachineError if its driver is not installed."""
     try:
-        database: Database = pkgutil.resolve_name(f"{__package__}.{address.kind.name}:{address.kind.class_name}")(
-            address
-        )
+        kind: type[Database] = pkgutil.resolve_name(f"{__package__}.{address.kind.name}:{address.kind.class_name}")
     except ImportError as error:
         raise MachineError(f"an audit needs the package {error.name}", hint=install_extra_command("audit")) from None
-    return database
+    return kind(address)
 
 
 def connect(address: Address) -> ServerDatabase:

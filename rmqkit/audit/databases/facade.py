@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -15,45 +14,13 @@ from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
 
 
-class Block:
-    """Writes to one table wait."""
-
-    def __init__(self, database: Database, mutex: threading.RLock) -> None:
-        self._database = database
-        self._mutex = mutex
-
-    def waiters(self) -> int:
-        """Return how many sessions wait."""
-        with self._mutex, self._database.explained("list the sessions of"):
-            return len(self._database.waiters())
-
-    def held(self) -> int:
-        """Return how many sessions wait, at the block or for a locked row."""
-        with self._mutex, self._database.explained("list the sessions of"):
-            return self.waiters() + self._database.lock_waits()
-
-    def fail(self) -> int:
-        """Fail the waiting statements, and return their number. Redis clients may send again."""
-        with self._mutex, self._database.explained("fail a statement in"):
-            sessions = self._database.waiters()
-            for session in sessions:
-                self._database.kill(session)
-        return len(sessions)
-
-    def advance(self) -> None:
-        """Let the waiters through (in SQL, to the end of their transaction), and block again. Raises LockBusyError."""
-        with self._mutex, self._database.explained("block writes to"):
-            self._database.advance()
-
-
 class Databases(Closing):
-    """The tables of several databases under one set of names. Thread-safe. Raises DatabaseError."""
+    """The tables of several databases under one set of names. Raises DatabaseError."""
 
     def __init__(self, addresses: Sequence[Address]) -> None:
         self.all = list(map(database_at, addresses))
         self.failure: DatabaseError | None = None
         """Once it is set, each snapshot raises it."""
-        self._mutex = threading.RLock()
         self._places: dict[str, tuple[Database, str]] = {}
         self._names: dict[Database, str] = {}
         with ExitStack() as undo:
@@ -72,14 +39,12 @@ class Databases(Closing):
 
     def release_files(self) -> None:
         """Call before the services start, because they may replace a SQLite file. The next snapshot opens it again."""
-        with self._mutex:
-            for database in self._names:
-                database.release_file()
+        for database in self.all:
+            database.release_file()
 
     def was_used(self, database: Database) -> bool:
         """Return whether a database has tables, and has had another client."""
-        with self._mutex:
-            return bool(database.read(thorough=True)) and database.use_count() != self._use_counts[database]
+        return bool(database.read(thorough=True)) and database.use_count() != self._use_counts[database]
 
     def snapshot(self, *, thorough: bool = False) -> State:
         """Return all rows. Only ``thorough`` is sure to see new tables and columns."""
@@ -100,7 +65,7 @@ class Databases(Closing):
             raise self.failure
         tables = {}
         for database in self._names:
-            with self._mutex, database.explained(action):
+            with database.explained(action):
                 for table, rows in tables_of(database).items():
                     name = self._name_of(database, table)
                     self._places[name] = (database, table)
@@ -123,10 +88,10 @@ class Databases(Closing):
         return self._places[table][0].can_fail
 
     @contextmanager
-    def block(self, table: str, row: Row | None = None) -> Iterator[Block]:
-        """Make writes to a table or a row wait; in Redis and SQLite, all writes. Raises LockBusyError."""
+    def block(self, table: str, row: Row | None = None) -> Iterator[Database]:
+        """Make writes to a table or a row wait, and yield its database. Raises LockBusyError."""
         database, name = self._places[table]
-        with ExitStack() as undo:
-            with signals_deferred(), database.explained("block writes to"):
-                undo.enter_context(database.row_blocked(name, row) if row else database.blocked(name))
-            yield Block(database, self._mutex)
+        with database.explained("block writes to"), ExitStack() as undo:
+            with signals_deferred():
+                undo.enter_context(database.blocked(name, row))
+            yield database

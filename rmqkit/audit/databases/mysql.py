@@ -17,7 +17,8 @@ from pymysql.converters import conversions
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
-from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, PackedTable, SqlDatabase
+from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, SqlDatabase
+from rmqkit.audit.state import Table
 from rmqkit.errors import DatabaseError
 
 logger = logging.getLogger(__name__)
@@ -48,6 +49,9 @@ def _bucket(layout: Layout) -> str:
 
 
 class MySql(SqlDatabase, ServerDatabase):
+    lock_table = "LOCK TABLES {} READ"
+    unlock = ("ROLLBACK", "UNLOCK TABLES")
+
     def connect(self) -> None:
         converters = {kind: convert for kind, convert in conversions.items() if kind not in _AS_TEXT}
         self.open(
@@ -94,16 +98,13 @@ class MySql(SqlDatabase, ServerDatabase):
         rows = self.query(f"SELECT {_bucket(layout)}, count(*), SUM({digest}) FROM {layout.source} GROUP BY 1")
         return frozenset(map(tuple, rows))
 
-    def reload(self, name: str, table: PackedTable, old: Any, new: Any) -> PackedTable:
+    def reload(self, layout: Layout, table: Table, old: Any, new: Any) -> Table:
         """Fetch only the changed buckets of a large table, because the driver is slow."""
-        layout = table.layout
         if old is None or not layout.key_text or len(table) < ROWS_PER_PART:
-            return super().reload(name, table, old, new)
+            return super().reload(layout, table, old, new)
         changed = {bucket for bucket, *_ in old ^ new}
         rows = {key: row for key, row in table.items() if zlib.crc32(str(key[0]).encode()) % _BUCKETS not in changed}
-        for row in map(layout.row, self.query(f"{layout.select} WHERE {_bucket(layout)} IN %s", tuple(changed))):
-            rows[tuple(row[column] for column in layout.key)] = row
-        return table.with_rows(rows)
+        return rows | layout.rows(self.query(f"{layout.select} WHERE {_bucket(layout)} IN %s", tuple(changed)))
 
     def without_triggers(self, tables: Collection[str]) -> AbstractContextManager[None]:
         """No setting turns triggers off, so each gets a condition that skips it in rmqkit's sessions."""
@@ -136,13 +137,6 @@ class MySql(SqlDatabase, ServerDatabase):
         finally:
             self.query(_SQL_MODE)
 
-    def blocked(self, table: str) -> AbstractContextManager[None]:
-        self._blocked_table = table
-        return self.locked(table, lock=[f"LOCK TABLES {self.layouts[table].source} READ"], unlock=["UNLOCK TABLES"])
-
-    def advance(self) -> None:
-        self.lock(self._blocked_table, [f"LOCK TABLES {self.layouts[self._blocked_table].source} READ"])
-
     def waiters(self) -> list[int]:
         rows = self.query(
             """SELECT id FROM information_schema.processlist
@@ -150,9 +144,9 @@ class MySql(SqlDatabase, ServerDatabase):
         )
         return [session for (session,) in rows]
 
-    def lock_waits(self) -> int:
+    def held(self) -> int:
         [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
-        return re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status).count(self.name)
+        return len(self.waiters()) + re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status).count(self.name)
 
     def kill(self, session: int) -> None:
         with suppress(sa.exc.OperationalError):  # it has ended
@@ -207,7 +201,7 @@ class MySql(SqlDatabase, ServerDatabase):
             for layout in original.describe().values():
                 original.check_size(layout)
                 self._define(original.query(f"SHOW CREATE TABLE {layout.source}")[0][1], "")
-                for rows in original.stream(layout, ROWS_PER_PART):
+                for rows in original.stream(layout):
                     self.insert(layout, list(map(layout.row, rows)))
         for table, triggers in original.triggers().items():
             self._define_triggers(table, triggers)

@@ -6,13 +6,13 @@ import re
 import socket
 import zlib
 from collections.abc import Collection, Hashable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from typing import Any, Final
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S, ServerDatabase, Version
-from rmqkit.audit.databases.sql import Column, Layout, SqlDatabase
+from rmqkit.audit.databases.sql import ROWS_PER_PART, Column, Layout, SqlDatabase
 from rmqkit.errors import DatabaseError
 
 _AUDIT_LOCK: Final = zlib.crc32(b"rmqkit audit")
@@ -31,12 +31,15 @@ _COLUMNS: Final = """
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
     WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema$)' AND attnum > 0 AND NOT attisdropped
     ORDER BY c.oid, attnum"""
+_WAITING: Final = """
+    SELECT pid, wait_event FROM pg_stat_activity
+    WHERE datname = current_database() AND backend_type = 'client backend' AND pg_blocking_pids(pid) <> '{}'"""
 _SCHEMAS: Final = "SELECT oid, nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'"
 
 
 class PostgreSql(SqlDatabase, ServerDatabase):
     insert_option = "OVERRIDING SYSTEM VALUE"
-    _locker_pid: int | None = 0
+    lock_table = "COMMIT; BEGIN; LOCK TABLE {} IN SHARE MODE"
 
     def connect(self) -> None:
         # Host and port are always given, so that PGHOST, PGHOSTADDR, PGPORT and PGSERVICE have no say.
@@ -76,10 +79,10 @@ class PostgreSql(SqlDatabase, ServerDatabase):
         digest = "hashtidextended(ctid, xmin::text::bigint)"
         return tuple(self.query(f"SELECT count(*), sum({digest}) FROM {layout.source}")[0])
 
-    def stream(self, layout: Layout, size: int) -> Iterator[list[Any]]:
+    def stream(self, layout: Layout) -> Iterator[list[Any]]:
         with self.transaction("BEGIN READ ONLY"):
             self.query(f"DECLARE all_rows CURSOR FOR {layout.select}")
-            while rows := self.query(f"FETCH {size} FROM all_rows"):
+            while rows := self.query(f"FETCH {ROWS_PER_PART} FROM all_rows"):
                 yield list(map(tuple, rows))
 
     @contextmanager
@@ -93,28 +96,11 @@ class PostgreSql(SqlDatabase, ServerDatabase):
                 self.query(f"ALTER TABLE {table} ENABLE TRIGGER {self.quote(trigger)}")
             yield
 
-    def blocked(self, table: str) -> AbstractContextManager[None]:
-        lock = ["BEGIN", f"LOCK TABLE {self.layouts[table].source} IN SHARE MODE"]
-        self._blocked_table = table
-        self.locker.rollback()
-        self._locker_pid = self.locker.exec_driver_sql("SELECT pg_backend_pid()").scalar()
-        return self.locked(table, lock=lock, unlock=["ROLLBACK"])
-
-    def advance(self) -> None:
-        source = self.layouts[self._blocked_table].source
-        self.lock(self._blocked_table, [f"COMMIT; BEGIN; LOCK TABLE {source} IN SHARE MODE"])
-
     def waiters(self) -> list[int]:
-        rows = self.query(
-            """SELECT pid FROM pg_stat_activity
-            WHERE backend_type = 'client backend' AND wait_event = 'relation' AND %s = ANY (pg_blocking_pids(pid))""",
-            self._locker_pid,
-        )
-        return [pid for (pid,) in rows]
+        return [pid for pid, lock in self.query(_WAITING) if lock == "relation"]
 
-    def lock_waits(self) -> int:
-        waiting = "wait_event_type = 'Lock' AND wait_event <> 'relation'"
-        return len(self.query(f"SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND {waiting}"))
+    def held(self) -> int:
+        return len(self.query(_WAITING))
 
     def kill(self, session: int) -> None:
         self.query(f"SELECT pg_cancel_backend({session})")
@@ -145,9 +131,8 @@ class PostgreSql(SqlDatabase, ServerDatabase):
             raise DatabaseError(what, hint="start from SQL files (--db-init)")
 
     def neighbours(self) -> set[str]:
-        return {name for (name,) in self.query("SELECT datname FROM pg_database WHERE NOT datistemplate")} - {
-            "postgres"
-        }
+        names = {name for (name,) in self.query("SELECT datname FROM pg_database WHERE NOT datistemplate")}
+        return names - {"postgres"}
 
     def is_administrator(self) -> bool:
         return bool(self.query("SHOW is_superuser")[0][0] == "on")

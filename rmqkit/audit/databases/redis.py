@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import copy
-import hashlib
 import os
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Final, cast
 from urllib.parse import urlencode
 
@@ -19,7 +18,7 @@ from redis.retry import Retry
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import ServerDatabase, Version
-from rmqkit.audit.state import Key, RedisRow, State, Table, is_identical
+from rmqkit.audit.state import Key, RedisRow, Row, State, Table
 from rmqkit.errors import DatabaseError
 
 MAX_KEYS: Final = 100_000
@@ -111,10 +110,6 @@ class Redis(ServerDatabase):
         if kind == b"string" and value.startswith(b"HYLL"):  # PFCOUNT caches its result in the header
             value = value[:8] + value[16:]
         row = RedisRow(key=_text(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
-        if kind == b"stream":
-            with suppress(redis.ResponseError):  # the key is gone, or the account lacks the privilege
-                row["groups"] = [_text(group["name"]) for group in self._client.xinfo_groups(name)]
-        row.hidden = _digest(kind, value)
         row.name = name
         row.dump = dump
         row.expires_at = _deadline(now, lifetime_ms)
@@ -132,14 +127,14 @@ class Redis(ServerDatabase):
         for key, row in wanted.items():
             if row.expires_at is not None:
                 pipeline.restore(row.name, max(1, round((row.expires_at - now) * 1000)), row.dump, replace=True)
-            elif not is_identical(self._rows.get(key), row):
+            elif key not in self._rows or self._rows[key].dump != row.dump:
                 pipeline.restore(row.name, 0, row.dump, replace=True)
         pipeline.execute()
         self._rows = wanted
         return {_TABLE: wanted}
 
     @contextmanager
-    def blocked(self, table: str) -> Iterator[None]:  # noqa: ARG002
+    def blocked(self, table: str, row: Row | None) -> Iterator[None]:  # noqa: ARG002
         try:
             self._pauser.client_pause(_PAUSE_MS, all=False)
             yield
@@ -236,15 +231,6 @@ def _text(value: bytes) -> str:
 
 def _pairs(values: list[bytes]) -> dict[str, str]:
     return dict(sorted(zip(map(_text, values[::2]), map(_text, values[1::2]), strict=True)))
-
-
-def _digest(kind: bytes, value: Any) -> bytes:
-    """Dumps cannot be compared, because the order of a hash or set changes by itself."""
-    if kind == b"hash":
-        value = sorted(zip(value[::2], value[1::2], strict=True))
-    elif kind == b"set":
-        value = sorted(value)
-    return hashlib.blake2b(repr((kind, value)).encode(), digest_size=12).digest()
 
 
 def _decoded(kind: bytes, value: Any) -> object:

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import copy
 import hashlib
 import marshal
 import zlib
 from abc import abstractmethod
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Hashable, ItemsView, Iterable, Iterator, Mapping, Sequence
+from collections import Counter, UserDict, defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
-from typing import Any, ClassVar, Final
+from itertools import chain
+from typing import Any, ClassVar, Final, cast
 
 import sqlalchemy as sa
 import tenacity
 
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import Database
-from rmqkit.audit.state import Change, Key, Row, State, StoredRow, Table, diff, hidden_part, is_identical
+from rmqkit.audit.state import Change, Key, Row, State, Table, diff
 from rmqkit.errors import LockBusyError
 
 MAX_ROWS: Final = 3_000_000
@@ -39,6 +39,20 @@ class Column:
     is_decimal: bool = False
 
 
+_ROWID: Final = Column("_rowid_", "_rowid_", "?")
+
+
+class _SqlRow(dict[str, Any]):
+    """``stored`` has the driver's values, which tell 1 from 1.0 and end with SQLite's rowid. They are no effect."""
+
+    __slots__ = ("stored",)
+    stored: tuple[Any, ...]
+
+
+def _is_identical(first: Any, second: Any) -> bool:
+    return first is not None and serialized(first.stored) == serialized(second.stored)
+
+
 @dataclass(slots=True)
 class Layout:
     """The definition of a table. ``source`` is its name in SQL."""
@@ -46,30 +60,39 @@ class Layout:
     source: str
     columns: list[Column] = field(default_factory=list)
     key: list[str] = field(default_factory=list)
-    hidden: str = ""
-    """The name of a hidden column, which is read after the others."""
+    has_rowid: bool = False
     key_text: str = ""
     """An expression for the first column of the key, if the server prints it as Python does."""
 
     @property
     def select(self) -> str:
         expressions = [column.read for column in self.columns]
-        if self.hidden:
-            expressions.append(self.hidden)
+        if self.has_rowid:
+            expressions.append(_ROWID.read)
         return f"SELECT {', '.join(expressions)} FROM {self.source}"
 
     def row(self, values: Sequence[Any]) -> Row:
         """Return a row from the driver's values."""
-        row: dict[str, Any] = {}
-        if self.hidden:
-            row = StoredRow()
-            row.hidden = values[-1]
-            values = values[:-1]
-        for column, value in zip(self.columns, values, strict=True):
+        row = _SqlRow()
+        row.stored = tuple(values)
+        for column, value in zip(self.columns, values, strict=False):
             row[column.name] = value
             if column.is_decimal and value not in (None, "NaN"):
                 row[column.name] = Decimal(value)
         return row
+
+    def rows(self, records: Iterable[Sequence[Any]]) -> dict[Key, Row]:
+        """Return a table from the driver's rows."""
+        rows = {}
+        copies: Counter[str] = Counter()
+        for row in map(self.row, records):
+            key = tuple(row[name] for name in self.key)
+            if not key or None in key:
+                digest = hashlib.blake2b(repr(row).encode(), digest_size=12).hexdigest()
+                copies[digest] += 1
+                key = (digest, copies[digest])
+            rows[key] = row
+        return rows
 
 
 def serialized(values: Any) -> bytes:
@@ -77,66 +100,28 @@ def serialized(values: Any) -> bytes:
     return marshal.dumps(values, 2)  # later formats depend on the identity of objects
 
 
-def _digest(values: Sequence[Any]) -> str:
-    return hashlib.blake2b(serialized(values), digest_size=12).hexdigest()
-
-
 def _parameters(values: Sequence[object]) -> tuple[object, ...]:
     """Decimal numbers go back as the text that they came as."""
     return tuple(str(value) if isinstance(value, Decimal) else value for value in values)
 
 
-class PackedTable(Mapping[Key, Row]):
-    """Stays compressed until a row is needed, which happens only if the table changes."""
+class _PackedTable(UserDict[Key, Row]):
+    """The first reading of a table. It stays compressed unless the table changes."""
 
-    def __init__(self, layout: Layout, parts: list[bytes], count: int, unpacked: dict[str, tuple[Key, Row]]) -> None:
-        self.layout = layout
-        self.parts = parts
-        self.unpacked = unpacked
-        """All versions of the table share their equal rows."""
-        self._count = count
+    def __init__(self, layout: Layout, parts: list[bytes]) -> None:
+        self._layout = layout
+        self._parts = parts
 
     @cached_property
-    def _rows(self) -> dict[Key, Row]:
-        rows = {}
-        copies: Counter[str] = Counter()
-        for part in self.parts:
-            for values in marshal.loads(zlib.decompress(part)):  # noqa: S302 - packed by this process
-                digest = _digest(values)
-                if digest not in self.unpacked:
-                    row = self.layout.row(values)
-                    self.unpacked[digest] = (tuple(row[name] for name in self.layout.key), row)
-                key, row = self.unpacked[digest]
-                if not key or None in key:
-                    if self.layout.hidden:
-                        digest = _digest(values[:-1])
-                    copies[digest] += 1
-                    key = (digest, copies[digest])
-                rows[key] = row
-        return rows
-
-    def with_rows(self, rows: dict[Key, Row]) -> PackedTable:
-        """Return a later version of the table."""
-        later = copy.copy(self)
-        vars(later).update(_rows=rows, _count=len(rows))
-        return later
-
-    def __getitem__(self, key: Key) -> Row:
-        return self._rows[key]
-
-    def __iter__(self) -> Iterator[Key]:
-        return iter(self._rows)
-
-    def __len__(self) -> int:
-        return self._count
-
-    def items(self) -> ItemsView[Key, Row]:
-        return self._rows.items()
+    def data(self) -> dict[Key, Row]:  # type: ignore[override]
+        parts = map(marshal.loads, map(zlib.decompress, self._parts))
+        return self._layout.rows(chain.from_iterable(parts))
 
 
 @dataclass(slots=True)
 class _Reading:
-    table: PackedTable
+    layout: Layout
+    table: Table
     stamp: Hashable
     checksum: Hashable
 
@@ -146,12 +131,17 @@ class SqlDatabase(Database):
 
     errors: ClassVar[tuple[type[Exception], ...]] = (sa.exc.SQLAlchemyError,)
     insert_option: ClassVar[str] = ""
+    lock_table: ClassVar[str]
+    """The statement that blocks writes to the table ``{}``. On a server, it first releases an earlier lock."""
+    unlock: ClassVar[Sequence[str]] = ("ROLLBACK",)
 
     def __init__(self, address: Address) -> None:
         super().__init__(address)
         self.layouts: dict[str, Layout] = {}
         self.closing = ExitStack()
         self._readings: dict[str, _Reading] = {}
+        self._row_counts: dict[str, int] = {}
+        self._packed_bytes: dict[str, int] = {}
 
     @abstractmethod
     def describe(self) -> dict[str, Layout]:
@@ -216,44 +206,42 @@ class SqlDatabase(Database):
 
     def _refresh(self, name: str, layout: Layout, stamp: Hashable) -> None:
         reading = self._readings.get(name)
-        if reading is None or reading.table.layout != layout:
-            self._readings.pop(name, None)
+        if reading is None or reading.layout != layout:
             self.check_size(layout)
             checksum = self.checksum(layout)
-            self._readings[name] = _Reading(self._load(name, layout, {}), stamp, checksum)
+            self._readings[name] = _Reading(layout, self._pack(layout), stamp, checksum)
         elif reading.stamp != stamp:
             checksum = self.checksum(layout)
             if checksum != reading.checksum:
-                reading.table = self.reload(name, reading.table, reading.checksum, checksum)
+                reading.table = self.reload(layout, reading.table, reading.checksum, checksum)
                 # A row that came during the reading and is gone again must not stay in the snapshots.
                 reading.checksum = checksum if self.checksum(layout) == checksum else None
             reading.stamp = stamp
 
-    def reload(self, name: str, table: PackedTable, old: Any, new: Any) -> PackedTable:  # noqa: ARG002
-        """Read a table whose checksum has changed from ``old``, which is None if it is unknown."""
-        return self._load(name, table.layout, table.unpacked)
+    def reload(self, layout: Layout, table: Table, old: Any, new: Any) -> Table:  # noqa: ARG002
+        """Read a table whose checksum has changed from ``old`` (None if unknown). Unchanged rows are shared."""
+        rows = layout.rows(self.query(layout.select))
+        return {key: table[key] if _is_identical(table.get(key), row) else row for key, row in rows.items()}
 
     def check_size(self, layout: Layout) -> None:
         [(count,)] = self.query(f"SELECT count(*) FROM (SELECT 1 FROM {layout.source} LIMIT {MAX_ROWS + 1}) AS t")
-        if count + sum(len(reading.table) for reading in self._readings.values()) > MAX_ROWS:
+        self._row_counts[layout.source] = count
+        if sum(self._row_counts.values()) > MAX_ROWS:
             raise self.too_large(f"{MAX_ROWS:,} rows")
 
-    def _load(self, name: str, layout: Layout, unpacked: dict[str, tuple[Key, Row]]) -> PackedTable:
-        size = sum(len(part) for other in self._readings.keys() - {name} for part in self._readings[other].table.parts)
+    def _pack(self, layout: Layout) -> Table:
         parts = []
-        count = 0
-        for rows in self.stream(layout, ROWS_PER_PART):
+        for rows in self.stream(layout):
             parts.append(zlib.compress(serialized(rows), 1))
-            count += len(rows)
-            size += len(parts[-1])
-            if size > MAX_PACKED_BYTES:
+            self._packed_bytes[layout.source] = sum(map(len, parts))
+            if sum(self._packed_bytes.values()) > MAX_PACKED_BYTES:
                 raise self.too_large(f"{MAX_PACKED_BYTES // 10**6} MB when compressed")
-        return PackedTable(layout, parts, count, unpacked)
+        return _PackedTable(layout, parts)
 
-    def stream(self, layout: Layout, size: int) -> Iterator[list[Any]]:
-        """Yield the rows in lists of this size, without holding all in memory."""
+    def stream(self, layout: Layout) -> Iterator[list[Any]]:
+        """Yield the rows in parts, without holding all in memory."""
         with self.session.exec_driver_sql(layout.select, execution_options={"stream_results": True}) as result:
-            for rows in result.partitions(size):
+            for rows in result.partitions(ROWS_PER_PART):
                 yield list(map(tuple, rows))
 
     @contextmanager
@@ -280,7 +268,7 @@ class SqlDatabase(Database):
         now = self.read(thorough=False)
         wanted = {name: checkpoint.tables.get(name, {}) for name in now}
         changes = defaultdict(list)
-        for change in diff(State(now), State(wanted), is_same=is_identical):
+        for change in diff(State(now), State(wanted), is_same=_is_identical):
             changes[change.table].append(change)
         if changes:
             with self.without_triggers(changes):
@@ -305,9 +293,9 @@ class SqlDatabase(Database):
             return
         columns = [column for column in layout.columns if column.name in rows[0] and not column.is_computed]
         values = [[row[column.name] for column in columns] for row in rows]
-        if layout.hidden:
-            columns.append(Column(layout.hidden, layout.hidden, "?"))
-            values = [[*own, hidden_part(row)] for own, row in zip(values, rows, strict=True)]
+        if layout.has_rowid:
+            columns.append(_ROWID)
+            values = [[*own, cast("_SqlRow", row).stored[-1]] for own, row in zip(values, rows, strict=True)]
         names = ", ".join(self.quote(column.name) for column in columns)
         placeholders = ", ".join(column.write for column in columns)
         into = layout.source.removeprefix("ONLY ")
@@ -316,38 +304,34 @@ class SqlDatabase(Database):
     def _run_for_each(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
         self.session.exec_driver_sql(statement, list(map(_parameters, rows)))
 
-    @contextmanager
-    def row_blocked(self, table: str, row: Row) -> Iterator[None]:
-        layout = self.layouts[table]
-        key = [column for column in layout.columns if column.name in layout.key]
-        if not key or not self.can_fail:
-            with self.blocked(table):
-                yield
-            return
-        select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(key)} FOR UPDATE"
-        with self.locked(table, lock=["BEGIN"], unlock=["ROLLBACK"]):
-            self.lock(table, [select], _parameters([row[column.name] for column in key]))
-            yield
-
     def _condition(self, key: Sequence[Column]) -> str:
         return " AND ".join(f"{self.quote(column.name)} = {column.write}" for column in key)
 
     @contextmanager
-    def locked(self, table: str, *, lock: Sequence[str], unlock: Sequence[str]) -> Iterator[None]:
-        """Hold a lock in the blocking session."""
+    def blocked(self, table: str, row: Row | None) -> Iterator[None]:
+        """A server lets the writes to a row through in the order in which they came."""
+        self._blocked_table = table
+        layout = self.layouts[table]
+        key = [column for column in layout.columns if column.name in layout.key]
         self.locker.rollback()  # connects again if the session has ended
         try:
-            self.lock(table, lock)
+            if row and key and self.can_fail:
+                self._lock("BEGIN")
+                select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(key)} FOR UPDATE"
+                self._lock(select, [row[column.name] for column in key])
+            else:
+                self.advance()
             yield
         finally:
             with suppress(*self.errors):  # a session that has ended holds no lock
-                for statement in unlock:
+                for statement in self.unlock:
                     self.locker.exec_driver_sql(statement)
 
-    def lock(self, table: str, statements: Sequence[str], values: tuple[object, ...] = ()) -> None:
-        """Run statements in the blocking session. Raises LockBusyError."""
+    def advance(self) -> None:
+        self._lock(self.lock_table.format(self.layouts[self._blocked_table].source))
+
+    def _lock(self, statement: str, values: Sequence[object] = ()) -> None:
         try:
-            for statement in statements:
-                self.locker.exec_driver_sql(statement, values)
+            self.locker.exec_driver_sql(statement, _parameters(values))
         except sa.exc.OperationalError as error:
-            raise LockBusyError(f"cannot lock {table}: {error.orig}") from None
+            raise LockBusyError(f"cannot lock {self._blocked_table}: {error.orig}") from None

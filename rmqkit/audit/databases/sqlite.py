@@ -5,9 +5,8 @@ from __future__ import annotations
 import hashlib
 import sqlite3
 import sys
-import zlib
 from collections.abc import Collection, Hashable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -23,6 +22,7 @@ class Sqlite(SqlDatabase):
     errors = (*SqlDatabase.errors, sqlite3.Error)  # checksum reads with the driver's own cursor
     error_hint = "check that --db names a SQLite file that you may read and write, with text in UTF-8"
     can_fail = False
+    lock_table = "BEGIN IMMEDIATE"
 
     def connect(self) -> None:
         self._path = Path(self.name).resolve()
@@ -30,7 +30,6 @@ class Sqlite(SqlDatabase):
         self._inode: int | None = None
         self._openings = 0
         self._files: dict[Path, BinaryIO] = {}
-        self._version: Hashable = None
 
     def use_count(self) -> int:
         return hash(tuple(map(self.checksum, self.layouts.values())))
@@ -65,22 +64,11 @@ class Sqlite(SqlDatabase):
         if inode != self._inode:
             self.closing.close()
             self.open("sqlite", ["PRAGMA foreign_keys = OFF"], timeout=waits.LONG_WAIT_S, check_same_thread=False)
+            self.locker.exec_driver_sql(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")
             self._inode = inode
             self._openings += 1
             thorough = True
         return super().read(thorough=thorough)
-
-    def _digest_pages(self) -> dict[str, int]:
-        """Ten times faster than reading the rows, but it copies the file, and not every SQLite has dbstat."""
-        digests: dict[str, int] = {}
-        if not 1_000_000 < self._path.stat().st_size < 150_000_000:
-            return digests
-        with suppress(*self.errors), self.transaction("BEGIN"):
-            pages = self.query("SELECT name, pgoffset, pgsize FROM dbstat")
-            image = self.session.connection.serialize()
-            for name, offset, size in pages:
-                digests[name] = zlib.crc32(image[offset : offset + size], digests.get(name, 0))
-        return digests
 
     def describe(self) -> dict[str, Layout]:
         layouts = {}
@@ -92,8 +80,7 @@ class Sqlite(SqlDatabase):
             ]
             key = {name: kind for name, kind, is_key, _ in columns if is_key}
             layout.key = list(key)
-            if list(key.values()) != ["INTEGER"] and self._has_rowid(table, layout):
-                layout.hidden = "_rowid_"
+            layout.has_rowid = list(key.values()) != ["INTEGER"] and self._has_rowid(table, layout)
             layouts[table] = layout
         return layouts
 
@@ -105,11 +92,7 @@ class Sqlite(SqlDatabase):
 
     def stamps(self) -> dict[str, Hashable]:
         [(by_others, own)] = self.query("SELECT data_version, total_changes() FROM pragma_data_version")
-        version = (self._openings, by_others, own)
-        if version != self._version:
-            self._page_digests = self._digest_pages()
-            self._version = version
-        return {name: self._page_digests.get(name, version) for (name,) in self.query(_TABLES)}
+        return {name: (self._openings, by_others, own) for (name,) in self.query(_TABLES)}
 
     def checksum(self, layout: Layout) -> Hashable:
         digest = hashlib.sha256()
@@ -129,7 +112,3 @@ class Sqlite(SqlDatabase):
             yield
             for _, definition in triggers:
                 self.query(definition)
-
-    def blocked(self, table: str) -> AbstractContextManager[None]:
-        lock = [f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}", "BEGIN IMMEDIATE"]
-        return self.locked(table, lock=lock, unlock=["ROLLBACK"])

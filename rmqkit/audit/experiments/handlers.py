@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self, cast
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases import Block
+from rmqkit.audit.databases import Database
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, rows_of
@@ -438,7 +438,7 @@ class WriteDisturbance(Disturbance):
             raise UntestableError(reason, hint="Send a message with fewer items, or write them in one transaction.")
         super().reset(lab)
 
-    def reach_write(self, lab: Lab, block: Block, copy: Copy) -> bool:
+    def reach_write(self, lab: Lab, block: Database, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
             was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
@@ -554,7 +554,7 @@ class FailedWrite(WriteDisturbance):
         self.may_have_timed_out = prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
 
-    def _let_fail(self, lab: Lab, block: Block, copy: Copy) -> None:
+    def _let_fail(self, lab: Lab, block: Database, copy: Copy) -> None:
         """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
         if any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits):
             lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
@@ -601,7 +601,7 @@ class Crash(WriteDisturbance):
         observation = self.observe(lab, copy if self.was_acked else lab.deliver(self.step, copy.id))
         return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
 
-    def state_at_crash(self, lab: Lab, block: Block, held: State) -> State:  # noqa: ARG002
+    def state_at_crash(self, lab: Lab, block: Database, held: State) -> State:  # noqa: ARG002
         """Return the data that the crash leaves, given the data while the write is held."""
         return held
 
@@ -615,7 +615,7 @@ class CrashAfterRedis(Crash):
         is_redis = any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits)
         return is_redis and any(write.table != self.write.table for write in self.writes)
 
-    def state_at_crash(self, lab: Lab, block: Block, held: State) -> State:
+    def state_at_crash(self, lab: Lab, block: Database, held: State) -> State:
         block.advance()
         return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
 

@@ -126,7 +126,6 @@ class Lab:
         return self.restore(step.before)
 
     def _restore_rows(self, checkpoint: State) -> State:
-        self.traffic.wait_for_function(self.limit_s)
         self.gate.forget_transactions()
         self._checkpoint = checkpoint
         self._first_message = len(self.gate.messages())

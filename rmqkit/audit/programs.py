@@ -12,9 +12,9 @@ import threading
 import time
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, wait
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -23,7 +23,7 @@ from typing import Final
 from rmqkit.audit import waits
 from rmqkit.audit.containers import StartedContainers
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.requests import Answer
+from rmqkit.audit.requests import Answer, answer_later
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Gate
 from rmqkit.services.command import read_tail, start_command
@@ -31,7 +31,7 @@ from rmqkit.services.logged_errors import logged_errors
 from rmqkit.services.passwords import Passwords
 from rmqkit.system.platforms import shell_command
 from rmqkit.system.processes import GuardedProcess
-from rmqkit.waiting import Deadline, reject_async, throttled
+from rmqkit.waiting import Deadline, throttled
 
 logger = logging.getLogger(__name__)
 
@@ -372,51 +372,19 @@ class Services:
 
 @dataclass(kw_only=True)
 class TrafficSource:
-    """What generates traffic: a command, a function or nothing.
-
-    A function cannot be suspended or killed. It gets no proxy variables: urllib would keep them for later tests.
-    """
+    """The command that generates traffic. ``argv`` is empty if there is none."""
 
     argv: Sequence[str]
-    function: Callable[[], object] | None = None
     env: Mapping[str, str]
     log: Log
+    _process: GuardedProcess | None = None
 
-    def __post_init__(self) -> None:
-        self._process: GuardedProcess | None = None
-        self._answer: Future[Answer] = Future()
-        self._calls: list[Future[Answer]] = []
-        """The answers of the function."""
-        self._problem = ""
-
-    @property
-    def exists(self) -> bool:
-        return bool(self.argv or self.function)
-
-    def start(self, variables: Mapping[str, str] | None = None) -> Future[Answer]:
+    def start(self, variables: Mapping[str, str]) -> Future[Answer]:
         """Start the command with further environment variables. Its answer is the status 200 or 500."""
         self.stop()
-        self._answer = Future()
-        if self.function is None:
-            self._process = self.log.start(self.argv, {**self.env, **(variables or {})})
-        else:
-            self._calls.append(self._answer)
-        threading.Thread(
-            target=self._run, args=(self._process, self._answer), name="rmqkit-traffic", daemon=True
-        ).start()
-        return self._answer
-
-    def _run(self, process: GuardedProcess | None, answer: Future[Answer]) -> None:
-        problem = ""
-        if process and process.wait():
-            problem = f"the command exited with code {process.poll()}"
-        elif self.function:
-            try:
-                reject_async(self.function())
-            except BaseException as error:  # noqa: BLE001 - pytest.fail raises no Exception
-                problem = f"the traffic raised {type(error).__name__}: {error}"
-        self._problem = problem
-        answer.set_result(Answer(HTTPStatus.INTERNAL_SERVER_ERROR if problem else HTTPStatus.OK))
+        process = self.log.start(self.argv, {**self.env, **variables})
+        self._process = process
+        return answer_later(lambda: Answer(HTTPStatus.INTERNAL_SERVER_ERROR if process.wait() else HTTPStatus.OK))
 
     def pids(self) -> set[int]:
         process = self._process  # another thread may stop it
@@ -424,11 +392,12 @@ class TrafficSource:
 
     def failure(self) -> UsageError | None:
         """Return the error for a command that has failed, or that still runs."""
-        if not self._answer.done():
+        code = self._process.poll() if self._process else None
+        if code is None:
             what = "the command did not end in time"
             hint = "let it make a few requests and exit, or raise --time-limit"
-        elif self._problem:
-            what = self._problem
+        elif code:
+            what = f"the command exited with code {code}"
             hint = "check that it works without rmqkit, and allow each request a minute: it waits while handlers run"
             if "--accept" in self.argv:
                 hint = "if --accept is meant for rmqkit, put it before the two dashes"
@@ -436,26 +405,11 @@ class TrafficSource:
             return None
         return UsageError(what, hint=hint, details=self.log.tail())
 
-    @contextmanager
-    def suspended(self) -> Iterator[None]:
+    def suspended(self) -> AbstractContextManager[None]:
         """Keep the command from doing anything during the block."""
-        with ExitStack() as stack:
-            if self._process:
-                stack.enter_context(self._process.suspended())
-            yield
-
-    def wait_for_function(self, timeout_s: float) -> None:
-        """Wait until the function does not run. Raises UsageError."""
-        if wait(self._calls, timeout_s).not_done:
-            raise UsageError(
-                f"the traffic function did not return within {timeout_s:.0f} s, and may still change the data",
-                hint="give its requests a timeout, or use a command, which rmqkit can stop",
-            )
+        return self._process.suspended() if self._process else nullcontext()
 
     def stop(self) -> None:
-        """End the command, or give the function a moment to return."""
-        if wait(self._calls, waits.GIVE_UP_S).not_done:
-            logger.warning("the traffic function still runs, and may change the data")
         if self._process:
             self._process.close()
             self._process = None

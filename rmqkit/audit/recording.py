@@ -16,7 +16,7 @@ from rmqkit.audit.edits import SENDS, Effect, edits_of, places_of
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.programs import named_ports
-from rmqkit.audit.requests import Answer, Call, Relay, open_relay
+from rmqkit.audit.requests import Answer, Call, Relay
 from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Key, State, diff
@@ -152,8 +152,8 @@ class Recorder:
         lab = self._lab
         self._account()
         self._deliver_held()
-        if lab.traffic.exists:
-            with open_relay() as relay:
+        if lab.traffic.argv:
+            with Relay() as relay:
                 self._follow_command(relay)
         for message in messages:
             self._held.append(_Held(message, lab.state()))
@@ -187,8 +187,8 @@ class Recorder:
                 self._record_command(ended, before, began)
             elif self._has_new_sends():
                 self._account()
-            elif call := relay.next_call():
-                self._record_request(call)
+            elif not relay.calls.empty():
+                self._record_request(relay.calls.get())
             else:
                 break
             if self._held:

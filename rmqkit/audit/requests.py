@@ -12,9 +12,9 @@ import secrets
 import socketserver
 import threading
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, as_completed
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from email.message import Message
 from http import HTTPStatus
@@ -91,6 +91,20 @@ class Answer:
         return ", ".join(parts)
 
 
+def answer_later(ask: Callable[[], Answer]) -> Future[Answer]:
+    """Get an answer in a thread that, unlike those of an executor, does not hold up Python's exit."""
+    future: Future[Answer] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(ask())
+        except (OSError, ValueError, http.client.HTTPException):
+            future.set_result(Answer())
+
+    threading.Thread(target=run, name="rmqkit-request", daemon=True).start()
+    return future
+
+
 def _leaves(value: object, path: str) -> Iterator[tuple[str, object]]:
     if isinstance(value, list):
         value = dict(enumerate(value))
@@ -122,16 +136,7 @@ class Request:
 
     def start(self, *, timeout_s: float = waits.LONG_WAIT_S) -> Future[Answer]:
         """Send the request in a thread. A network error, or silence for ``timeout_s``, gives the status 0."""
-        future: Future[Answer] = Future()
-
-        def send() -> None:
-            try:
-                future.set_result(self._send(timeout_s))
-            except (OSError, ValueError, http.client.HTTPException):
-                future.set_result(Answer())
-
-        threading.Thread(target=send, name="rmqkit-request", daemon=True).start()
-        return future
+        return answer_later(lambda: self._send(timeout_s))
 
     def _send(self, timeout_s: float) -> Answer:
         url = urlsplit(self.url)
@@ -171,7 +176,7 @@ class Call:
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """An HTTP proxy that holds each request until it is answered. Get one from :func:`open_relay`.
+    """An HTTP proxy that holds each request until it is answered, or until the ``with`` block ends.
 
     It serves only clients that know its password. HTTPS does not pass through it.
     """
@@ -184,18 +189,17 @@ class Relay(socketserver.ThreadingTCPServer):
         self.account = f"rmqkit:{secrets.token_hex(16)}"
         self.calls: queue.SimpleQueue[Call] = queue.SimpleQueue()
         self.closed: Future[Answer] = Future()
+        threading.Thread(target=self.serve_forever, args=[waits.QUIET_S], name="rmqkit-relay", daemon=True).start()
 
     def environment(self) -> dict[str, str]:
         """Return the variables that lead curl, wget and Python to the relay. The services must not get them."""
         url = f"http://{self.account}@{LOOPBACK}:{self.server_address[1]}"
         return {"http_proxy": url, "HTTP_PROXY": url, **_NO_EXCEPTIONS}
 
-    def next_call(self, timeout_s: float = 0.0) -> Call | None:
-        """Return the request that has waited longest, or None if none arrives in time."""
-        try:
-            return self.calls.get(timeout=timeout_s)
-        except queue.Empty:
-            return None
+    def __exit__(self, *_: object) -> None:
+        self.closed.set_result(Answer())
+        self.shutdown()
+        self.server_close()
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -256,15 +260,3 @@ class _Handler(BaseHTTPRequestHandler):
             self.send_header("Content-Length", str(len(answer.body)))
         self.end_headers()
         self.wfile.write(answer.body)
-
-
-@contextmanager
-def open_relay() -> Iterator[Relay]:
-    """Run a relay during the block. Requests that still wait at its end get no answer."""
-    with Relay() as relay:
-        threading.Thread(target=relay.serve_forever, args=(0.05,), name="rmqkit-relay", daemon=True).start()
-        try:
-            yield relay
-        finally:
-            relay.closed.set_result(Answer())
-            relay.shutdown()

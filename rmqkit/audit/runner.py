@@ -59,7 +59,7 @@ _RUN_AGAIN: Final = "Run the audit to its end."
 
 @dataclass(kw_only=True)
 class Auditor:
-    """Audits the services of a plan. The command ``argv``, or the function ``traffic``, generates the traffic.
+    """Audits the services of a plan. The command ``argv`` generates the traffic.
 
     Call ``check``, ``run`` and ``close``. Logs go to ``folder``. ``results`` and
     ``notes`` grow, so they can be shown after an error or an interruption, too.
@@ -67,7 +67,6 @@ class Auditor:
 
     plan: AuditPlan
     argv: Sequence[str] = ()
-    traffic: Callable[[], object] | None = None
     folder: Path
     advertise: str = LOOPBACK
 
@@ -88,7 +87,7 @@ class Auditor:
         plan = self.plan
         if not plan.service:
             raise UsageError("there is no service to audit", hint="add --service 'java -jar shop.jar'")
-        if not (self.argv or self.traffic or plan.messages):
+        if not (self.argv or plan.messages):
             raise UsageError(
                 "nothing generates traffic", hint="give a command such as curl after --, or --messages FILE"
             )
@@ -127,12 +126,8 @@ class Auditor:
                 expected_ports=named_ports(self.argv),
             )
             stack.callback(services.close)
-            traffic = TrafficSource(
-                argv=list(map(owned.redirect, self.argv)),
-                function=self.traffic,
-                env=env,
-                log=Log(self.folder / OUTPUT, self.passwords),
-            )
+            log = Log(self.folder / OUTPUT, self.passwords)
+            traffic = TrafficSource(argv=list(map(owned.redirect, self.argv)), env=env, log=log)
             stack.callback(traffic.stop)
             stack.enter_context(owned.guarding(lambda: services.pids() | traffic.pids()))
             lab = Lab(plan=plan, gate=gate, databases=databases, services=services, traffic=traffic)

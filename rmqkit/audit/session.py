@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from pathlib import Path
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 class AuditSession:
-    """One audit, which writes its logs into ``folder``. ``traffic`` is a command or a function. Raises UsageError.
+    """One audit, which writes its logs into ``folder``. ``argv`` generates the traffic. Raises UsageError.
 
     ``test`` is the pytest test that runs it. The result shows no commands or addresses, which may contain secrets.
     """
@@ -34,22 +34,20 @@ class AuditSession:
     def __init__(
         self,
         plan: AuditPlan,
-        traffic: Sequence[str] | Callable[[], object],
+        argv: Sequence[str],
         *,
         folder: Path,
         advertise: str = LOOPBACK,
         test: str = "",
     ) -> None:
         self._plan = plan
-        self._argv = () if callable(traffic) else traffic
         self._folder = folder
         self._test = test
         self._build = ""
         self._unfinished = ""
         self._accepted_file = Path(plan.accepted or ACCEPTED_FILE)
         self._accepted = read_accepted(self._accepted_file, missing_ok=plan.accept or not plan.accepted, for_audit=True)
-        function = traffic if callable(traffic) else None
-        self._auditor = Auditor(plan=plan, argv=self._argv, traffic=function, folder=folder, advertise=advertise)
+        self._auditor = Auditor(plan=plan, argv=argv, folder=folder, advertise=advertise)
         self._passwords = self._auditor.passwords
 
     def run(self, opening: AbstractContextManager[Sandbox]) -> None:

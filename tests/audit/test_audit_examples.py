@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import runpy
 import shlex
 import shutil
 import socket
@@ -86,7 +85,7 @@ def test_the_fixture_fails_for_a_finding_until_it_is_fixed(sqlite_shop, rmq_audi
     monkeypatch.setattr("rmqkit.fixtures.failure.artifacts_root", lambda *_: tmp_path / "kept")
     options = {"db": "sqlite:///shop.db", "only": "billing", "experiment": "redeliver"}
     with pytest.raises(pytest.fail.Exception, match=r"(?s)FAILED: billing.*balance.*to repeat: pytest"):
-        rmq_audit(lambda: runpy.run_path("order.py"), service="python shop.py", **options)
+        rmq_audit(["python", "order.py"], service="python shop.py", **options)
     assert list(tmp_path.glob("kept/*/service-1.log"))
     rmq_audit("python order.py", service="python shop.py --fixed", **options)
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import requests
 
-from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Call, Relay, Request, open_relay
+from rmqkit.audit.requests import WITHOUT_HTTPS, Answer, Call, Relay, Request
 
 
 class Echo(BaseHTTPRequestHandler):
@@ -43,7 +43,7 @@ def url() -> Iterator[str]:
 
 @pytest.fixture
 def relay() -> Iterator[Relay]:
-    with open_relay() as opened:
+    with Relay() as opened:
         yield opened
 
 
@@ -60,9 +60,7 @@ def post(session: requests.Session, url: str, data: Any) -> Future[requests.Resp
 
 
 def next_call(relay: Relay) -> Call:
-    call = relay.next_call(30)
-    assert call is not None
-    return call
+    return relay.calls.get(timeout=30)
 
 
 def forward(call: Call) -> Answer:
@@ -105,7 +103,7 @@ def test_parallel_requests_wait_for_their_turn(relay: Relay, session: requests.S
 def test_others_cannot_use_the_relay(relay: Relay, session: requests.Session, url: str, account: str) -> None:
     session.proxies = {"http": f"http://{account}127.0.0.1:{relay.server_address[1]}"}
     assert post(session, url, b"").result().status_code == 407
-    assert relay.next_call() is None
+    assert relay.calls.empty()
     assert relay.server_address[0] == "127.0.0.1"
 
 
@@ -118,7 +116,7 @@ def test_a_closed_port_stays_a_connection_error(relay: Relay, session: requests.
 
 
 def test_no_request_waits_after_the_end(session: requests.Session, url: str) -> None:
-    with open_relay() as relay:
+    with Relay() as relay:
         session.proxies = {"http": relay.environment()["http_proxy"]}
         pending = post(session, url, b"a")
         next_call(relay)

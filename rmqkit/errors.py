@@ -112,10 +112,6 @@ class ServiceError(UsageError):
     """The audited service has exited, or does not finish a message or a request."""
 
 
-class SilentConsumerError(ServiceError):
-    """A consumer does not report the end of a message, which need not mean that its handler hangs."""
-
-
 class DatabaseError(UsageError):
     """A database of an audit cannot be reached, read or written."""
 

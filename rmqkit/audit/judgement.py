@@ -117,7 +117,7 @@ def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[Serv
         is_settled = is_question and (_label(each), each.kind_number, each.text) in failures
         if each.is_finding and each.party and not is_settled:
             fix = frozenset(each.declarations) if is_question and each.declarations else each.advice
-            fixes[each.party, (each.subject, each.kind_number, each.outcome, each.mistake, fix)].append(each)
+            fixes[each.party, (each.subject, each.kind_number, each.outcome, fix)].append(each)
     for (party, _), sightings in fixes.items():
         first = sightings[0]
         yield ServiceFinding(

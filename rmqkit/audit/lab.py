@@ -19,7 +19,7 @@ from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Key, Row, State, diff
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Step, form_of
-from rmqkit.errors import ServiceError, SilentConsumerError
+from rmqkit.errors import ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
 from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Deadline, throttled
@@ -162,11 +162,11 @@ class Lab:
         what = f"the handler did not finish a message within {self.limit_s:.0f} s"
         handler = next(each for each in self.gate.handlers() if each.group == copy.group)
         if copy.state is CopyState.WAITING:
-            raise SilentConsumerError(f"{what}; its client did not fetch it")
+            raise ServiceError(f"{what}; its client did not fetch it")
         if handler.is_orderly:
-            raise SilentConsumerError(f"{what}; it may keep failing, which an orderly consumer does not report")
+            raise ServiceError(f"{what}; it may keep failing, which an orderly consumer does not report")
         if not handler.is_push:
-            raise SilentConsumerError(f"{what}; it neither committed the message nor asked for it again")
+            raise ServiceError(f"{what}; it neither committed the message nor asked for it again")
         raise ServiceError(what)
 
     def start(self, request: Request | None) -> Future[Answer]:

@@ -4,21 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
 
 from rmqkit.audit.roles import Declaration
 from rmqkit.checks import Party
 from rmqkit.errors import RmqkitError
 from rmqkit.services.assessment import DataRow, Outcome
-
-
-class Mistake(Enum):
-    """What a handler does wrong. Several experiments can show the same mistake."""
-
-    DOUBLED = auto()
-    LOST = auto()
-    DIFFERENT = auto()
-    OPEN_TRANSACTION = auto()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,13 +31,12 @@ class Result:
     outcome: Outcome
     text: str = ""
     """The title of a finding without the group, as in "does its work twice if …", or why nothing was tested."""
-    mistake: Mistake | None = None
-    """The results for one kind of step with the same mistake and advice become one finding."""
     source: Sequence[str] = ()
     evidence: Sequence[str] = ()
     data: Sequence[DataRow] = ()
     errors: Sequence[str] = ()
     advice: str = ""
+    """The results for one kind of step with the same advice become one finding."""
     hint: str = ""
     """How to declare that the data is not work."""
     notes: Sequence[str] = ()

@@ -10,10 +10,10 @@ from typing import Any, ClassVar, Final, Self
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab
-from rmqkit.audit.results import Mistake, Result, UntestableError
+from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.steps import Site, Step
 from rmqkit.checks import Party
-from rmqkit.errors import LockBusyError, ServiceError, SilentConsumerError
+from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
 
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
@@ -25,6 +25,7 @@ RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
 _IF_MISSED: Final = "Turn off its schedulers, raise its database timeouts, and repeat the audit on an idle machine."
+_IF_BROKEN: Final = "See the service's log. Handle the error that this experiment causes, and set timeouts."
 _MAX_RUNS: Final = 3
 
 
@@ -39,8 +40,6 @@ class Observation:
     """Whether the handler still asks for a retry."""
     had_last_chance: bool = False
     """Whether the service got more time than in the first run, or a restart. If that helps, there is no finding."""
-    locked_table: str = ""
-    """A table that stayed locked after the handler had returned. The run ended there."""
 
 
 @dataclass
@@ -56,8 +55,6 @@ class Experiment(ABC):
     baseline: BaselineEffect
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
-    breakdowns: list[str] = field(default_factory=list, init=False)
-    """What happened in each run in which the service exited or hung."""
     sites: Sequence[Site] = field(default=(), init=False)
     """The writes and sends whose source lines its finding shows."""
     errors: Sequence[str] = field(default=(), init=False)
@@ -95,19 +92,23 @@ class Experiment(ABC):
     def conduct(self, lab: Lab) -> Result:
         """Run and judge the experiment. A failure needs a second run that shows the same."""
         observations: list[Observation] = []
-        missed = ""
+        has_missed = False
         for _ in range(_MAX_RUNS):
             try:
-                observation = self._complete_run(lab)
+                if self.column == RESTART and self.suspicion:
+                    lab.restart(lab.final_state)
+                self.reset(lab)
+                lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
+                observation = self.run(lab)
             except (LockBusyError, UntestableError) as error:
                 return self._give_up(error.what, observations, error.hint)
             except ServiceError as error:
                 lab.kill()
-                return self._give_up(error.what, observations, error.hint)
-            if observation.missed and missed:
+                return self._give_up(error.what, observations, error.hint or _IF_BROKEN)
+            if observation.missed and has_missed:
                 return self._give_up(observation.missed, observations)
             if observation.missed:
-                missed = observation.missed
+                has_missed = True
                 continue
 
             result = self.judge([observation])
@@ -120,46 +121,20 @@ class Experiment(ABC):
                 observations.append(observation)
                 self.suspicion = result.outcome
             elif not observations or observation.had_last_chance:
-                notes = [f"needed a restart in one run of {self.name}: {what}" for what in self.breakdowns]
-                return replace(result, notes=[*result.notes, *notes])
+                return result
         return self._give_up(RUNS_DISAGREE, observations)
-
-    def _complete_run(self, lab: Lab) -> Observation:
-        """Prepare and make a run. The first exit or hang in an experiment gets another try."""
-        if self.column == RESTART and self.suspicion:
-            lab.restart(lab.final_state)
-        self.reset(lab)
-        lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
-        try:
-            return self.run(lab)
-        except SilentConsumerError:
-            raise
-        except ServiceError as error:
-            self.breakdowns.append(error.what)
-            self.errors = lab.services.errors()
-            if len(self.breakdowns) > 1:
-                raise
-        lab.kill()
-        return self._complete_run(lab)
 
     def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = _IF_MISSED) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.
 
-        Work that was doubled or missing in one run may be a rare race. Other differences probably come from a job.
+        A failure in one run may be a rare race. Other differences probably come from a job.
         """
         for observation in unconfirmed:
             result = self.judge([observation])
-            if result.outcome is Outcome.FAILED or result.mistake is Mistake.DOUBLED:
+            if result.outcome is Outcome.FAILED:
                 text = f"{result.text} (seen in only one run)"
                 evidence = [*result.evidence, f"no second run confirmed this: {reason}"]
                 return replace(result, outcome=Outcome.REVIEW, text=text, evidence=evidence)
-        if len(self.breakdowns) > 1:
-            return self.result(
-                Outcome.REVIEW,
-                f"exits or hangs in the experiment {self.name}",
-                evidence=[reason, "its data was not checked"],
-                advice=f"Handle the errors of {self.name}, and set timeouts. If this is intended, accept this finding.",
-            )
         notes = [f"showed a difference under {self.name} that no second run confirmed"] if self.suspicion else []
         return self.result(Outcome.NOT_TESTED, reason, advice=remedy, notes=notes)
 

@@ -22,18 +22,17 @@ from rmqkit.audit.experiments.experiment import (
     NO_WRITE,
     NOT_FETCHED,
     RESTART,
-    RUNS_DISAGREE,
     Experiment,
     Observation,
 )
 from rmqkit.audit.experiments.racing import Racing, check_can_race
 from rmqkit.audit.lab import Lab
-from rmqkit.audit.results import Mistake, Result, UntestableError
+from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep, Site
 from rmqkit.checks import Party
-from rmqkit.errors import LockBusyError
+from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed
@@ -112,18 +111,14 @@ class HandlerExperiment(Experiment):
     def why_skipped(self, earlier: Sequence[Result]) -> str:
         if self.column in (FailedWrite.column, Crash.column):
             return ""
-        for result in earlier:
-            if result.experiment == SameId.name and result.outcome is Outcome.FAILED:
-                return "it is not idempotent even for a plain redelivery"
-            if result.experiment == SameId.name and result.mistake is Mistake.OPEN_TRANSACTION:
-                return "a plain redelivery already leaves a transaction open"
-        return ""
+        failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
+        return "it is not idempotent even for a plain redelivery" if SameId.name in failed else ""
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         return self.baseline.compare(*effects)
 
-    def stop_if_locked(self, lab: Lab, *copies: Copy) -> Observation | None:
-        """Wait for the copies. Kill the service if they leave a transaction open, which would block later runs."""
+    def check_unlocked(self, lab: Lab, *copies: Copy) -> None:
+        """Wait for the copies. Raise ServiceError if they leave a transaction open, which would block later runs."""
         for copy in copies:
             lab.wait_for_end(copy)
         tables = {edit.table for edit in self.baseline.edits if not edit.is_send and not edit.is_redis}
@@ -132,25 +127,10 @@ class HandlerExperiment(Experiment):
                 with lab.databases.block(table):
                     pass
             except LockBusyError:
-                lab.kill()
-                return Observation(effect=self.step.effect, locked_table=table)
-        return None
-
-    def _judge_lock(self, observations: Sequence[Observation]) -> Result:
-        if not all(each.locked_table for each in observations):
-            return self.result(Outcome.NOT_TESTED, RUNS_DISAGREE)
-        self.sites = self._sites([observations[0].locked_table])
-        return self.result(
-            Outcome.REVIEW,
-            f"leaves a transaction open if {self.condition.format(write=self.write)}",
-            mistake=Mistake.OPEN_TRANSACTION,
-            evidence=[f"{observations[0].locked_table} was still locked {LOCK_TIMEOUT_S} s after the handler returned"],
-            advice="Roll back on every path that does not commit. Until then, other messages wait for the locked rows.",
-        )
+                what = f"it left a transaction open: {table} was still locked {LOCK_TIMEOUT_S} s after it returned"
+                raise ServiceError(what, hint="Roll back on every path that does not commit.") from None
 
     def judge(self, observations: Sequence[Observation]) -> Result:
-        if any(each.locked_table for each in observations):
-            return self._judge_lock(observations)
         comparison = with_stale_cache(self.compare([each.effect for each in observations]))
         is_unfinished = any(each.is_unfinished for each in observations)
         outcome = outcome_of(self.baseline, comparison, is_unfinished=is_unfinished, saw_error=self.causes_error)
@@ -165,13 +145,12 @@ class HandlerExperiment(Experiment):
 
         wrong = [] if self.causes_error else [each.edit.table for each in outcome.causes]
         self.sites = self._sites([self.write.table, *wrong])
-        mistake, text, advice = self._describe(outcome, comparison)
+        text, advice = self._describe(outcome, comparison)
         kept = [*(each for each in comparison.traces if each.reason), *comparison.done]
         stored = rows_of(kept) if comparison.of(Kind.MISSING) else []
         return replace(
             result,
             outcome=Outcome.FAILED if outcome.is_failure else Outcome.REVIEW,
-            mistake=mistake,
             text=f"{text} if {self.condition.format(write=self.write)}",
             evidence=[f"left behind: {listed([row.place for row in stored])}"] if stored else [],
             data=[*comparison.rows(), *stored],
@@ -187,37 +166,37 @@ class HandlerExperiment(Experiment):
             sites[self.write.table] = Site(self.step, self.write.table, number=self.write.number)
         return [sites[table] for table in dict.fromkeys(tables) if table in sites][:_MAX_SITES]
 
-    def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
-        """Return the mistake, the start of the title, and the advice."""
+    def _describe(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[str, str]:
+        """Return the start of the title, and the advice."""
         first = max(outcome.causes, key=lambda each: abs(float(each.edit.increase(each.column) or 0)))
         if outcome.state is WorkState.DIFFERENT:
-            return Mistake.DIFFERENT, f"leaves a different result in {first.name}", self.if_different
+            return f"leaves a different result in {first.name}", self.if_different
         if outcome.state is not WorkState.DOUBLED:
             return self._describe_missing(outcome, comparison)
         if first.edit.is_send:
             advice = f"Derive {first.column or 'its id'} from the incoming message, or store it with the work."
-            return Mistake.DOUBLED, "sends a second message with a new id", advice
+            return "sends a second message with a new id", advice
         verb = "adds to" if first.edit.action is Action.INSERT and not first.original else "changes"
         needs_script = first.edit.is_redis and self.if_doubled in (_ONE_TRANSACTION, _ATOMIC)
-        return Mistake.DOUBLED, f"{verb} {first.name} twice", _REDIS_SCRIPT if needs_script else self.if_doubled
+        return f"{verb} {first.name} twice", _REDIS_SCRIPT if needs_script else self.if_doubled
 
-    def _describe_missing(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[Mistake, str, str]:
+    def _describe_missing(self, outcome: HandlerOutcome, comparison: Comparison) -> tuple[str, str]:
         if outcome.state is WorkState.STUCK:
             advice = "Check that a later retry can finish the work; otherwise the message becomes a dead letter."
-            return Mistake.LOST, "fails on each retry", advice
+            return "fails on each retry", advice
         if all(each.edit.is_send for each in outcome.causes):
             advice = "Store the message in an outbox with the work, or send it again for a duplicate."
-            return Mistake.LOST, "does not send its message", f"{advice} {IF_REPAIRED}"
+            return "does not send its message", f"{advice} {IF_REPAIRED}"
         if outcome.state is WorkState.RECORDED:
             advice = "Nothing took up the work again. If this is a compensation, accept this finding."
-            return Mistake.LOST, "stores something else instead of its work", f"{advice} {IF_REPAIRED}"
+            return "stores something else instead of its work", f"{advice} {IF_REPAIRED}"
         text = "loses part of its work" if comparison.done else "loses its work"
         advice = self.if_lost
         if _is_done_only_in_sql(comparison):
             advice = _TWO_STORES
         elif self.was_acked:
             advice = _SWALLOWED if self.causes_error else _ACKED_EARLY
-        return Mistake.LOST, text, f"{advice} {IF_REPAIRED}"
+        return text, f"{advice} {IF_REPAIRED}"
 
 
 def _is_done_only_in_sql(comparison: Comparison) -> bool:
@@ -246,9 +225,7 @@ class SameId(HandlerExperiment):
     def run(self, lab: Lab) -> Observation:
         start = lab.state()
         copy = lab.deliver(self.step, self.step.message.id if self.keeps_id else None)
-        stopped = self.stop_if_locked(lab, copy)
-        if stopped:
-            return stopped
+        self.check_unlocked(lab, copy)
         is_acked = lab.finish(copy)
         return Observation(effect=_effect(lab, start, lab.settle(self.step)), is_unfinished=not is_acked)
 
@@ -353,9 +330,7 @@ class Disturbance(HandlerExperiment):
 
     def observe(self, lab: Lab, *copies: Copy, missed: str = "") -> Observation:
         """Retry the copies as a broker would, and wait for the end of their work."""
-        stopped = self.stop_if_locked(lab, *copies)
-        if stopped:
-            return stopped
+        self.check_unlocked(lab, *copies)
         is_acked = lab.finish(*copies)
         if not is_acked and not missed:
             is_acked = self._retry_without_lease(lab, copies[0].id)
@@ -593,7 +568,7 @@ class Crash(WriteDisturbance):
             if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
-        if observation.missed or observation.locked_table or not (self.was_acked or stored.changes):
+        if observation.missed or not (self.was_acked or stored.changes):
             return observation
 
         with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered

@@ -18,7 +18,7 @@ from rmqkit.audit.experiments.racing import Racing, check_can_race
 from rmqkit.audit.lab import Lab, Running
 from rmqkit.audit.pairing import Pair
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Mistake, Result, UntestableError
+from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole, Declaration
 from rmqkit.audit.state import Row, State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, form_of
@@ -274,7 +274,6 @@ class PairRace(PairExperiment, Racing):
         result = self.result(
             Outcome.REVIEW,
             f"leaves data that neither order explains if it races with {self.other.name}",
-            mistake=Mistake.DIFFERENT,
             evidence=[
                 f"it raced with {self.other.trigger or self.other}",
                 f"the table compares with the closest serial order ({words})",

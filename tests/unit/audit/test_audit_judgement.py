@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rmqkit.audit.judgement import assess
-from rmqkit.audit.results import Mistake, Result, gap
+from rmqkit.audit.results import Result, gap
 from rmqkit.checks import Party, Role, VerdictStatus
 from rmqkit.services.assessment import Cell, Outcome
 
@@ -20,9 +20,9 @@ def billing(experiment: str, outcome: Outcome, **fields: Any) -> Result:
 
 def test_one_mistake_is_one_finding_for_each_tag() -> None:
     results = [
-        billing("deliver-concurrently", Outcome.FAILED, mistake=Mistake.DOUBLED),
-        billing("redeliver", Outcome.FAILED, mistake=Mistake.DOUBLED),
-        billing("redeliver", Outcome.FAILED, mistake=Mistake.DOUBLED, subject="refund"),
+        billing("deliver-concurrently", Outcome.FAILED),
+        billing("redeliver", Outcome.FAILED),
+        billing("redeliver", Outcome.FAILED, subject="refund"),
         MAILER,
     ]
     assessment = assess(results, repeat=lambda party, experiment: f"{party.group} {experiment}")
@@ -83,7 +83,7 @@ def test_what_was_ignored_is_named() -> None:
 
 def test_another_kind_of_message_or_another_fix_is_another_finding() -> None:
     def findings(**other: Any) -> int:
-        results = [billing("busy", Outcome.FAILED, mistake=Mistake.LOST, **fields) for fields in ({}, other)]
+        results = [billing("busy", Outcome.FAILED, **fields) for fields in ({}, other)]
         return len(assess(results).findings)
 
     assert findings(kind_number=1) == findings(advice="Check the status.") == 2

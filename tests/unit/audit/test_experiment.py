@@ -35,7 +35,7 @@ from rmqkit.services.assessment import Cell, Outcome
 
 GOOD = Observation(effect=Effect((), 0, 0))
 BAD = Observation(effect=GOOD.effect, is_unfinished=True)
-ODD = Observation(effect=GOOD.effect, locked_table="orders")
+ODD = Observation(effect=Effect((), 1, 1))
 MISSED = Observation(effect=GOOD.effect, missed="nothing waited")
 
 
@@ -126,23 +126,22 @@ def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finis
 
 
 @pytest.mark.parametrize(
-    ("is_orderly", "states", "outcome"),
+    ("is_orderly", "state", "reason"),
     [
-        (False, [CopyState.RUNNING, CopyState.RUNNING], Outcome.REVIEW),
-        (False, [CopyState.RUNNING, CopyState.ACKED], Outcome.SURVIVED),
-        (False, [CopyState.WAITING], Outcome.NOT_TESTED),
-        (True, [CopyState.RUNNING], Outcome.NOT_TESTED),
+        (False, CopyState.RUNNING, "did not finish a message within 30 s"),
+        (False, CopyState.WAITING, "did not fetch it"),
+        (True, CopyState.RUNNING, "may keep failing"),
     ],
 )
-def test_a_handler_that_hangs_twice_is_for_review(is_orderly: bool, states: list[CopyState], outcome: Outcome) -> None:
+def test_a_handler_that_hangs_is_a_gap(is_orderly: bool, state: CopyState, reason: str) -> None:
     lab = Mock(until=lambda condition, _timeout_s: condition(), limit_s=30)
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
-    lab.deliver.side_effect = [Copy("billing", Message("orders", b""), "id", state=state) for state in states]
+    lab.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
     lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)
     lab.effect.return_value = GOOD.effect
     result = SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
-    assert result.outcome is outcome
-    assert bool(result.notes) == (outcome is Outcome.SURVIVED)
+    assert result.outcome is Outcome.NOT_TESTED
+    assert reason in result.text
 
 
 def test_a_client_that_cannot_race_is_a_gap() -> None:

@@ -136,9 +136,9 @@ def fails_without_fault(step: DeliveryStep) -> Result:
     )
 
 
-def doubled_at_first(step: DeliveryStep) -> Result:
+def doubled_at_first(step: DeliveryStep, names: Iterable[str]) -> Result:
     """Return the gap for a duplicate that the service made itself. A failure of its handler takes precedence."""
-    reason = f"its first delivery did more work in {listed(sorted(step.doubled_at_first))} than later ones"
+    reason = f"its first delivery did more work in {listed(sorted(names))} than later ones"
     remedy = "Look in the service's log for a call that timed out and was retried, and make that call idempotent."
     return replace(gap("cold-start", reason, remedy, party=step.party, subject=step.subject), column="duplicate")
 

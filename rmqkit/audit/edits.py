@@ -178,7 +178,7 @@ def places_of(changes: Sequence[Change]) -> set[str]:
     places: set[str] = set()
     for change in _with_keyless_updates(changes):
         edits = edits_of(Effect([change], 0, 0))
-        if not edits and isinstance(change.after, RedisRow):  # such as the groups of a stream
+        if not edits and isinstance(change.after, RedisRow):  # such as a new order of a list
             places.add(f"{change.table}:{without_ids(change.after['key'])}")
         for edit in edits:
             places.update(map(edit.place, edit.new) if edit.action is Action.UPDATE else [edit.container])
@@ -254,8 +254,8 @@ def _elements(row: Row | None) -> dict[tuple[str, ...], Row]:
 
 
 def _edit(change: Change, effect: Effect) -> Edit:
-    old = dict(_flattened("", change.before or {}))
-    new = dict(_flattened("", change.after or {}))
+    old = dict(flattened("", change.before or {}))
+    new = dict(flattened("", change.after or {}))
     if change.before is None:
         action = Action.INSERT
     elif change.after is None:
@@ -271,18 +271,19 @@ def _edit(change: Change, effect: Effect) -> Edit:
     return Edit(action=action, table=change.table, key=key, old=old, new=new, made_at=effect.began_at)
 
 
-def _flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
+def flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
+    """Yield the path and the text of each field. Text that is JSON has fields, too."""
     if isinstance(value, str | bytes) and _text(value).startswith(("{", "[", '"')):
         with suppress(ValueError, RecursionError):
-            yield from list(_flattened(path, json.loads(value)))  # all fields or none
+            yield from list(flattened(path, json.loads(value)))  # all fields or none
             return
     if isinstance(value, Mapping):
         for name, item in value.items():
-            yield from _flattened(dotted(path, name), item)
+            yield from flattened(dotted(path, name), item)
     elif isinstance(value, list) and not _DATE_TIME.fullmatch(str(value)[1:-1]):  # Jackson writes times as lists
         yield dotted(path, "length"), str(len(value))
         for index, item in enumerate(value):
-            yield from _flattened(dotted(path, str(index)), item)
+            yield from flattened(dotted(path, str(index)), item)
     else:
         yield path, _text(value)
 

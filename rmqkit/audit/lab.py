@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from dataclasses import dataclass
+from functools import partial
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases import Database, Databases
@@ -76,7 +77,6 @@ class Lab:
         self._restored = self._checkpoint
         """The data after the checkpoint was restored. Deadlines in Redis move."""
         self._first_message = 0
-        self._began_at = time.time()
 
     # ---- states ------------------------------------------------------------------------------------------------------
 
@@ -107,7 +107,7 @@ class Lab:
             after = self.state()
         if before is self._checkpoint:
             before = self._restored
-        effect = Effect(diff(before, after), self._began_at, time.time(), self.gate.ids(), self.background)
+        effect = Effect(diff(before, after), before.taken_at, time.time(), self.gate.ids(), self.background)
         return without_jobs(effect) if self.background else effect
 
     def work_in(self, effect: Effect) -> set[str]:
@@ -129,7 +129,6 @@ class Lab:
         self.gate.forget_transactions()
         self._checkpoint = checkpoint
         self._first_message = len(self.gate.messages())
-        self._began_at = time.time()
         self._restored = self.databases.restore(checkpoint).with_tables(_sends(checkpoint))
         return self._restored
 
@@ -137,37 +136,36 @@ class Lab:
 
     def deliver(self, step: DeliveryStep, message_id: str | None = None, lane: int = 0) -> Copy:
         """Deliver a copy of the step's message, by default with a new id."""
-        return self.gate.deliver(step.group, step.message, id=message_id or new_id(), lane=lane)
+        return self.gate.deliver(step.handler.group, step.message, id=message_id or new_id(), lane=lane)
 
-    def finish(self, *copies: Copy) -> bool:
-        """Wait for the copies, retry failed ones as a broker would, and return whether all were acknowledged.
-
-        Raises ServiceError if a handler does not return.
-        """
-        latest = list(copies)
-        for copy in latest:
-            self.wait_for_end(copy)
+    def finish(self, *running: Running) -> bool:
+        """Wait for all, retry failed deliveries as a broker would, and return whether each was acknowledged."""
+        self.wait_for(*running)
+        latest = [each for each in running if isinstance(each, Copy)]
         for delay_s in (0.0, waits.REACTION_S, waits.FAST_JOB_S):
             for index, copy in enumerate(latest):
                 if copy.state is CopyState.RETRY:
                     time.sleep(delay_s)
                     latest[index] = self.gate.retry(copy)
-                    self.wait_for_end(latest[index])
+                    self.wait_for(latest[index])
         return all(copy.is_acked for copy in latest)
 
-    def wait_for_end(self, copy: Copy) -> None:
-        """Wait until the handler returns. Raises ServiceError if it does not."""
-        if self.until(lambda: copy.has_ended, self.limit_s):
-            return
+    def wait_for(self, *running: Running) -> None:
+        """Wait until the handlers have returned, and the requests are answered. Raises ServiceError."""
+        for each in running:
+            if not self.until(partial(has_ended, each), self.limit_s):
+                raise ServiceError(self._describe_hang(each))
+
+    def _describe_hang(self, running: Running) -> str:
+        if not isinstance(running, Copy):
+            return f"the request got no answer within {self.limit_s:.0f} s"
         what = f"the handler did not finish a message within {self.limit_s:.0f} s"
-        handler = next(each for each in self.gate.handlers() if each.group == copy.group)
-        if copy.state is CopyState.WAITING:
-            raise ServiceError(f"{what}; its client did not fetch it")
+        handler = next(each for each in self.gate.handlers() if each.group == running.group)
+        if running.state is CopyState.WAITING:
+            return f"{what}; its client did not fetch it"
         if handler.is_orderly:
-            raise ServiceError(f"{what}; it may keep failing, which an orderly consumer does not report")
-        if not handler.is_push:
-            raise ServiceError(f"{what}; it neither committed the message nor asked for it again")
-        raise ServiceError(what)
+            return f"{what}; it may keep failing, which an orderly consumer does not report"
+        return what if handler.is_push else f"{what}; it neither committed the message nor asked for it again"
 
     def start(self, request: Request | None) -> Future[Answer]:
         """Begin a request, or the whole command. The latter answers with the status 200 if it succeeds, else 500."""
@@ -176,20 +174,8 @@ class Lab:
         self._answers.append(answer)
         return answer
 
-    def answer(self, future: Future[Answer]) -> Answer:
-        """Wait for the answer to a request. Raises ServiceError if none comes."""
-        if not self.until(future.done, self.limit_s):
-            raise ServiceError(f"the request got no answer within {self.limit_s:.0f} s")
-        return future.result()
-
-    def begin(self, step: AnyStep, lane: int = 0) -> Running:
-        return self.deliver(step, lane=lane) if isinstance(step, DeliveryStep) else self.start(step.request)
-
-    def wait_for(self, running: Running) -> None:
-        if isinstance(running, Copy):
-            self.wait_for_end(running)
-        else:
-            self.answer(running)
+    def begin(self, step: AnyStep, message_id: str | None = None, lane: int = 0) -> Running:
+        return self.deliver(step, message_id, lane) if isinstance(step, DeliveryStep) else self.start(step.request)
 
     def fail_writes(self, block: Database, *, until: Callable[[], bool], timeout_s: float) -> None:
         """Fail each write that reaches a block, until the condition is true or the time is over."""

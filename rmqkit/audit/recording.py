@@ -7,7 +7,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -226,7 +226,8 @@ class Recorder:
             self._give_up_senders(reason, "Test it with `rmqkit run`.")
             self._deliver_held()
             self._accounted = None
-        call.answer.set_result(lab.answer(answer))
+        lab.wait_for(answer)
+        call.answer.set_result(answer.result())
 
     def _ends_alone(self, answer: Future[Answer]) -> bool:
         """Return whether an answer comes although no message is delivered."""
@@ -353,7 +354,7 @@ class Recorder:
                 lab.wait_quiet(waits.FAST_JOB_S, last_seen=state)
         step.late_s = max(lab.changed_at - ended_at, 0.0)
         step.after = lab.state(thorough=True)
-        step.effect = replace(lab.effect(step.before, step.after), began_at=step.before.taken_at)
+        step.effect = lab.effect(step.before, step.after)
         step.sent = self._collect(step.after, chain)
         self._quiet_since = ended_at + step.late_s
 
@@ -420,13 +421,10 @@ class Recorder:
         """Repeat a step until its answer or commit. Return the state before it, or None if that is not possible."""
         lab = self._lab
         start = lab.restore(step.before)
+        if isinstance(step, RequestStep) and step.request and not step.request.is_repeatable:
+            return None
         try:
-            if isinstance(step, DeliveryStep):
-                lab.finish(lab.deliver(step))
-            elif step.request is None or step.request.is_repeatable:
-                lab.answer(lab.start(step.request))
-            else:
-                return None
+            lab.finish(lab.begin(step))
         except ServiceError:
             lab.kill()
             return None

@@ -14,15 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.coverage import (
-    Coverage,
-    doubled_at_first,
-    endless_writes,
-    fails_without_fault,
-    idle_handlers,
-    unexplained_writes,
-    unsent_rows,
-)
+from rmqkit.audit.coverage import Coverage, endless_writes, idle_handlers, unexplained_writes
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
@@ -238,18 +230,13 @@ class Auditor:
         try:
             if isinstance(step, DeliveryStep):
                 experiments += plan_handler(lab, step)
-                if step.doubled_at_first:
-                    self._report([doubled_at_first(step)])
-                if step.needs_retry:
-                    self._report([fails_without_fault(step)])
             if not step.is_lookalike:
                 experiments += plan_sender(lab, step)
         except (UntestableError, ServiceError) as error:
             self._report(step.gaps("no-baseline", error.what, error.hint))
             if isinstance(error, ServiceError):
                 lab.kill()
-        self._report(unexplained_writes(step.unrepeated))
-        self._report(unsent_rows(step, step.unrelayed))
+        self._report(step.results)
         return experiments
 
     def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool]) -> None:
@@ -280,7 +267,9 @@ class Auditor:
     def _why_skipped(self, lab: Lab, experiment: Experiment) -> str:
         if experiment.column == RESTART and lab.services.kill_problem:
             return lab.services.kill_problem
-        return experiment.why_skipped(self._earlier[experiment.step, experiment.party])
+        earlier = self._earlier[experiment.step, experiment.party]
+        failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
+        return f"it already fails the experiment {experiment.follows}" if experiment.follows in failed else ""
 
     def _report(self, results: Iterable[Result]) -> None:
         self.results += [each for each in results if each.party is None or self.plan.selects(each.party)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
@@ -59,10 +59,8 @@ class Step(ABC):
     """Whether it was recorded from an earlier checkpoint, so that not all steps before it had run."""
     is_remembered: bool = False
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
-    unrepeated: Collection[str] = ()
-    """The tables and keys that changed during its recording, but not when it was repeated."""
-    unrelayed: Collection[str] = ()
-    """The tables in which it may have left messages for a slow relay, besides those that it ``sent``."""
+    results: list[Result] = field(default_factory=list)
+    """The gaps and findings that its undisturbed repetitions have shown."""
 
     @property
     @abstractmethod
@@ -149,17 +147,11 @@ class DeliveryStep(Step):
     """Whether the handler still failed after its retries."""
     errors: Sequence[str] = ()
     """What the service logged during its recording."""
-    doubled_at_first: Collection[str] = ()
-    """The tables and keys in which the recorded delivery did more work than its repetitions."""
     needs_retry: bool | None = None
     """Whether the first delivery failed in each undisturbed repetition."""
 
     def __str__(self) -> str:
         return f"{self.party} {self.subject}".rstrip()
-
-    @property
-    def group(self) -> str:
-        return self.handler.group
 
     @property
     def party(self) -> Party:
@@ -229,4 +221,4 @@ def identify(steps: Sequence[AnyStep]) -> None:
 def _type_fields(message: Message) -> list[str]:
     """Return JSON fields such as ``type=refund``. Any other field may be a secret."""
     fields = Answer(body=message.body).fields.items()
-    return [f"{name}={value}" for name, value in fields if _TYPE_FIELD.fullmatch(name) and _TYPE.fullmatch(str(value))]
+    return [f"{name}={value}" for name, value in fields if _TYPE_FIELD.fullmatch(name) and _TYPE.fullmatch(value)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -118,20 +117,18 @@ class Redis(ServerDatabase):
     def restore(self, checkpoint: State) -> dict[str, Table]:
         """Each key gets the lifetime that it had left at the checkpoint."""
         self.read(thorough=False)
-        now = time.time()
-        saved = cast("dict[Key, RedisRow]", checkpoint.tables.get(_TABLE, {}))
-        wanted = {key: _postponed(row, now - checkpoint.taken_at) for key, row in saved.items()}
+        wanted = cast("dict[Key, RedisRow]", checkpoint.tables.get(_TABLE, {}))
         pipeline = self._client.pipeline()
         for key in self._rows.keys() - wanted.keys():
             pipeline.delete(self._rows[key].name)
         for key, row in wanted.items():
             if row.expires_at is not None:
-                pipeline.restore(row.name, max(1, round((row.expires_at - now) * 1000)), row.dump, replace=True)
-            elif key not in self._rows or self._rows[key].dump != row.dump:
+                left_ms = round((row.expires_at - checkpoint.taken_at) * 1000)
+                pipeline.restore(row.name, max(1, left_ms), row.dump, replace=True)
+            elif self._rows.get(key) != row or self._rows[key].dump != row.dump:
                 pipeline.restore(row.name, 0, row.dump, replace=True)
         pipeline.execute()
-        self._rows = wanted
-        return {_TABLE: wanted}
+        return self.read(thorough=False)
 
     @contextmanager
     def blocked(self, table: str, row: Row | None) -> Iterator[None]:  # noqa: ARG002
@@ -207,14 +204,6 @@ class Redis(ServerDatabase):
 
     def mark(self, name: str) -> None:
         self._client.set(name, 1)
-
-
-def _postponed(row: RedisRow, delay_s: float) -> RedisRow:
-    if row.expires_at is None:
-        return row
-    later = copy.copy(row)
-    later.expires_at = row.expires_at + delay_s
-    return later
 
 
 def _deadline(now: float, lifetime_ms: int) -> float | None:

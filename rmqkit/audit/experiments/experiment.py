@@ -17,7 +17,6 @@ from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
 
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
-FAILS_WITHOUT_CRASH: Final = "it already fails without a crash"
 NO_SEND: Final = "it sent nothing this time"
 NO_WRITE: Final = "no write waited at rmqkit's lock"
 NOT_FETCHED: Final = "its client did not fetch the second message while the first one waited"
@@ -50,6 +49,8 @@ class Experiment(ABC):
     """Its name for ``--experiment`` and in the file of accepted findings."""
     column: ClassVar[str]
     """Its column in the table of senders and handlers."""
+    follows: ClassVar[str] = ""
+    """A simpler experiment. If that one has failed, this one would show nothing new, and is skipped."""
 
     step: Step
     baseline: BaselineEffect
@@ -73,10 +74,6 @@ class Experiment(ABC):
         """Return the experiments to conduct: none, this one, or one for each write that it can disturb."""
         return [self] if self.fits() else []
 
-    def why_skipped(self, earlier: Sequence[Result]) -> str:  # noqa: ARG002
-        """Return why it would show nothing new after the earlier results for its step and party, else ""."""
-        return ""
-
     @abstractmethod
     def reset(self, lab: Lab) -> None:
         """Restore the data to where each run begins."""
@@ -95,11 +92,7 @@ class Experiment(ABC):
         has_missed = False
         for _ in range(_MAX_RUNS):
             try:
-                if self.column == RESTART and self.suspicion:
-                    lab.restart(lab.final_state)
-                self.reset(lab)
-                lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
-                observation = self.run(lab)
+                observation = self._reset_and_run(lab)
             except (LockBusyError, UntestableError) as error:
                 return self._give_up(error.what, observations, error.hint)
             except ServiceError as error:
@@ -123,6 +116,13 @@ class Experiment(ABC):
             elif not observations or observation.had_last_chance:
                 return result
         return self._give_up(RUNS_DISAGREE, observations)
+
+    def _reset_and_run(self, lab: Lab) -> Observation:
+        if self.column == RESTART and self.suspicion:
+            lab.restart(lab.final_state)
+        self.reset(lab)
+        lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
+        return self.run(lab)
 
     def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = _IF_MISSED) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.

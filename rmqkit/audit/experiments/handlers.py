@@ -10,13 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self, cast
 
 from rmqkit.audit import waits
+from rmqkit.audit.coverage import doubled_at_first, fails_without_fault, unexplained_writes
 from rmqkit.audit.databases import Database
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, rows_of
 from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, with_stale_cache, written_per_delivery
 from rmqkit.audit.experiments.experiment import (
-    FAILS_WITHOUT_CRASH,
     IF_REPAIRED,
     NO_SEND,
     NO_WRITE,
@@ -87,6 +87,7 @@ class Write:
 class HandlerExperiment(Experiment):
     """An experiment on one delivery. A subclass has ``run``, and the words for its findings."""
 
+    follows = "redeliver"
     condition: ClassVar[str]
     """Completes "does its work twice if". It may contain ``{write}``."""
     if_doubled: ClassVar[str] = _ONE_TRANSACTION
@@ -108,19 +109,12 @@ class HandlerExperiment(Experiment):
     def party(self) -> Party:
         return self.step.party
 
-    def why_skipped(self, earlier: Sequence[Result]) -> str:
-        if self.column in (FailedWrite.column, Crash.column):
-            return ""
-        failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
-        return "it is not idempotent even for a plain redelivery" if SameId.name in failed else ""
-
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         return self.baseline.compare(*effects)
 
     def check_unlocked(self, lab: Lab, *copies: Copy) -> None:
         """Wait for the copies. Raise ServiceError if they leave a transaction open, which would block later runs."""
-        for copy in copies:
-            lab.wait_for_end(copy)
+        lab.wait_for(*copies)
         tables = {edit.table for edit in self.baseline.edits if not edit.is_send and not edit.is_redis}
         for table in filter(lab.databases.can_fail, sorted(tables)):
             try:
@@ -217,17 +211,14 @@ class SameId(HandlerExperiment):
     keeps_id: ClassVar[bool] = True
 
     def reset(self, lab: Lab) -> None:
-        lab.restore(self.checkpoint())
-
-    def checkpoint(self) -> State:
-        return self.step.after
+        lab.restore(self.step.after)
 
     def run(self, lab: Lab) -> Observation:
         start = lab.state()
         copy = lab.deliver(self.step, self.step.message.id if self.keeps_id else None)
         self.check_unlocked(lab, copy)
         is_acked = lab.finish(copy)
-        return Observation(effect=_effect(lab, start, lab.settle(self.step)), is_unfinished=not is_acked)
+        return Observation(effect=lab.effect(start, lab.settle(self.step)), is_unfinished=not is_acked)
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Compare the duplicates, and note for later experiments what the handler writes for each delivery."""
@@ -270,8 +261,8 @@ class LateCopy(SameId):
     def fits(self) -> bool:
         return bool(self._evicted())
 
-    def checkpoint(self) -> State:
-        return without_keys(self.step.after, self._evicted())
+    def reset(self, lab: Lab) -> None:
+        lab.restore(without_keys(self.step.after, self._evicted()))
 
     def _evicted(self) -> list[Change]:
         effect = self.step.effect
@@ -305,10 +296,6 @@ def without_keys(state: State, records: Sequence[Change]) -> State:
     return state
 
 
-def _effect(lab: Lab, start: State, end: State | None = None) -> Effect:
-    return replace(lab.effect(start, end), began_at=start.taken_at)
-
-
 # ---- a disturbed first delivery --------------------------------------------------------------------------------------
 
 
@@ -336,9 +323,9 @@ class Disturbance(HandlerExperiment):
             is_acked = self._retry_without_lease(lab, copies[0].id)
 
         def is_complete(state: State) -> bool:
-            return not is_acked or self.baseline.is_complete(_effect(lab, self.start, state))
+            return not is_acked or self.baseline.is_complete(lab.effect(self.start, state))
 
-        effect = _effect(lab, self.start, lab.settle(self.step, is_complete))
+        effect = lab.effect(self.start, lab.settle(self.step, is_complete))
         comparison = self.baseline.compare(effect)
         if not is_acked or missed or not comparison.of(Kind.MISSING):
             return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
@@ -351,11 +338,11 @@ class Disturbance(HandlerExperiment):
                 expect=is_complete,
                 expect_within_s=waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S,
             )
-            effect = _effect(lab, self.start, lab.state(thorough=True))
+            effect = lab.effect(self.start, lab.state(thorough=True))
         if self.suspicion and lab.plan.repair_time_s:
             end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=lab.plan.repair_time_s)
             if is_complete(end):
-                return Observation(effect=_effect(lab, self.start, end), had_last_chance=True)
+                return Observation(effect=lab.effect(self.start, end), had_last_chance=True)
         if self.has_missed_work and not self._still_works(lab, copies[0].id):
             return Observation(effect=effect, missed=_NOT_REPEATABLE)
         self.has_missed_work = True
@@ -372,7 +359,7 @@ class Disturbance(HandlerExperiment):
     def _retry_without_lease(self, lab: Lab, message_id: str) -> bool:
         """Return whether a retry succeeds once abandoned Redis leases are gone. A broker retries for hours."""
         state = lab.settle(self.step)
-        effect = _effect(lab, self.start, state)
+        effect = lab.effect(self.start, state)
         leases = short_lived(effect)
         if not leases or not any(trace.edit.lifetime_s for trace in self.baseline.compare(effect).traces):
             return False
@@ -426,10 +413,6 @@ class WriteDisturbance(Disturbance):
         return lab.until(block.waiters, self.step.arrival_s)
 
 
-def _has_sends(baseline: BaselineEffect) -> bool:
-    return any(edit.is_send for edit in baseline.edits)
-
-
 @dataclass
 class Race(WriteDisturbance, Racing):
     """Hold one delivery at a write until a duplicate has made the same checks."""
@@ -463,7 +446,7 @@ class Batch(Race):
         return self.write == self.writes[0]
 
     def begin(self, lab: Lab) -> Iterator[Copy]:
-        yield from lab.gate.deliver_batch(self.step.group, self.step.message, [new_id()] * 2)
+        yield from lab.gate.deliver_batch(self.step.handler.group, self.step.message, [new_id()] * 2)
 
 
 class Overtake(Disturbance):
@@ -475,7 +458,7 @@ class Overtake(Disturbance):
     if_doubled = _ATOMIC
 
     def fits(self) -> bool:
-        return _has_sends(self.baseline) and self.step.handler.can_race
+        return any(edit.is_send for edit in self.baseline.edits) and self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
         fates = iter([Fate.HOLD])
@@ -496,6 +479,7 @@ class FailedWrite(WriteDisturbance):
 
     name = "failed-write"
     column = "failure"
+    follows = ""
     condition = "{write} fails once"
     causes_error = True
     if_different = _FINISH
@@ -524,7 +508,7 @@ class FailedWrite(WriteDisturbance):
                 self._let_fail(lab, block, copy)
             else:
                 missed = NO_WRITE
-        lab.wait_for_end(copy)
+        lab.wait_for(copy)
         self.was_acked = copy.is_acked
         self.may_have_timed_out = prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
@@ -546,13 +530,10 @@ class Crash(WriteDisturbance):
 
     name = "crash"
     column = "crash"
+    follows = FailedWrite.name
     condition = "it crashes before {write}"
     if_different = _FINISH
     if_lost = _MARKED_EARLY
-
-    def why_skipped(self, earlier: Sequence[Result]) -> str:
-        failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
-        return FAILS_WITHOUT_CRASH if FailedWrite.name in failed else ""
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -564,7 +545,7 @@ class Crash(WriteDisturbance):
                 missed = "the data kept changing while a write waited"
             is_undecided = bool(lab.gate.transactions())
             crashed = self.state_at_crash(lab, block, crashed)
-            stored = _effect(lab, self.start, crashed)
+            stored = lab.effect(self.start, crashed)
             if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
@@ -621,6 +602,8 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
     if not kinds:
         return []
     baseline = _baseline_of(lab, step)
+    if step.needs_retry:
+        step.results.append(fails_without_fault(step))
     if SameId not in kinds:
         SameId(step, baseline).conduct(lab)  # the others need to know what a plain redelivery repeats
     tables = [table for table in baseline.tables if not table.startswith(SENDS)]
@@ -638,7 +621,7 @@ def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) ->
     lab.finish(first)
     step.needs_retry = first.state is CopyState.RETRY and step.needs_retry is not False
     step.took_s = time.monotonic() - began
-    return _effect(lab, start, lab.settle_undisturbed(step))
+    return lab.effect(start, lab.settle_undisturbed(step))
 
 
 def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
@@ -652,7 +635,7 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     surplus = repeated.compare(step.effect).differences
     if repeated.is_repeatable and {each.kind for each in surplus} == {Kind.DOUBLED}:
         # The recording did the work twice: a call of the cold service may have timed out, and been retried.
-        step.doubled_at_first = {each.edit.name for each in surplus}
+        step.results.append(doubled_at_first(step, {each.edit.name for each in surplus}))
         step.message = replace(step.message, id=new_id())
         step.effect = _undisturbed(lab, step, step.message.id)
         step.after, step.sent = lab.state(), lab.sent()
@@ -668,7 +651,8 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
         return warm
     recorded = BaselineEffect([step.effect], lab.roles)
     if repeated.is_repeatable and repeated.work:
-        step.unrepeated = {each.edit.name for each in recorded.compare(after_restart).of(Kind.MISSING)}
+        missing = recorded.compare(after_restart).of(Kind.MISSING)
+        step.results += unexplained_writes({each.edit.name for each in missing})
         return repeated
     recorded.is_repeatable = False
     return recorded
@@ -708,5 +692,5 @@ def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table:
             count += 1
             block.advance()
     lab.recover()
-    lab.settle(step, lambda state: baseline.is_complete(_effect(lab, start, state)))
+    lab.settle(step, lambda state: baseline.is_complete(lab.effect(start, state)))
     return max(count, 1)

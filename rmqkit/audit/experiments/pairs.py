@@ -199,7 +199,7 @@ class PairRace(PairExperiment, Racing):
 
     def run(self, lab: Lab) -> Observation:
         running, missed = self.race(lab, *self.order, table=self.table, row=self._contested_row())
-        is_acked = lab.finish(*(each for each in running if isinstance(each, Copy)))
+        is_acked = lab.finish(*running)
 
         def is_serial(state: State) -> bool:
             return self._matches(lab.effect(self.start, state), self.allowed)

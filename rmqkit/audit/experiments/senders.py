@@ -22,27 +22,19 @@ from rmqkit.audit.atomicity import (
     count_routes,
     without_resends,
 )
-from rmqkit.audit.coverage import possible_messages
+from rmqkit.audit.coverage import possible_messages, unsent_rows
 from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of
 from rmqkit.audit.exactly_once import leaves_work
-from rmqkit.audit.experiments.experiment import (
-    FAILS_WITHOUT_CRASH,
-    IF_REPAIRED,
-    NO_SEND,
-    RESTART,
-    RUNS_DISAGREE,
-    Experiment,
-    Observation,
-)
+from rmqkit.audit.experiments.experiment import IF_REPAIRED, NO_SEND, RESTART, RUNS_DISAGREE, Experiment, Observation
 from rmqkit.audit.experiments.handlers import short_lived, without_keys
-from rmqkit.audit.lab import Lab
+from rmqkit.audit.lab import Lab, has_ended
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, Site, sender_of
 from rmqkit.checks import Party
 from rmqkit.history import TransactionEnd
-from rmqkit.interceptor.gate import Fate, Handler, Message, Send, Transaction, new_id
+from rmqkit.interceptor.gate import Copy, Fate, Handler, Message, Send, Transaction, new_id
 from rmqkit.services.assessment import Outcome
 
 logger = logging.getLogger(__name__)
@@ -94,19 +86,16 @@ class Repetition:
         self.sent_before_crash: Sequence[Message] = ()
 
     def begin(self) -> None:
-        if isinstance(self._step, DeliveryStep):
-            self._copy = self._lab.deliver(self._step, self._message_id)
-        else:
-            self._future = self._lab.start(self._step.request)
+        self._running = self._lab.begin(self._step, self._message_id)
 
     def has_returned(self) -> bool:
-        return self._copy.has_ended if isinstance(self._step, DeliveryStep) else self._future.done()
+        return has_ended(self._running)
 
     def finish(self) -> Answer:
         """Wait for the answer. A handler that fails is retried, as by a broker."""
-        if isinstance(self._step, DeliveryStep):
-            return _ACKED if self._lab.finish(self._copy) else _UNACKED
-        return self._lab.answer(self._future)
+        if not self._lab.finish(self._running):
+            return _UNACKED
+        return _ACKED if isinstance(self._running, Copy) else self._running.result()
 
     def reaches(self, condition: Callable[[], object]) -> bool:
         """Return whether a condition comes true during the step, or in the background work that follows it."""
@@ -521,31 +510,22 @@ class FailedWrite(SenderExperiment):
         return "" if has_failed else "no write failed at rmqkit's lock"
 
 
-@dataclass
 class Crash(SenderExperiment):
     """Go on from the data at the moment of the send, without the message. A real restart confirms a finding."""
 
     name = "crash"
     column = "crash"
+    follows = RefusedSend.name
     condition = "if it crashes before its send"
-
-    compensates: bool = False
-    """Whether the sender undoes its work when a send is refused."""
 
     def fits(self) -> bool:
         return not self.target.message.is_transactional
 
-    def why_skipped(self, earlier: Sequence[Result]) -> str:
-        refusals = [each.outcome for each in earlier if each.experiment == RefusedSend.name]
-        return FAILS_WITHOUT_CRASH if Outcome.FAILED in refusals else ""
-
     def reset(self, lab: Lab) -> None:
-        if self.suspicion and isinstance(self.step, RequestStep):
+        if self.suspicion and isinstance(self.step, RequestStep) and not self.target.if_refused:
             refusal = RefusedSend(self.step, self.sender.own, self.sender, self.target)
             refusal.reset(lab)
-            refusal.fail_sends(lab)
-            seen = refusal.observe(lab, refusal.repetition.finish(), limit_s=0)
-            self.compensates = self.outcome(seen.run).compensates
+            refusal.run(lab)
         super().reset(lab)
 
     def run(self, lab: Lab) -> Observation:
@@ -570,7 +550,8 @@ class Crash(SenderExperiment):
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         ruling = outcome.ruling()
-        if ruling and self.compensates:
+        refused = self.target.if_refused
+        if ruling and isinstance(self.step, RequestStep) and refused and refused.compensates:
             return Ruling(Flaw.UNSENT, "you can tolerate that a crash prevents its compensation")
         return ruling
 
@@ -709,7 +690,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
         target.at_send = cut.run.own
         unrelayed = _unrevised_since(lab, cut.state, unrelayed)
     if all(map(lab.plan.selects, step.parties)):
-        step.unrelayed = unrelayed
+        step.results += unsent_rows(step, unrelayed)
     experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]
     return [variant for experiment in experiments for variant in experiment.variants(lab)]
 

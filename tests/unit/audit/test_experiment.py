@@ -100,7 +100,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     baseline = BaselineEffect([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Roles())
     lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=State)
     lab.effect.return_value = GOOD.effect
-    lab.deliver.side_effect = [Copy(step.group, step.message, "id", state=state) for state in states]
+    lab.deliver.side_effect = [Copy("billing", step.message, "id", state=state) for state in states]
     lab.databases.can_fail.return_value = False
     lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, held=lambda: 0))
     lab.gate.deciding.return_value = nullcontext([Send((Message(sent_to, b""),))])
@@ -134,12 +134,12 @@ def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finis
     ],
 )
 def test_a_handler_that_hangs_is_a_gap(is_orderly: bool, state: CopyState, reason: str) -> None:
-    lab = Mock(until=lambda condition, _timeout_s: condition(), limit_s=30)
+    lab = Lab(plan=AuditPlan(time_limit_s=30), gate=MagicMock(), databases=Mock(), services=Mock(), traffic=Mock())
+    lab.until = lambda condition, _timeout_s: condition()
+    lab.gate.running.return_value = []
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
-    lab.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
-    lab.wait_for_end = lambda copy: Lab.wait_for_end(lab, copy)
-    lab.effect.return_value = GOOD.effect
-    result = SameId(Mock(effect=GOOD.effect), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
+    lab.gate.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
+    result = SameId(Mock(after=State()), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
     assert result.outcome is Outcome.NOT_TESTED
     assert reason in result.text
 

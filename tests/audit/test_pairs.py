@@ -29,6 +29,7 @@ CREATE TABLE orders (id VARCHAR(40) PRIMARY KEY, state INT);
 CREATE TABLE account (id VARCHAR(40) PRIMARY KEY, balance INT, rev INT);
 CREATE TABLE ledger (id VARCHAR(40) PRIMARY KEY, amount INT, total INT);
 """
+RUNNING_TOTAL = ("ledger.balance",)
 TIMEOUT = "/place/2 /place/3 /pay/3"
 Audit = Callable[..., Assessment]
 
@@ -43,7 +44,9 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = str(server.getsockname()[1])
 
-    def run(database: Account, traffic: dict[str, str], *, instances: int = 1) -> Assessment:
+    def run(
+        database: Account, traffic: dict[str, str], *, instances: int = 1, ignore: tuple[str, ...] = ()
+    ) -> Assessment:
         steps = [(shop, step) for shop, own in traffic.items() for step in own.split()]
         urls = [f"127.0.0.1:{port}/{shop}{step}" for shop, step in steps if step.startswith("/")]
         messages = [(shop, *step.split("/")) for shop, step in steps if not step.startswith("/")]
@@ -54,6 +57,7 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             service=tuple(services[:instances]),
             db=(database.url,),
             db_init=("schema.sql",),
+            ignore=ignore,
             ready=(port,),
             messages="messages.jsonl" if lines else None,
             experiment=("pair", "reorder"),
@@ -107,7 +111,7 @@ def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     assessment = audit(request.getfixturevalue(kind), traffic | {"try_lock": "/deposit/5 deposit/7"})
     expected = {"lost_update": "FAILED", "retries": "survived", "try_lock": "survived", "one_thread": "not tested"}
     assert column(assessment, "pair") == expected
-    assert column(assessment, "order")["retries"] == "survived"
+    assert column(assessment, "order")["retries"] == "review"
     assert (
         "audit:pair one_thread one_thread deposit with one_thread deposit (not tested)"
         in assessment.answers[ACCEPTED_FILE]
@@ -122,8 +126,8 @@ def test_a_refusal_without_an_error_status_is_a_question(audit: Audit, mysql: Ac
 
 
 @pytest.mark.long
-def test_only_a_running_total_may_depend_on_the_order(audit: Audit, sqlite: Account) -> None:
-    assessment = audit(sqlite, dict.fromkeys(("retries", "bonus"), "deposit/5 deposit/7"))
+def test_a_declared_running_total_may_depend_on_the_order(audit: Audit, sqlite: Account) -> None:
+    assessment = audit(sqlite, dict.fromkeys(("retries", "bonus"), "deposit/5 deposit/7"), ignore=RUNNING_TOTAL)
     assert column(assessment, "order") == {"retries": "survived", "bonus": "review"}
 
 
@@ -158,5 +162,5 @@ def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: 
 @pytest.mark.long
 def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, sqlite: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
-    assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"))
+    assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"), ignore=RUNNING_TOTAL)
     assert assessment.answers == {ACCEPTED_FILE: ["audit:too-many pairs of steps (not tested)"]}

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from decimal import Decimal
 from itertools import permutations, product
 from typing import Any, Final, Self
 
@@ -41,17 +40,17 @@ class SerialRuns:
     def __init__(self, lab: Lab, pair: Pair) -> None:
         self._lab = lab
         self._pair = pair
-        self._runs: dict[tuple[Order, bool], list[Effect]] = {}
+        self._baselines: dict[tuple[Order, bool], BaselineEffect] = {}
         self._answers: dict[AnyStep, list[Answer]] = defaultdict(list)
 
     def rewind(self) -> State:
         return self._lab.rewind(max(self._pair.steps, key=lambda step: step.is_remembered))
 
-    def baseline(self, order: Order, *, follow: bool = False, ignore: Collection[str] = ()) -> BaselineEffect:
-        if (order, follow) not in self._runs:
-            self._runs[order, follow] = [self.run(order, follow=follow), self.run(order, follow=follow)]
-        roles = self._lab.roles
-        baseline = BaselineEffect(self._runs[order, follow], replace(roles, ignore=(*roles.ignore, *ignore)))
+    def baseline(self, order: Order, *, follow: bool = False) -> BaselineEffect:
+        if (order, follow) not in self._baselines:
+            runs = [self.run(order, follow=follow), self.run(order, follow=follow)]
+            self._baselines[order, follow] = BaselineEffect(runs, self._lab.roles)
+        baseline = self._baselines[order, follow]
         if not baseline.is_repeatable:
             raise UntestableError("the two do different work in each run, even one after the other")
         return baseline
@@ -129,8 +128,7 @@ class Reorder(PairExperiment):
         return self.pair.is_unordered
 
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
-        totals = set.intersection(*map(self._running_totals, self.pair.steps))
-        self.baseline = self.serial.baseline(self.pair.steps, ignore=totals)
+        self.baseline = self.serial.baseline(self.pair.steps)
 
     def run(self, lab: Lab) -> Observation:  # noqa: ARG002
         return Observation(effect=self.serial.run(self.pair.steps[::-1]))
@@ -147,18 +145,6 @@ class Reorder(PairExperiment):
             advice="RocketMQ can deliver these two in either order. If both results are right, accept this. Otherwise, "
             "store the early message or ask for a retry, or send both to one queue of an orderly consumer.",
         )
-
-    def _running_totals(self, step: AnyStep) -> set[str]:
-        """Return the columns of a step's new rows that copy a contested amount, as a ledger copies the balance."""
-        contested = {edit.name for edit in self.pair.contested}
-        edits = edits_of(step.effect)
-        amounts: set[Decimal] = set()
-        for edit in edits:
-            if edit.name in contested:
-                amounts.update(Decimal(row[column]) for column in edit.amounts() for row in (edit.old, edit.new))
-        amounts -= {Decimal(0), Decimal(1)}  # any flag has these
-        new_rows = [edit for edit in edits if edit.action is Action.INSERT and edit.name not in contested]
-        return {edit.pattern(column) for edit in new_rows for column in edit.new if edit.increase(column) in amounts}
 
 
 @dataclass

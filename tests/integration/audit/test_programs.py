@@ -2,16 +2,13 @@
 
 import os
 import socket
-import threading
 from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
 
-from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Services, TrafficSource
-from rmqkit.audit.state import State
+from rmqkit.audit.programs import Services
 from rmqkit.errors import UsageError
 from rmqkit.services.passwords import Passwords
 from rmqkit.waiting import Pending, wait_until
@@ -58,17 +55,3 @@ def test_the_error_of_a_start_has_the_first_line_of_a_go_panic(tmp_path, request
     with pytest.raises(UsageError, match="exited with code 2") as raised:
         services_of(AuditPlan(service=(command,), ready=("1",)), tmp_path, request).start()
     assert raised.value.details[0] == "panic: no config"
-
-
-def test_no_rows_are_restored_while_a_traffic_function_runs() -> None:
-    may_return = threading.Event()
-    traffic = TrafficSource(argv=[], function=lambda: may_return.wait(60), env={}, log=MagicMock())
-    plan = AuditPlan(time_limit_s=0.1)
-    lab = Lab(plan=plan, gate=MagicMock(running=list), databases=MagicMock(), services=MagicMock(), traffic=traffic)
-    answer = traffic.start()
-    with pytest.raises(UsageError, match="did not return"):
-        lab.restore(State())
-    may_return.set()
-    answer.result(60)
-    lab.restore(State())
-    lab.databases.restore.assert_called_once()

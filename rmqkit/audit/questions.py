@@ -1,4 +1,4 @@
-"""Questions about the roles of data, and the lines for rmqkit.toml that answer them. No I/O."""
+"""Questions about the roles of data, and the lines that answer questions and accept gaps. No I/O."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from rmqkit.audit.judgement import accepted_name, open_gaps
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.results import Result
 from rmqkit.audit.roles import DataRole, Declaration
+from rmqkit.services.accepted import ACCEPTED_FILE, AUDIT_PREFIX
 from rmqkit.services.assessment import Outcome
 
 _HINTS: Final = {
@@ -46,6 +48,19 @@ def with_question(result: Result) -> Result:
         return result
     places = ", ".join(sorted({each.place for each in result.declarations}))
     return replace(result, hint=f"Only if no balance, quota or decision depends on it, declare its role: {places}")
+
+
+def answers(results: Sequence[Result], plan: AuditPlan) -> dict[str, list[str]]:
+    """Return the lines that settle all questions and gaps, by the name of their file."""
+    questions = [each for each in results if each.outcome is Outcome.REVIEW]
+    undeclarable = [each for each in questions if not each.declarations and not each.repair_time_s]
+    entries = {" ".join(accepted_entry(each)) for each in undeclarable + open_gaps(results)}
+    files = {"rmqkit.toml": toml_answers(results, plan), plan.accepted or ACCEPTED_FILE: sorted(entries)}
+    return {file: lines for file, lines in files.items() if lines}
+
+
+def accepted_entry(result: Result) -> tuple[str, str]:
+    return AUDIT_PREFIX + result.experiment, accepted_name(result)
 
 
 def toml_answers(results: Sequence[Result], plan: AuditPlan) -> list[str]:

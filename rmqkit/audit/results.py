@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
+from typing import Any, ClassVar
 
 from rmqkit.audit.roles import Declaration
 from rmqkit.checks import Party
 from rmqkit.errors import RmqkitError
-from rmqkit.services.assessment import DataRow, Outcome
+from rmqkit.services.assessment import Assessment, DataRow, Outcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +61,21 @@ class Result:
 def gap(kind: str, reason: str, remedy: str, *, party: Party | None = None, subject: str = "") -> Result:
     """Return the result for something that was seen, but got no experiment."""
     return Result(experiment=kind, party=party, subject=subject, outcome=Outcome.NOT_TESTED, text=reason, advice=remedy)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditSummary:
+    """The result of an audit as it is shown and saved. ``logs`` names the files with the output of the services."""
+
+    command: ClassVar[str] = "rmqkit audit"
+    """Without its arguments, which may contain secrets."""
+
+    build: str
+    assessment: Assessment
+    logs: Sequence[str] = ()
+
+    def as_dict(self) -> dict[str, Any]:
+        return asdict(self)
 
 
 class UntestableError(RmqkitError):

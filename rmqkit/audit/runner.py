@@ -7,7 +7,7 @@ import os
 import shutil
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
@@ -21,25 +21,29 @@ from rmqkit.audit.experiments.experiment import RESTART, Experiment
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS, plan_handler
 from rmqkit.audit.experiments.pairs import PAIR_EXPERIMENTS, plan_pair
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS, plan_sender
+from rmqkit.audit.judgement import assess, unaccepted
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.messages import read_messages
 from rmqkit.audit.pairing import Pairing
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Log, Services, TrafficSource, named_ports
-from rmqkit.audit.questions import with_question
+from rmqkit.audit.questions import accepted_entry, answers, with_question
 from rmqkit.audit.recording import Recorder, record
-from rmqkit.audit.results import Result, UntestableError, gap
+from rmqkit.audit.results import AuditSummary, Result, UntestableError, gap
 from rmqkit.audit.source import locate
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, identify, party_of
-from rmqkit.checks import Party
+from rmqkit.checks import Party, VerdictStatus
 from rmqkit.errors import RmqkitError, ServiceError, UsageError
-from rmqkit.interceptor.gate import Message, open_gate
+from rmqkit.interceptor.gate import open_gate
+from rmqkit.runs.recorder import unfinished
+from rmqkit.services.accepted import ACCEPTED_FILE, add_accepted, read_accepted
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed
 from rmqkit.services.passwords import Passwords
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.spec.layout import LOOPBACK
+from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)
 
@@ -53,14 +57,15 @@ _RUN_AGAIN: Final = "Run the audit to its end."
 class Auditor:
     """Audits the services of a plan. The command ``argv`` generates the traffic.
 
-    Call ``check``, ``run`` and ``close``. Logs go to ``folder``. ``results`` and
-    ``notes`` grow, so they can be shown after an error or an interruption, too.
+    Logs go to ``folder``. ``test`` is the pytest test that runs the audit, if any. The result shows no commands or
+    addresses, which may contain secrets.
     """
 
     plan: AuditPlan
     argv: Sequence[str] = ()
     folder: Path
     advertise: str = LOOPBACK
+    test: str = ""
 
     def __post_init__(self) -> None:
         self.results: list[Result] = []
@@ -68,14 +73,62 @@ class Auditor:
         self._earlier: dict[tuple[Step, Party], list[Result]] = defaultdict(list)
         self._sites: dict[int, Sequence[Site]] = {}
         """The sites of each finding, by its index in ``results``."""
-        self.passwords = Passwords(
+        self._passwords = Passwords(
             urls=self.plan.databases, commands=[*self.plan.service, *self.argv], environ=os.environ
         )
-        self._messages: list[Message] = []
-        self._resources = ExitStack()
+        self._build = ""
+        self._unfinished = ""
+        self._accepted_file = Path(self.plan.accepted or ACCEPTED_FILE)
+        is_optional = self.plan.accept or not self.plan.accepted
+        self._accepted = read_accepted(self._accepted_file, missing_ok=is_optional, for_audit=True)
 
-    def check(self) -> None:
-        """Read the files and begin to start the databases. Raises UsageError."""
+    def run(self, opening: AbstractContextManager[Sandbox]) -> None:
+        """Enter the sandbox, and run the audit. Raises UsageError if a service, the command or a database prevents it.
+
+        If the command fails, the steps until then are examined first.
+        """
+        try:
+            with self._passwords.hiding(), ExitStack() as stack:
+                self._check_plan()
+                self._messages = read_messages(Path(self.plan.messages)) if self.plan.messages else []
+                self._owned = stack.enter_context(OwnedDatabases(self.plan, advertise=self.advertise))
+                logger.warning("Your handlers will run many times, with their real outside calls, such as payments.")
+                self._audit(stack.enter_context(opening))
+        except BaseException as error:
+            self._unfinished = unfinished("audit", error).splitlines()[0]
+            raise
+        finally:
+            (self.folder / OUTPUT).unlink(missing_ok=True)  # it may have headers, or the answer to a login
+        if self.plan.accept:
+            entries = set(map(accepted_entry, unaccepted(self.results, self._accepted)))
+            add_accepted(sorted(entries), self._accepted_file)
+            self._accepted = read_accepted(self._accepted_file, missing_ok=True, for_audit=True)
+
+    @property
+    def has_result(self) -> bool:
+        """Whether there is more to show than an error."""
+        return bool(self.results) or not self._unfinished
+
+    def summary(self) -> AuditSummary:
+        """Return the result so far. An unfinished audit cannot pass, but a failure that it has seen stays one."""
+        notes = [*self.notes, f"build: {self._build}"]
+        assessment = assess(self.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
+        if not self._unfinished:
+            assessment = replace(assessment, answers=answers(unaccepted(self.results, self._accepted), self.plan))
+        elif assessment.status is VerdictStatus.FAILED:
+            assessment = replace(assessment, reason=f"{assessment.reason}; {self._unfinished}")
+        else:
+            assessment = replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._unfinished)
+        logs = sorted(log.name for log in self.folder.glob("*.log"))
+        return AuditSummary(build=self._build, assessment=assessment, logs=logs)
+
+    def _repeat(self, party: Party, experiment: str) -> str:
+        if self.test:
+            return join_command(["pytest", self._passwords.hide(self.test)])
+        options = join_command(["--only", party.group or party.topic, "--experiment", experiment])
+        return f"rmqkit audit {options} …"
+
+    def _check_plan(self) -> None:
         plan = self.plan
         if not plan.service:
             raise UsageError("there is no service to audit", hint="add --service 'java -jar shop.jar'")
@@ -90,19 +143,9 @@ class Auditor:
         for name in plan.experiment:
             if name not in names:
                 raise UsageError(f"there is no experiment {name!r}", hint=f"choose from {', '.join(names)}")
-        if plan.messages:
-            self._messages = read_messages(Path(plan.messages))
-        databases = OwnedDatabases(plan, advertise=self.advertise)
-        self._owned = self._resources.enter_context(databases)
 
-    def close(self) -> None:
-        self._resources.close()
-
-    def run(self, sandbox: Sandbox) -> None:
-        """Run the audit. Raises UsageError if a service, the command or a database prevents it.
-
-        If the command fails, the steps until then are examined first.
-        """
+    def _audit(self, sandbox: Sandbox) -> None:
+        self._build = sandbox.cluster.describe_build()
         plan = self.plan
         owned = self._owned
         databases = owned.open()
@@ -114,11 +157,11 @@ class Auditor:
                 gate=gate,
                 env=env,
                 folder=self.folder,
-                passwords=self.passwords,
+                passwords=self._passwords,
                 expected_ports=named_ports(self.argv),
             )
             stack.callback(services.close)
-            log = Log(self.folder / OUTPUT, self.passwords)
+            log = Log(self.folder / OUTPUT, self._passwords)
             traffic = TrafficSource(argv=list(map(owned.redirect, self.argv)), env=env, log=log)
             stack.callback(traffic.stop)
             stack.enter_context(owned.guarding(lambda: services.pids() | traffic.pids()))

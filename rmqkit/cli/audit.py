@@ -8,7 +8,7 @@ import typer
 
 from rmqkit.artifacts.run_folder import check_target
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder, Without
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
@@ -54,15 +54,15 @@ def audit(
         guarded_folder() as folder,
         showing_details("rmqkit.audit", enabled=verbose),
     ):
-        session = AuditSession(plan, command or (), folder=folder, advertise=sandbox_plan.advertise)
+        auditor = Auditor(plan=plan, argv=command or (), folder=folder, advertise=sandbox_plan.advertise)
         try:
             with showing_time_left():
-                session.run(start_sandbox(sandbox_plan))
+                auditor.run(start_sandbox(sandbox_plan))
         finally:
             with signals_deferred():
-                summary = session.summary()
+                summary = auditor.summary()
                 assessment = summary.assessment
-                if session.has_result:
+                if auditor.has_result:
                     show_results(summary, assessment, as_json=as_json, markdown=markdown)
                 if summary.logs and (report is not None or assessment.status is not PASSED):
                     draw_page(save_results(summary, assessment, folder, preferred=report, argv=["rmqkit", "audit"]))

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 from rmqkit.artifacts.run_folder import FORMAT, SERVICE_RESULTS, RenderedVerdict, SavedRun
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name
-from rmqkit.audit.summary import AuditSummary
+from rmqkit.audit.results import AuditSummary
 from rmqkit.history import History
 from rmqkit.report.assessment import (
     ANSWERS_CAPTION,

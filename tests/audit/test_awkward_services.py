@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -49,9 +49,7 @@ class Shop:
         plan = AuditPlan(db=(self.database,), **defaults | options)
         argv = ["sh", "-c", script] if script else []
         self.auditor = Auditor(plan=plan, argv=argv, folder=Path())
-        with closing(self.auditor):
-            self.auditor.check()
-            self.auditor.run(self.sandbox)
+        self.auditor.run(nullcontext(self.sandbox))
 
     def outcomes(self, group: str) -> set[Outcome | str]:
         """Return the outcomes of a group's experiments, and the reasons why it had none."""

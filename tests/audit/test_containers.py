@@ -19,7 +19,7 @@ import pytest
 
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.checks import VerdictStatus
 from rmqkit.errors import UsageError
 from rmqkit.services.passwords import Passwords
@@ -173,9 +173,9 @@ def test_dedup_records_in_the_memory_of_a_container_never_pass(project, rmq_sand
     project.write(app=app, sidecar=SLEEP | {"depends_on": ["app"]})
     Path("messages").write_text(json.dumps({"topic": project.name, "body": "order 1"}))
     plan = AuditPlan(service=(command,), db=("sqlite:///shop.db",), messages="messages", experiment=("restart",))
-    session = AuditSession(plan, (), folder=Path())
-    session.run(nullcontext(rmq_sandbox))
-    assessment = session.summary().assessment
+    auditor = Auditor(plan=plan, folder=Path())
+    auditor.run(nullcontext(rmq_sandbox))
+    assessment = auditor.summary().assessment
     assert assessment.status is status, assessment
     assert text in str(assessment)
     assert project.running() == set()
@@ -185,7 +185,7 @@ def test_dedup_records_in_the_memory_of_a_container_never_pass(project, rmq_sand
 @pytest.mark.long
 def test_a_service_that_uses_another_rocketmq_gets_advice(project: Project, rmq_sandbox, port: int) -> None:
     project.write(app=web_server(port))
-    session = AuditSession(AuditPlan(service=("docker compose up",)), ["curl", f"127.0.0.1:{port}"], folder=Path())
+    auditor = Auditor(plan=AuditPlan(service=("docker compose up",)), argv=["curl", f"127.0.0.1:{port}"], folder=Path())
     with pytest.raises(UsageError, match="no client connected") as raised:
-        session.run(nullcontext(rmq_sandbox))
+        auditor.run(nullcontext(rmq_sandbox))
     assert "--advertise" in raised.value.hint

@@ -15,8 +15,8 @@ import pytest
 from rmqkit import Cluster
 from rmqkit.audit.judgement import OUTSIDE_CALLS
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
-from rmqkit.audit.summary import AuditSummary
+from rmqkit.audit.results import AuditSummary
+from rmqkit.audit.runner import Auditor
 from rmqkit.checks import VerdictStatus
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.trials import render_page, result_json
@@ -42,10 +42,10 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         service = shlex.join([sys.executable, str(SERVICE), str(port), *names.split()])
         plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl", **options)
         urls = [f"127.0.0.1:{port}{path}" for path in paths.split()]
-        session = AuditSession(plan, ["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
-        session.run(open_sandbox(rmq_cluster))
-        print(*terminal_lines(session.summary().assessment, width=None), sep="\n")
-        return session.summary()
+        auditor = Auditor(plan=plan, argv=["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
+        auditor.run(open_sandbox(rmq_cluster))
+        print(*terminal_lines(auditor.summary().assessment, width=None), sep="\n")
+        return auditor.summary()
 
     return run
 

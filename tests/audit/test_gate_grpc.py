@@ -15,7 +15,7 @@ import pytest
 from gated import end_of, until, wait_ready
 
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.interceptor.gate import CopyState, Fate, Gate, Message, new_id, open_gate
 from rmqkit.report.assessment import terminal_lines
@@ -152,9 +152,9 @@ def test_an_audit_finds_the_mistakes(sandbox: Sandbox, tmp_path: Path, monkeypat
     Path("messages.jsonl").write_text('{"topic": "grpc-orders", "body": "order-1"}')
     service = shlex.join(["env", f"HOME={tmp_path}", sys.executable, str(Path(__file__).with_name("grpc_billing.py"))])
     plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl")
-    session = AuditSession(plan, (), folder=tmp_path)
-    session.run(nullcontext(sandbox))
-    assessment = session.summary().assessment
+    auditor = Auditor(plan=plan, folder=tmp_path)
+    auditor.run(nullcontext(sandbox))
+    assessment = auditor.summary().assessment
     print(*terminal_lines(assessment, width=None), sep="\n")
     assert {row.party.group for row in assessment.rows if row.was_tested} == {"atomic", "racy", "batched"}
     found = {(each.parties[0].group, each.outcome, each.faults[0]) for each in assessment.findings}

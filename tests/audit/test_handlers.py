@@ -15,7 +15,7 @@ from renaming import STYLES, renamer
 
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options_file import read_options_file
 from rmqkit.report.assessment import terminal_lines
@@ -71,9 +71,9 @@ def audit(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
         files = () if database.port else (database.url,)
         servers = tuple(each.admin_url for each in (database, redis_db) if each.port)
         plan = AuditPlan(service=(service,), db=files, disposable_db=servers, messages="messages.jsonl", **options)
-        session = AuditSession(plan, (), folder=tmp_path)
-        session.run(open_sandbox(rmq_cluster))
-        assessment = session.summary().assessment
+        auditor = Auditor(plan=plan, folder=tmp_path)
+        auditor.run(open_sandbox(rmq_cluster))
+        assessment = auditor.summary().assessment
         print(*terminal_lines(assessment, width=None), sep="\n")
         return assessment
 

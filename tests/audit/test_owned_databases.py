@@ -16,7 +16,7 @@ from testcontainers.core.config import testcontainers_config
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.databases.address import parse_address
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.errors import DatabaseError
 from rmqkit.services.sandbox import open_sandbox
 from rmqkit.waiting import Pending, wait_until
@@ -214,7 +214,7 @@ def test_a_service_that_ignores_the_private_address_gets_no_experiment(stays_con
     )
     fill(redis_db)
     with pytest.raises(DatabaseError, match="killed it" if stays_connected else "AUDIT_DB2_PORT"):
-        AuditSession(plan, (), folder=Path()).run(open_sandbox(rmq_cluster))
+        Auditor(plan=plan, folder=Path()).run(open_sandbox(rmq_cluster))
     assert balance(redis_db) <= (0 if stays_connected else 1)
 
 
@@ -266,9 +266,9 @@ def test_the_same_command_gives_the_same_result_twice(rmq_cluster):
     )
     results = []
     for _ in range(2):
-        session = AuditSession(plan, (), folder=Path())
-        session.run(open_sandbox(rmq_cluster))
-        results.append(session.summary().assessment)
+        auditor = Auditor(plan=plan, folder=Path())
+        auditor.run(open_sandbox(rmq_cluster))
+        results.append(auditor.summary().assessment)
     assert results[0] == results[1]
     assert results[0].findings[0].data[0].seen == "2"
 

@@ -14,7 +14,7 @@ from database_accounts import Account
 
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.session import AuditSession
+from rmqkit.audit.runner import Auditor
 from rmqkit.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
@@ -62,10 +62,10 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             messages="messages.jsonl" if lines else None,
             experiment=("pair", "reorder"),
         )
-        session = AuditSession(plan, ["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
-        session.run(open_sandbox(rmq_cluster))
-        print(*terminal_lines(session.summary().assessment, width=None), sep="\n")
-        return session.summary().assessment
+        auditor = Auditor(plan=plan, argv=["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
+        auditor.run(open_sandbox(rmq_cluster))
+        print(*terminal_lines(auditor.summary().assessment, width=None), sep="\n")
+        return auditor.summary().assessment
 
     return run
 

@@ -6,7 +6,6 @@ import shlex
 import socket
 import subprocess
 from collections.abc import Callable, Iterable
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,6 @@ from renaming import STYLES, renamer
 
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
-from rmqkit.audit.judgement import assess
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
@@ -118,11 +116,9 @@ def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path, shown_code: dict[
             repair_time_s=repair_time_s,
         )
         argv = ["curl", "-sf", "-d", "item=1", *curl, *requests] if requests else []
-        with closing(Auditor(plan=plan, argv=argv, folder=tmp_path)) as auditor:
-            auditor.check()
-            with open_sandbox(rmq_cluster) as sandbox:
-                auditor.run(sandbox)
-        assessment = assess(auditor.results)
+        auditor = Auditor(plan=plan, argv=argv, folder=tmp_path)
+        auditor.run(open_sandbox(rmq_cluster))
+        assessment = auditor.summary().assessment
         found: dict[str, list[str]] = {row.party.group: [] for row in assessment.rows}
         for finding in assessment.findings:
             print(finding.title, *finding.evidence, *finding.data, finding.advice, sep="\n  ")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -54,4 +55,4 @@ def test_mistakes_are_found_before_anything_starts(
 ) -> None:
     fields = {"service": ("true",), **options}
     with pytest.raises(UsageError, match=error):
-        Auditor(plan=AuditPlan(**fields), argv=argv, folder=tmp_path).check()
+        Auditor(plan=AuditPlan(**fields), argv=argv, folder=tmp_path).run(nullcontext())

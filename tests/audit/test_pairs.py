@@ -29,7 +29,7 @@ CREATE TABLE orders (id VARCHAR(40) PRIMARY KEY, state INT);
 CREATE TABLE account (id VARCHAR(40) PRIMARY KEY, balance INT, rev INT);
 CREATE TABLE ledger (id VARCHAR(40) PRIMARY KEY, amount INT, total INT);
 """
-RUNNING_TOTAL = ("ledger.balance",)
+RUNNING_TOTAL = ("ledger.total",)
 TIMEOUT = "/place/2 /place/3 /pay/3"
 Audit = Callable[..., Assessment]
 

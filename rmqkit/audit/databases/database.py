@@ -52,7 +52,6 @@ class Database(Closing):
 
     def __init__(self, address: Address) -> None:
         self.address = address
-        self.label = str(address)
         self.name = address.name
         """Tells the tables of several databases apart."""
 
@@ -112,7 +111,7 @@ class Database(Closing):
     def too_large(self, limit: str) -> DatabaseError:
         """Return the error for data that does not fit into snapshots."""
         hint = "audit with less data, for example from SQL files (--db-init)"
-        return DatabaseError(f"{self.label} is too large, with more than {limit}", hint=hint)
+        return DatabaseError(f"{self.address} is too large, with more than {limit}", hint=hint)
 
     @contextmanager
     def explained(self, action: str, *also: type[Exception]) -> Iterator[None]:
@@ -122,7 +121,7 @@ class Database(Closing):
             yield
         except expected as error:
             raise DatabaseError(
-                f"cannot {action} {self.label}: {error_summary(getattr(error, 'orig', error))}",
+                f"cannot {action} {self.address}: {error_summary(getattr(error, 'orig', error))}",
                 hint=self.error_hint,
             ) from None
 

@@ -188,7 +188,7 @@ class MySql(SqlDatabase, ServerDatabase):
     def check_copyable(self) -> None:
         if not re.search("ALL PRIVILEGES|TRIGGER", str(self.query("SHOW GRANTS"))):
             hint = "grant it the TRIGGER privilege, or start from SQL files (--db-init)"
-            raise DatabaseError(f"cannot copy {self.label}: the account cannot see its triggers", hint=hint)
+            raise DatabaseError(f"cannot copy {self.address}: the account cannot see its triggers", hint=hint)
 
     def neighbours(self) -> set[str]:
         names = {name for (name,) in self.query("SELECT DISTINCT table_schema FROM information_schema.tables")}
@@ -222,7 +222,7 @@ class MySql(SqlDatabase, ServerDatabase):
             if statement := row[f"Create {kind.title()}"]:
                 definitions.append((re.sub(r" DEFINER=\S+", "", statement, count=1), row.get("sql_mode", "")))
             else:
-                logger.warning("the copy of %s lacks %s: the account may not read its definition", self.label, name)
+                logger.warning("the copy of %s lacks %s: the account may not read its definition", self.address, name)
         return definitions
 
     def is_administrator(self) -> bool:

@@ -127,7 +127,7 @@ class PostgreSql(SqlDatabase, ServerDatabase):
 
     def check_copyable(self) -> None:
         if self.query("SELECT 1 FROM pg_foreign_server"):
-            what = f"cannot copy {self.label}: experiments could write to its foreign servers"
+            what = f"cannot copy {self.address}: experiments could write to its foreign servers"
             raise DatabaseError(what, hint="start from SQL files (--db-init)")
 
     def neighbours(self) -> set[str]:

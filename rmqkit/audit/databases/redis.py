@@ -58,7 +58,7 @@ class Redis(ServerDatabase):
 
     def connect(self) -> None:
         if self._client.info().get("cluster_enabled"):
-            raise DatabaseError(f"{self.label} is part of a Redis Cluster", hint="audit with a single Redis server")
+            raise DatabaseError(f"{self.address} is part of a Redis Cluster", hint="audit with a single Redis server")
         self._pauser.ping()
 
     def close(self) -> None:
@@ -88,7 +88,7 @@ class Redis(ServerDatabase):
             for name, dump, lifetime_ms in zip(batch, answers[::2], answers[1::2], strict=True):
                 key = (_text(name),)
                 if key in rows:  # a byte that is not UTF-8, and its escape sequence
-                    raise DatabaseError(f"two keys of {self.label} are both shown as {key[0]}")
+                    raise DatabaseError(f"two keys of {self.address} are both shown as {key[0]}")
                 row = self._rows.get(key)
                 if row is None or row.dump != dump or not _is_close(row.expires_at, _deadline(now, lifetime_ms)):
                     row = self._fetch_one(name)

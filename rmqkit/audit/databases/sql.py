@@ -277,14 +277,15 @@ class SqlDatabase(Database):
         return now | {table: wanted[table] for table in changes}
 
     def _replace_rows(self, layout: Layout, changes: Sequence[Change], wanted: Table) -> None:
-        key = [column for column in layout.columns if column.name in layout.key]
         rows = [change.before or change.after or {} for change in changes]
-        keys = [[row.get(column.name) for column in key] for row in rows]
-        if not key or any(None in values for values in keys):  # such a row cannot be found once a job has updated it
+        keys = [[row.get(name) for name in layout.key] for row in rows]
+        if not layout.key or any(
+            None in values for values in keys
+        ):  # such a row cannot be found once a job has updated it
             self.query(f"DELETE FROM {layout.source}")
             self.insert(layout, list(wanted.values()))
             return
-        self._run_for_each(f"DELETE FROM {layout.source} WHERE {self._condition(key)}", keys)
+        self._run_for_each(f"DELETE FROM {layout.source} WHERE {self._condition(layout)}", keys)
         self.insert(layout, [change.after for change in changes if change.after is not None])
 
     def insert(self, layout: Layout, rows: Sequence[Row]) -> None:
@@ -304,7 +305,8 @@ class SqlDatabase(Database):
     def _run_for_each(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
         self.session.exec_driver_sql(statement, list(map(_parameters, rows)))
 
-    def _condition(self, key: Sequence[Column]) -> str:
+    def _condition(self, layout: Layout) -> str:
+        key = [column for column in layout.columns if column.name in layout.key]
         return " AND ".join(f"{self.quote(column.name)} = {column.write}" for column in key)
 
     @contextmanager
@@ -312,13 +314,12 @@ class SqlDatabase(Database):
         """A server lets the writes to a row through in the order in which they came."""
         self._blocked_table = table
         layout = self.layouts[table]
-        key = [column for column in layout.columns if column.name in layout.key]
         self.locker.rollback()  # connects again if the session has ended
         try:
-            if row and key and self.can_fail:
+            if row and layout.key and self.can_fail:
                 self._lock("BEGIN")
-                select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(key)} FOR UPDATE"
-                self._lock(select, [row[column.name] for column in key])
+                select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(layout)} FOR UPDATE"
+                self._lock(select, [row[name] for name in layout.key])
             else:
                 self.advance()
             yield

@@ -80,15 +80,11 @@ class Sqlite(SqlDatabase):
             ]
             key = {name: kind for name, kind, is_key, _ in columns if is_key}
             layout.key = list(key)
-            layout.has_rowid = list(key.values()) != ["INTEGER"] and self._has_rowid(table, layout)
+            is_visible = list(key.values()) == ["INTEGER"] or any(name.lower() == "_rowid_" for name, *_ in columns)
+            is_index = self.query("SELECT 1 FROM pragma_index_info(?)", table)  # a table WITHOUT ROWID is one
+            layout.has_rowid = not is_visible and not is_index
             layouts[table] = layout
         return layouts
-
-    def _has_rowid(self, table: str, layout: Layout) -> bool:
-        """A table WITHOUT ROWID is an index."""
-        if any(column.name.lower() == "_rowid_" for column in layout.columns):
-            return False
-        return not self.query("SELECT 1 FROM pragma_index_info(?)", table)
 
     def stamps(self) -> dict[str, Hashable]:
         [(by_others, own)] = self.query("SELECT data_version, total_changes() FROM pragma_data_version")

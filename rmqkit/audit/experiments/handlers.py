@@ -333,11 +333,8 @@ class Disturbance(HandlerExperiment):
         # The message is acknowledged, but work is missing. A thread or a job may still do it.
         has_backlog = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
         if has_backlog or self.has_missed_work:
-            lab.wait_quiet(
-                waits.QUIET_S,
-                expect=is_complete,
-                expect_within_s=waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S,
-            )
+            time_s = waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S
+            lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=time_s)
             effect = lab.effect(self.start, lab.state(thorough=True))
         if self.suspicion and lab.plan.repair_time_s:
             end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=lab.plan.repair_time_s)
@@ -378,10 +375,6 @@ class Disturbance(HandlerExperiment):
         # The imitated crash let the first delivery end, so a store that rmqkit does not watch may know its id.
         effect = _undisturbed(lab, self.step, message_id if isinstance(self, Crash) else None)
         return not self.baseline.compare(effect).of(Kind.MISSING)
-
-    def is_own(self, send: Send) -> bool:
-        """Return whether a send goes to one of the handler's usual topics. A scheduler may send at any time."""
-        return SENDS + send.message.topic in self.baseline.tables
 
 
 class WriteDisturbance(Disturbance):
@@ -461,10 +454,13 @@ class Overtake(Disturbance):
         return any(edit.is_send for edit in self.baseline.edits) and self.step.handler.can_race
 
     def run(self, lab: Lab) -> Observation:
+        def is_own(send: Send) -> bool:  # a scheduler may send at any time
+            return SENDS + send.message.topic in self.baseline.tables
+
         fates = iter([Fate.HOLD])
-        with lab.gate.deciding(lambda send: next(fates, Fate.STORE) if self.is_own(send) else Fate.STORE) as sends:
+        with lab.gate.deciding(lambda send: next(fates, Fate.STORE) if is_own(send) else Fate.STORE) as sends:
             first = lab.deliver(self.step)
-            is_held = lab.until(lambda: any(map(self.is_own, sends)), self.step.arrival_s)
+            is_held = lab.until(lambda: any(map(is_own, sends)), self.step.arrival_s)
             second = lab.deliver(self.step, first.id, lane=1)
             lab.until(lambda: second.has_ended, waits.MIN_WAIT_S)
             missed = "" if second.was_fetched else NOT_FETCHED

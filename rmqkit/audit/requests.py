@@ -5,13 +5,14 @@ from __future__ import annotations
 import base64
 import http.client
 import ipaddress
+import json
 import queue
 import re
 import secrets
 import socketserver
 import threading
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, as_completed
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import NULL, flattened, without_ids, without_times
+from rmqkit.audit.edits import without_ids, without_times
 from rmqkit.spec.layout import LOOPBACK
 
 Headers = tuple[tuple[str, str], ...]
@@ -51,12 +52,16 @@ class Answer:
     body: bytes = field(default=b"", repr=False)
 
     @property
-    def fields(self) -> dict[str, str]:
+    def fields(self) -> dict[str, object]:
         """The values of a JSON body by their paths, such as ``data.id``. Any other body has the path ""."""
         body = self.body
         with suppress(zlib.error):
             body = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, _MAX_BYTES) or body
-        return dict(flattened("", body.strip()))
+        text = body.decode(errors="replace")
+        try:
+            return dict(_leaves(json.loads(text), ""))
+        except ValueError:
+            return {"": text}
 
     @property
     def is_error(self) -> bool:
@@ -70,8 +75,8 @@ class Answer:
         usual = [each.fields for each in others]
         for path in set(usual[0]).intersection(*usual):
             for form in (without_times, without_ids):
-                values = {form(fields[path]) for fields in usual}
-                if len(values) == 1 and form(seen.get(path, NULL)) not in values:
+                values = {form(str(fields[path])) for fields in usual}
+                if len(values) == 1 and form(str(seen.get(path))) not in values:
                     return False
         return True
 
@@ -81,9 +86,19 @@ class Answer:
             return "no answer"
         parts = [f"HTTP {self.status}"]
         for path, value in self.fields.items():
-            if _RESULT_FIELD.fullmatch(path) and _PLAIN_WORD.fullmatch(value):
-                parts.append(f"{path}={value}")
+            if _RESULT_FIELD.fullmatch(path) and _PLAIN_WORD.fullmatch(str(value)):
+                parts.append(f"{path}={json.dumps(value, ensure_ascii=False)}")
         return ", ".join(parts)
+
+
+def _leaves(value: object, path: str) -> Iterator[tuple[str, object]]:
+    if isinstance(value, list):
+        value = dict(enumerate(value))
+    if isinstance(value, dict):
+        for name, item in value.items():
+            yield from _leaves(item, f"{path}.{name}".lstrip("."))
+    else:
+        yield path, value
 
 
 def answer_later(ask: Callable[[], Answer]) -> Future[Answer]:

@@ -312,7 +312,8 @@ class Auditor:
             return lab.services.kill_problem
         earlier = self._earlier[experiment.step, experiment.party]
         failed = {each.experiment for each in earlier if each.outcome is Outcome.FAILED}
-        return f"it already fails the experiment {experiment.follows}" if experiment.follows in failed else ""
+        simpler = experiment.follows
+        return f"it has already failed a simpler experiment ({simpler})" if simpler in failed else ""
 
     def _report(self, results: Iterable[Result]) -> None:
         self.results += [each for each in results if each.party is None or self.plan.selects(each.party)]

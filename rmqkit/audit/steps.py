@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import Action, Effect, edits_of, without_ids
+from rmqkit.audit.edits import Action, Effect, edits_of, flattened, without_ids
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.plan import party_name
 from rmqkit.audit.requests import Answer, Request
@@ -220,5 +220,5 @@ def identify(steps: Sequence[AnyStep]) -> None:
 
 def _type_fields(message: Message) -> list[str]:
     """Return JSON fields such as ``type=refund``. Any other field may be a secret."""
-    fields = Answer(body=message.body).fields.items()
+    fields = flattened("", message.body)
     return [f"{name}={value}" for name, value in fields if _TYPE_FIELD.fullmatch(name) and _TYPE.fullmatch(value)]

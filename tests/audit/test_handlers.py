@@ -199,10 +199,10 @@ def test_a_start_may_repair_a_crash_but_a_reset_is_no_repair(check: Check, mysql
 
 @pytest.mark.long
 def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(audit: Audit, mysql: Account) -> None:
-    expected = {"no_rollback": "not tested redeliver", "naive": "FAILED redeliver"}
+    expected = {"no_rollback": "review redeliver", "naive": "FAILED redeliver"}
     assessment = audit(mysql, expected, experiment=("redeliver", "deliver-concurrently"))
     assert outcomes(assessment) == expected
-    assert "left a transaction open" in assessment.findings[-1].title
+    assert "left a transaction open" in assessment.findings[-1].evidence[0]
 
 
 @pytest.mark.long

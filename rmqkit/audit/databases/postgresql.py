@@ -32,7 +32,7 @@ _COLUMNS: Final = """
     WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema$)' AND attnum > 0 AND NOT attisdropped
     ORDER BY c.oid, attnum"""
 _WAITING: Final = """
-    SELECT pid, wait_event FROM pg_stat_activity
+    SELECT pid, wait_event, pg_blocking_pids(pid) FROM pg_stat_activity
     WHERE datname = current_database() AND backend_type = 'client backend' AND pg_blocking_pids(pid) <> '{}'"""
 _SCHEMAS: Final = "SELECT oid, nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'"
 
@@ -97,7 +97,8 @@ class PostgreSql(SqlDatabase, ServerDatabase):
             yield
 
     def waiters(self) -> list[int]:
-        return [pid for pid, lock in self.query(_WAITING) if lock == "relation"]
+        locker = self.locker.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+        return [pid for pid, lock, holders in self.query(_WAITING) if lock == "relation" and locker in holders]
 
     def held(self) -> int:
         return len(self.query(_WAITING))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -90,8 +91,11 @@ class Redis(ServerDatabase):
                 if key in rows:  # a byte that is not UTF-8, and its escape sequence
                     raise DatabaseError(f"two keys of {self.address} are both shown as {key[0]}")
                 row = self._rows.get(key)
-                if row is None or row.dump != dump or not _is_close(row.expires_at, _deadline(now, lifetime_ms)):
+                if row is None or row.dump != dump or row["expires"] != (lifetime_ms >= 0):
                     row = self._fetch_one(name)
+                elif row["expires"]:
+                    row = copy.copy(row)
+                    row.expires_at = now + lifetime_ms / 1000
                 if row is not None:
                     rows[key] = row
         return rows
@@ -111,7 +115,7 @@ class Redis(ServerDatabase):
         row = RedisRow(key=_text(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
         row.name = name
         row.dump = dump
-        row.expires_at = _deadline(now, lifetime_ms)
+        row.expires_at = now + lifetime_ms / 1000 if row["expires"] else None
         return row
 
     def restore(self, checkpoint: State) -> dict[str, Table]:
@@ -204,14 +208,6 @@ class Redis(ServerDatabase):
 
     def mark(self, name: str) -> None:
         self._client.set(name, 1)
-
-
-def _deadline(now: float, lifetime_ms: int) -> float | None:
-    return now + lifetime_ms / 1000 if lifetime_ms >= 0 else None
-
-
-def _is_close(first: float | None, second: float | None) -> bool:
-    return abs((first or 0) - (second or 0)) < 0.2
 
 
 def _text(value: bytes) -> str:

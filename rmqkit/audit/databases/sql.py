@@ -43,7 +43,7 @@ _ROWID: Final = Column("_rowid_", "_rowid_", "?")
 
 
 class _SqlRow(dict[str, Any]):
-    """``stored`` has the driver's values, which tell 1 from 1.0 and end with SQLite's rowid. They are no effect."""
+    """``stored`` has the driver's values, with SQLite's rowid. Only a restore compares them."""
 
     __slots__ = ("stored",)
     stored: tuple[Any, ...]
@@ -220,7 +220,7 @@ class SqlDatabase(Database):
 
     def reload(self, layout: Layout, table: Table, old: Any, new: Any) -> Table:  # noqa: ARG002
         """Read a table whose checksum has changed from ``old`` (None if unknown). Unchanged rows are shared."""
-        rows = layout.rows(self.query(layout.select))
+        rows = layout.rows(chain.from_iterable(self.stream(layout)))
         return {key: table[key] if _is_identical(table.get(key), row) else row for key, row in rows.items()}
 
     def check_size(self, layout: Layout) -> None:
@@ -279,9 +279,8 @@ class SqlDatabase(Database):
     def _replace_rows(self, layout: Layout, changes: Sequence[Change], wanted: Table) -> None:
         rows = [change.before or change.after or {} for change in changes]
         keys = [[row.get(name) for name in layout.key] for row in rows]
-        if not layout.key or any(
-            None in values for values in keys
-        ):  # such a row cannot be found once a job has updated it
+        # A row without a key cannot be found once a job has updated it.
+        if not layout.key or any(None in values for values in keys):
             self.query(f"DELETE FROM {layout.source}")
             self.insert(layout, list(wanted.values()))
             return
@@ -321,7 +320,7 @@ class SqlDatabase(Database):
                 select = f"SELECT 1 FROM {layout.source} WHERE {self._condition(layout)} FOR UPDATE"
                 self._lock(select, [row[name] for name in layout.key])
             else:
-                self.advance()
+                self._lock(self.lock_table.format(layout.source))
             yield
         finally:
             with suppress(*self.errors):  # a session that has ended holds no lock

@@ -24,7 +24,7 @@ RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
 _IF_MISSED: Final = "Turn off its schedulers, raise its database timeouts, and repeat the audit on an idle machine."
-_IF_BROKEN: Final = "See the service's log. Handle the error that this experiment causes, and set timeouts."
+_IF_BROKEN: Final = "Handle errors, set timeouts, and roll back on every path that does not commit."
 _MAX_RUNS: Final = 3
 
 
@@ -96,8 +96,12 @@ class Experiment(ABC):
             except (LockBusyError, UntestableError) as error:
                 return self._give_up(error.what, observations, error.hint)
             except ServiceError as error:
+                self.errors = lab.services.errors()
                 lab.kill()
-                return self._give_up(error.what, observations, error.hint or _IF_BROKEN)
+                text = f"does not finish its work in the experiment {self.name}"
+                return self.result(
+                    Outcome.REVIEW, text, evidence=[error.what, "its data was not checked"], advice=_IF_BROKEN
+                )
             if observation.missed and has_missed:
                 return self._give_up(observation.missed, observations)
             if observation.missed:

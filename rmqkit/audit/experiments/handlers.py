@@ -122,7 +122,7 @@ class HandlerExperiment(Experiment):
                     pass
             except LockBusyError:
                 what = f"it left a transaction open: {table} was still locked {LOCK_TIMEOUT_S} s after it returned"
-                raise ServiceError(what, hint="Roll back on every path that does not commit.") from None
+                raise ServiceError(what) from None
 
     def judge(self, observations: Sequence[Observation]) -> Result:
         comparison = with_stale_cache(self.compare([each.effect for each in observations]))

@@ -371,21 +371,22 @@ class RefusedSend(SenderExperiment):
     column = "refused"
     condition = "if its send is refused"
     fate: ClassVar[Fate] = Fate.REFUSE
+    limit: ClassVar[int] = _ATTEMPTS**2
 
     def run(self, lab: Lab) -> SendObservation:
-        self.fail_sends(lab)
-        seen = self.observe(lab, self.repetition.finish(), missed="" if self.repetition.failed else NO_SEND)
+        with self.target.meeting(lab, self.fate, limit=self.limit) as failed:
+            self.repetition.failed = failed
+            self.repetition.begin()
+            if self.repetition.reaches(lambda: failed):
+                self.wait_for_error(lab)
+                lab.until(lambda: len(failed) >= _ATTEMPTS, waits.REACTION_S)  # an asynchronous send is repeated, too
+        seen = self.observe(lab, self.repetition.finish(), missed="" if failed else NO_SEND)
         if self.name == RefusedSend.name:
             self.target.if_refused = self.outcome(seen.run)
         return seen
 
-    def fail_sends(self, lab: Lab) -> None:
-        repetition = self.repetition
-        with self.target.meeting(lab, self.fate) as failed:
-            repetition.failed = failed
-            repetition.begin()
-            if repetition.reaches(lambda: failed) and lab.until(repetition.has_returned, waits.CLIENT_TIMEOUT_S):
-                lab.until(lambda: len(failed) >= _ATTEMPTS, waits.REACTION_S)  # an asynchronous send is repeated, too
+    def wait_for_error(self, lab: Lab) -> None:
+        lab.until(self.repetition.has_returned, waits.CLIENT_TIMEOUT_S)
 
 
 class LostSend(RefusedSend):
@@ -412,15 +413,11 @@ class UnansweredSend(RefusedSend):
     name = "lost-ack"
     column = "unanswered"
     condition = "if its send is stored, but not answered"
+    fate = Fate.STORE_UNANSWERED
+    limit = _ATTEMPTS
 
-    def fail_sends(self, lab: Lab) -> None:
-        repetition = self.repetition
-        with self.target.meeting(lab, Fate.STORE_UNANSWERED, limit=_ATTEMPTS) as failed:
-            repetition.failed = failed
-            repetition.begin()
-            if repetition.reaches(lambda: failed):
-                lab.until(lambda: failed[0].has_failed, waits.GIVE_UP_S)
-                lab.until(lambda: len(failed) == _ATTEMPTS, waits.REACTION_S)
+    def wait_for_error(self, lab: Lab) -> None:
+        lab.until(lambda: self.repetition.failed[0].has_failed, waits.GIVE_UP_S)
 
 
 class EarlyDelivery(SenderExperiment):

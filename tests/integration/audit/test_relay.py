@@ -144,3 +144,9 @@ def test_credentials_are_never_shown() -> None:
     assert str(request) == "POST /v1/*/pay"
     assert str(answer) == "HTTP 200, code=0"
     assert "s3cret" not in repr((request, answer))
+
+
+def test_a_success_may_come_with_a_warning() -> None:
+    usual = [Answer(200, body=b'{"ok": true, "warnings": []}')]
+    assert Answer(200, body=b'{"ok": true, "warnings": ["slow"]}').resembles(usual)
+    assert not Answer(200, body=b'{"ok": false, "warnings": []}').resembles(usual)

@@ -133,15 +133,15 @@ def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finis
         (True, CopyState.RUNNING, "may keep failing"),
     ],
 )
-def test_a_handler_that_hangs_is_a_gap(is_orderly: bool, state: CopyState, reason: str) -> None:
+def test_a_handler_that_hangs_is_a_question(is_orderly: bool, state: CopyState, reason: str) -> None:
     lab = Lab(plan=AuditPlan(time_limit_s=30), gate=MagicMock(), databases=Mock(), services=Mock(), traffic=Mock())
     lab.until = lambda condition, _timeout_s: condition()
     lab.gate.running.return_value = []
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
     lab.gate.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
     result = SameId(Mock(after=State()), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
-    assert result.outcome is Outcome.NOT_TESTED
-    assert reason in result.text
+    assert result.outcome is Outcome.REVIEW
+    assert reason in result.evidence[0]
 
 
 def test_a_client_that_cannot_race_is_a_gap() -> None:

@@ -213,16 +213,14 @@ class Auditor:
 
     def _check_setup(self, lab: Lab, recorder: Recorder) -> None:
         """Check that the traffic changed data. With a wrong database, a faulty service would pass."""
-        if recorder.failure:
-            try:
-                self._owned.check_used()
-            except UsageError:
-                raise recorder.failure from None
-            return
-        lab.services.check_connected()
-        self._owned.check_used()
+        try:
+            lab.services.check_connected()
+            self._owned.check_used()
+        except UsageError as error:
+            raise recorder.failure or error from None
         steps = recorder.steps
-        if recorder.unexplained or any(isinstance(step, DeliveryStep) and step.failed for step in steps):
+        has_failed = any(isinstance(step, DeliveryStep) and step.failed for step in steps)
+        if recorder.failure or recorder.unexplained or has_failed:
             return
         tables = {change.table for step in steps for change in step.effect.changes}
         if self.plan.databases and steps and all(table.startswith(SENDS) for table in tables):
@@ -253,7 +251,7 @@ class Auditor:
             if any(each.column == RESTART and not self._why_skipped(lab, each) for each in pending):
                 lab.restart_after_traffic()
             self._conduct(lab, pending, lambda column: column == RESTART)
-            self._conduct(lab, pending, lambda _: True)
+            self._conduct(lab, pending)
         finally:
             self.results += [each.result(Outcome.NOT_TESTED, _ENDED_EARLY, advice=_RUN_AGAIN) for each in pending]
             for step in unplanned:
@@ -264,7 +262,7 @@ class Auditor:
         self.results += pairing.gaps
         for number, pair in enumerate(pairs, 1):
             logger.info("auditing pair %d of %d: %s and %s", number, len(pairs), *pair.steps)
-            self._conduct(lab, [*plan_pair(lab, pair)], lambda _: True)
+            self._conduct(lab, [*plan_pair(lab, pair)])
 
     def _plan(self, lab: Lab, step: AnyStep) -> list[Experiment]:
         """Return the experiments for a step, or report why there are none."""
@@ -282,7 +280,7 @@ class Auditor:
         self._report(step.results)
         return experiments
 
-    def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool]) -> None:
+    def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool] = lambda _: True) -> None:
         """Conduct the pending experiments whose columns are due, and take them off the list."""
         for experiment in [each for each in pending if is_due(each.column)]:
             earlier = self._earlier[experiment.step, experiment.party]

@@ -64,7 +64,7 @@ class Databases(Closing):
         if self.failure:
             raise self.failure
         tables = {}
-        for database in self._names:
+        for database in self.all:
             with database.explained(action):
                 for table, rows in tables_of(database).items():
                     name = self._name_of(database, table)

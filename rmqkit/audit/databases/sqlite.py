@@ -28,7 +28,6 @@ class Sqlite(SqlDatabase):
         self._path = Path(self.name).resolve()
         self.name = self._path.stem
         self._inode: int | None = None
-        self._openings = 0
         self._files: dict[Path, BinaryIO] = {}
 
     def use_count(self) -> int:
@@ -66,7 +65,6 @@ class Sqlite(SqlDatabase):
             self.open("sqlite", ["PRAGMA foreign_keys = OFF"], timeout=waits.LONG_WAIT_S, check_same_thread=False)
             self.locker.exec_driver_sql(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")
             self._inode = inode
-            self._openings += 1
             thorough = True
         return super().read(thorough=thorough)
 
@@ -88,7 +86,7 @@ class Sqlite(SqlDatabase):
 
     def stamps(self) -> dict[str, Hashable]:
         [(by_others, own)] = self.query("SELECT data_version, total_changes() FROM pragma_data_version")
-        return {name: (self._openings, by_others, own) for (name,) in self.query(_TABLES)}
+        return {name: (self.session, by_others, own) for (name,) in self.query(_TABLES)}
 
     def checksum(self, layout: Layout) -> Hashable:
         digest = hashlib.sha256()

@@ -11,7 +11,7 @@ from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
-from rmqkit.audit.steps import Site, Step
+from rmqkit.audit.steps import AnyStep, Site
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
@@ -24,7 +24,7 @@ RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
 _IF_MISSED: Final = "Turn off its schedulers, raise its database timeouts, and repeat the audit on an idle machine."
-_IF_BROKEN: Final = "Handle errors, set timeouts, and roll back on every path that does not commit."
+_IF_BROKEN: Final = "Handle errors, set timeouts, and end each transaction. If this is intended, accept this finding."
 _MAX_RUNS: Final = 3
 
 
@@ -52,7 +52,7 @@ class Experiment(ABC):
     follows: ClassVar[str] = ""
     """A simpler experiment. If that one has failed, this one would show nothing new, and is skipped."""
 
-    step: Step
+    step: AnyStep
     baseline: BaselineEffect
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
@@ -62,9 +62,9 @@ class Experiment(ABC):
     """What the service logged in the last run that showed a finding."""
 
     @property
-    @abstractmethod
     def party(self) -> Party:
         """The sender or handler that is tested."""
+        return self.step.parties[0]
 
     def fits(self) -> bool:
         """Return whether this experiment applies to the step."""
@@ -96,12 +96,7 @@ class Experiment(ABC):
             except (LockBusyError, UntestableError) as error:
                 return self._give_up(error.what, observations, error.hint)
             except ServiceError as error:
-                self.errors = lab.services.errors()
-                lab.kill()
-                text = f"does not finish its work in the experiment {self.name}"
-                return self.result(
-                    Outcome.REVIEW, text, evidence=[error.what, "its data was not checked"], advice=_IF_BROKEN
-                )
+                return self._break_off(lab, error.what, observations)
             if observation.missed and has_missed:
                 return self._give_up(observation.missed, observations)
             if observation.missed:
@@ -127,6 +122,15 @@ class Experiment(ABC):
         self.reset(lab)
         lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
         return self.run(lab)
+
+    def _break_off(self, lab: Lab, reason: str, unconfirmed: Sequence[Observation]) -> Result:
+        """Kill the services after an exit, a hang or an open transaction, and return a question."""
+        self.errors = lab.services.errors()
+        lab.kill()
+        if self.suspicion is Outcome.FAILED:
+            return self._give_up(reason, unconfirmed)
+        text = f"does not finish its work in the experiment {self.name}"
+        return self.result(Outcome.REVIEW, text, evidence=[reason, "its data was not checked"], advice=_IF_BROKEN)
 
     def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = _IF_MISSED) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.

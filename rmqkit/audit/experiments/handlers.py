@@ -31,7 +31,6 @@ from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
 from rmqkit.audit.steps import DeliveryStep, Site
-from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
@@ -104,10 +103,6 @@ class HandlerExperiment(Experiment):
     """All writes of the handler that can be disturbed."""
     was_acked: bool = False
     """Whether the handler acknowledged the delivery whose write was disturbed."""
-
-    @property
-    def party(self) -> Party:
-        return self.step.party
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         return self.baseline.compare(*effects)
@@ -186,17 +181,12 @@ class HandlerExperiment(Experiment):
             return "stores something else instead of its work", f"{advice} {IF_REPAIRED}"
         text = "loses part of its work" if comparison.done else "loses its work"
         advice = self.if_lost
-        if _is_done_only_in_sql(comparison):
+        has_sql_work = any(not each.edit.is_redis and not each.edit.is_send for each in comparison.done)
+        if has_sql_work and all(each.edit.is_redis for each in comparison.of(Kind.MISSING)):
             advice = _TWO_STORES
         elif self.was_acked:
             advice = _SWALLOWED if self.causes_error else _ACKED_EARLY
         return text, f"{advice} {IF_REPAIRED}"
-
-
-def _is_done_only_in_sql(comparison: Comparison) -> bool:
-    """Return whether the work in SQL is done and that in Redis is missing."""
-    has_sql_work = any(not each.edit.is_redis and not each.edit.is_send for each in comparison.done)
-    return has_sql_work and all(each.edit.is_redis for each in comparison.of(Kind.MISSING))
 
 
 # ---- a duplicate after the work is done ------------------------------------------------------------------------------

@@ -21,7 +21,6 @@ from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole, Declaration
 from rmqkit.audit.state import Row, State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, form_of
-from rmqkit.checks import Party
 from rmqkit.interceptor.gate import Copy
 from rmqkit.services.assessment import Outcome
 
@@ -96,15 +95,10 @@ class SerialRuns:
 class PairExperiment(Experiment):
     """Its results are in the row of ``step``, which is a delivery if the pair has one."""
 
-    step: AnyStep
     other: AnyStep
     pair: Pair
     serial: SerialRuns
     start: State = field(default_factory=State)
-
-    @property
-    def party(self) -> Party:
-        return self.step.parties[0]
 
     def result(self, outcome: Outcome, text: str = "", **fields: Any) -> Result:
         subject = f"{self.step.subject} with {self.other.name}".lstrip()

@@ -52,6 +52,8 @@ _ACKED: Final = Answer(200)
 _UNACKED: Final = Answer(500)
 """A handler's caller is the broker, and these are its answers."""
 
+_NOT_REPEATABLE: Final = "it writes or sends something else when the data is restored"
+_IF_NOT_REPEATABLE: Final = "Name all its databases with --db, and check that no token of the traffic expires."
 _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use a transactional message."
 _CHECKER: Final = (
     "Answer a check-back from the database: commit only if this transaction's change is there, else roll back."
@@ -242,7 +244,6 @@ class SenderExperiment(Experiment):
     condition: ClassVar[str] = ""
     """Ends the title of a finding. It may contain ``{table}``."""
 
-    step: AnyStep
     sender: SenderBaseline
     target: Target
     table: str = ""
@@ -683,7 +684,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
     for target in targets:
         cut = target.cut(lab, Repetition(lab, step))
         if cut is None:
-            raise _not_repeatable()
+            raise UntestableError(_NOT_REPEATABLE, hint=_IF_NOT_REPEATABLE)
         target.at_send = cut.run.own
         unrelayed = _unrevised_since(lab, cut.state, unrelayed)
     if all(map(lab.plan.selects, step.parties)):
@@ -724,12 +725,7 @@ def _baseline_of(lab: Lab, step: AnyStep) -> SenderBaseline:
             baseline = SenderBaseline(runs[-2:], lab.roles, recorded=recorded, unread=unread)
             if baseline.own.is_repeatable:
                 return baseline
-    raise _not_repeatable()
-
-
-def _not_repeatable() -> UntestableError:
-    hint = "Name all its databases with --db, and check that no token of the traffic expires."
-    return UntestableError("it writes or sends something else when the data is restored", hint=hint)
+    raise UntestableError(_NOT_REPEATABLE, hint=_IF_NOT_REPEATABLE)
 
 
 def _undisturbed(lab: Lab, step: AnyStep) -> Run:

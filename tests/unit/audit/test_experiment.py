@@ -30,12 +30,14 @@ from rmqkit.audit.roles import Roles
 from rmqkit.audit.runner import Auditor
 from rmqkit.audit.state import Change, State
 from rmqkit.audit.steps import DeliveryStep
+from rmqkit.errors import ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Handler, Message, Send
 from rmqkit.services.assessment import Cell, Outcome
 
 GOOD = Observation(effect=Effect((), 0, 0))
 BAD = Observation(effect=GOOD.effect, is_unfinished=True)
 ODD = Observation(effect=Effect((), 1, 1))
+EXIT = Observation(effect=Effect((), 2, 2))
 MISSED = Observation(effect=GOOD.effect, missed="nothing waited")
 
 
@@ -49,6 +51,7 @@ MISSED = Observation(effect=GOOD.effect, missed="nothing waited")
         ([MISSED, BAD, BAD], Outcome.FAILED),
         ([BAD, GOOD, GOOD], Outcome.REVIEW),
         ([BAD, MISSED, MISSED], Outcome.REVIEW),
+        ([BAD, EXIT], Outcome.REVIEW),
         ([ODD, GOOD, GOOD], Outcome.NOT_TESTED),
         ([MISSED, MISSED], Outcome.NOT_TESTED),
     ],
@@ -65,7 +68,10 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
             pass
 
         def run(self, lab: Lab) -> Observation:
-            return remaining.pop(0)
+            observation = remaining.pop(0)
+            if observation is EXIT:
+                raise ServiceError("the service exited")
+            return observation
 
         def judge(self, observations: Sequence[Observation]) -> Result:
             if ODD in observations:
@@ -139,7 +145,7 @@ def test_a_handler_that_hangs_is_a_question(is_orderly: bool, state: CopyState, 
     lab.gate.running.return_value = []
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
     lab.gate.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
-    result = SameId(Mock(after=State()), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
+    result = SameId(MagicMock(after=State()), BaselineEffect([GOOD.effect], Roles())).conduct(lab)
     assert result.outcome is Outcome.REVIEW
     assert reason in result.evidence[0]
 

@@ -37,6 +37,7 @@ REWARD = "UPDATE account SET balance = balance + 10 WHERE id = 2"
 Body = dict[str, Any]
 pool = ChannelPool()
 seen: set[int] = set()
+writing = threading.Lock()
 
 
 @contextmanager
@@ -117,6 +118,18 @@ def slow_check(body: Body) -> None:
         execute(PAY, body)
 
 
+def times_out_once(body: Body) -> None:
+    """The first duplicate that meets another delivery gives up at the lock, as if that had been held too long."""
+    if execute("SELECT 1 FROM orders WHERE id = :order AND status = 'new'", body):
+        if writing.locked() and not seen:
+            seen.add(body["order"])
+            with closing(sqlite3.connect("shop.db", timeout=0)) as database:
+                database.execute("BEGIN IMMEDIATE")
+        with writing, transaction() as database:
+            database.execute(CHARGE)
+            database.execute(PAY, body)
+
+
 def throws(body: Body) -> None:
     body["order"].strip()
 
@@ -181,6 +194,7 @@ HANDLERS = (
     late_reward,
     reward,
     slow_check,
+    times_out_once,
     throws,
     expire,
     notify,

@@ -142,6 +142,12 @@ def test_a_race_waits_for_a_slow_check(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_a_timeout_at_the_lock_hides_no_race(audit: Audit) -> None:
+    summary = audit("times_out_once", [("times_out_once", {"order": 1})], experiment=("batch",))
+    assert failures(summary) == {"times_out_once": "batch"}
+
+
+@pytest.mark.long
 def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.waits.JOB_PERIOD_S", 2.0)
     monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)

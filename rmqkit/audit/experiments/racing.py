@@ -28,24 +28,25 @@ class Racing(Experiment):
 
     A database cannot show that moment: a waiting session may be a job's, and the second step may wait for a lock
     elsewhere. So a short race measures how long both steps take, and the next one holds the write for longer than that.
-    SQLite gets only the short race, because its writes soon time out.
+    SQLite's writes soon time out, so they are never held for longer. If one side fails, a shorter race follows.
     """
 
     measured_s: float = field(default=0.0, init=False)
     """The time from the start of the second step until the end of both. 0 if it was not measured."""
     hold_s: float = field(default=0.0, init=False)
     """How much longer the write is held than in the short race, unless the second step ends sooner."""
+    may_have_timed_out: bool = field(default=False, init=False)
 
     @abstractmethod
     def begin(self, lab: Lab) -> Iterator[Running]:
         """Begin the first step, and at the next iteration the second."""
 
     def conduct(self, lab: Lab) -> Result:
-        """A difference in the data proves that the two have met, so it needs no longer race."""
+        """A difference in the data proves that the two have met, so it needs no second race."""
         result = super().conduct(lab)
-        if result.is_finding or self.suspicion or not self.measured_s:
+        if result.is_finding or self.suspicion or not (self.measured_s or self.may_have_timed_out):
             return result
-        self.hold_s = self.measured_s + waits.REACTION_S
+        self.hold_s = self.measured_s + waits.REACTION_S if self.measured_s else 0.0
         return super().conduct(lab)
 
     def race(
@@ -63,22 +64,26 @@ class Racing(Experiment):
             has_begun = lab.until(lambda: _has_begun(second), waits.MIN_WAIT_S)
             began = time.monotonic()
             catch_up_s = max(ahead.catch_up_s, behind.catch_up_s)
+            if self.may_have_timed_out:
+                catch_up_s = max(ahead.took_s, behind.took_s) + waits.REACTION_S
             lab.until(lambda: block.held() > 1 or (has_ended(second) and not behind.late_s), catch_up_s)
             has_yielded = has_ended(first) and block.held() > 0  # in a batch, the second may get a lock first
             if self.hold_s and lab.until(lambda: has_ended(second), self.hold_s):
                 time.sleep(waits.with_margin(behind.late_s))
-            has_timed_out = _has_given_up(first, ahead) and not has_yielded
+            # A step with background work may end although its write still waits.
+            has_given_up = _has_failed(first) or (has_ended(first) and not ahead.late_s)
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
+        self.may_have_timed_out |= not is_server and (_has_failed(first) or _has_failed(second))
 
         missed = ""
         if is_server and not is_held:
             missed = NO_WRITE
         elif not has_begun:
             missed = NOT_FETCHED
-        elif has_timed_out:
+        elif has_given_up and not has_yielded:
             missed = "a write timed out before the other side of the race had made its checks"
         elif is_server:
             self.measured_s = time.monotonic() - began
@@ -91,7 +96,5 @@ def _has_begun(running: Running) -> bool:
     return not isinstance(running, Copy) or running.was_fetched
 
 
-def _has_given_up(running: Running, step: Step) -> bool:
-    """A step with background work may end although its write still waits."""
-    has_failed = isinstance(running, Copy) and running.state is CopyState.RETRY
-    return has_failed or (has_ended(running) and not step.late_s)
+def _has_failed(running: Running) -> bool:
+    return isinstance(running, Copy) and running.state is CopyState.RETRY

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from database_accounts import PASSWORD, USER, Account, start_server
 
+from rmqkit.cluster.ports import reserve_block
+
 
 @pytest.fixture(scope="session")
 def mysql_server() -> Iterator[Account]:
@@ -51,6 +53,13 @@ def sqlite(tmp_path: Path) -> Account:
 def redis_db() -> Iterator[Account]:
     with start_server("redis") as account:
         yield account
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    """A port for the service. One that the system assigns could go to another socket while the service is down."""
+    with reserve_block(10) as block:
+        yield block.base
 
 
 @pytest.fixture(autouse=True)

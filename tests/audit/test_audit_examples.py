@@ -5,7 +5,6 @@ import os
 import re
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -20,17 +19,11 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture
-def port() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return str(listener.getsockname()[1])
-
-
-@pytest.fixture
-def sqlite_shop(tmp_path: Path, port: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def sqlite_shop(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for script in (EXAMPLES / "audit-sqlite").glob("*.py"):
         shutil.copy(script, tmp_path)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("SHOP_PORT", port)
+    monkeypatch.setenv("SHOP_PORT", str(port))
     monkeypatch.setenv("RMQKIT_BACKEND", "process")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
 

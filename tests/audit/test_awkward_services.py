@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -32,12 +31,11 @@ DATABASE = "sqlite:///shop.db"
 class Shop:
     """Audits the awkward service in the current folder."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, port: int) -> None:
         self.sandbox = sandbox
         self.database = DATABASE
         self.name = secrets.token_hex(3).translate(str.maketrans("0123456789", "ghijklmnop"))
-        with socket.create_server(("127.0.0.1", 0)) as server:
-            self.port = server.getsockname()[1]
+        self.port = port
         self.order = f"curl -fsS -X POST 127.0.0.1:{self.port}/orders"
         self.pay = f"curl -fsS -X POST 127.0.0.1:{self.port}/pay"
 
@@ -58,9 +56,9 @@ class Shop:
 
 
 @pytest.fixture
-def shop(rmq_sandbox: Sandbox, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
+def shop(rmq_sandbox: Sandbox, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.chdir(tmp_path)
-    return Shop(rmq_sandbox)
+    return Shop(rmq_sandbox, port)
 
 
 def started() -> list[int]:

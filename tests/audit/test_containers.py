@@ -6,7 +6,6 @@ import json
 import os
 import secrets
 import shlex
-import socket
 import subprocess
 import sys
 import urllib.request
@@ -70,12 +69,6 @@ def services_of(command: str, port: int) -> closing[Services]:
     gate = MagicMock(handlers=list, unready=list)
     passwords = Passwords(urls=[], commands=[], environ={})
     return closing(Services(plan=plan, gate=gate, env=os.environ, folder=Path(), passwords=passwords))
-
-
-@pytest.fixture
-def port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 def web_server(port: int, *, delay_s: int = 0) -> dict[str, object]:

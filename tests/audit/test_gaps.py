@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shlex
-import socket
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -31,10 +30,8 @@ Audit = Callable[..., AuditSummary]
 
 
 @pytest.fixture
-def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
+def audit(rmq_cluster: Cluster, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
     monkeypatch.chdir(tmp_path)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
 
     def run(names: str, messages: Sequence[tuple[str, dict]], paths: str = "", **options: Any) -> AuditSummary:
         lines = [json.dumps({"topic": topic, "body": body}) for topic, body in messages]

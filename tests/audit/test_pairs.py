@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shlex
-import socket
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -35,14 +34,12 @@ Audit = Callable[..., Assessment]
 
 
 @pytest.fixture
-def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
+def audit(rmq_cluster: Cluster, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
     """The traffic of each shop consists of requests (``/ACTION/ORDER``), followed by messages (``ACTION/ORDER``)."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 1.0)  # the service has no jobs
     monkeypatch.setattr("rmqkit.audit.waits.FAST_JOB_S", 0.2)
     Path("schema.sql").write_text(SCHEMA)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = str(server.getsockname()[1])
 
     def run(
         database: Account, traffic: dict[str, str], *, instances: int = 1, ignore: tuple[str, ...] = ()
@@ -52,13 +49,13 @@ def audit(rmq_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         messages = [(shop, *step.split("/")) for shop, step in steps if not step.startswith("/")]
         lines = [json.dumps({"topic": shop, "tag": tag, "body": order}) for shop, tag, order in messages]
         Path("messages.jsonl").write_text("\n".join(lines))
-        services = [shlex.join([sys.executable, str(SERVICE), database.url, each, *traffic]) for each in (port, "0")]
+        services = [shlex.join([sys.executable, str(SERVICE), database.url, str(each), *traffic]) for each in (port, 0)]
         plan = AuditPlan(
             service=tuple(services[:instances]),
             db=(database.url,),
             db_init=("schema.sql",),
             ignore=ignore,
-            ready=(port,),
+            ready=(str(port),),
             messages="messages.jsonl" if lines else None,
             experiment=("pair", "reorder"),
         )

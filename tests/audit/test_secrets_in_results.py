@@ -3,7 +3,6 @@
 import re
 import secrets
 import shlex
-import socket
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -22,14 +21,14 @@ VARIABLES = {
 
 
 @pytest.mark.cluster
-def test_no_output_or_file_has_a_secret_and_git_ignores_the_run(rmq_sandbox, tmp_path, monkeypatch, capfd) -> None:
+def test_no_output_or_file_has_a_secret_and_git_ignores_the_run(
+    port: int, rmq_sandbox, tmp_path, monkeypatch, capfd
+) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("rmqkit.cli.audit.start_sandbox", lambda _: nullcontext(rmq_sandbox))
     for name, value in VARIABLES.items():
         monkeypatch.setenv(name, value)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = str(server.getsockname()[1])
-    service = shlex.join([sys.executable, str(SERVICE), port, f"users-{secrets.token_hex(3)}", "CANARY-argument"])
+    service = shlex.join([sys.executable, str(SERVICE), str(port), f"users-{secrets.token_hex(3)}", "CANARY-argument"])
     options = "--db sqlite:///app.db --experiment redeliver --experiment busy --repair-time 1s --markdown result.md -v"
     curl = f"curl -fsv -H 'X-Auth: CANARY-header' -d mima=CANARY-form 127.0.0.1:{port}/register?sig=CANARY-query"
 

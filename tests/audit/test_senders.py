@@ -3,7 +3,6 @@
 import os
 import re
 import shlex
-import socket
 import subprocess
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -93,9 +92,7 @@ def code_at(source: Iterable[str]) -> str:
 
 
 @pytest.fixture
-def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path, shown_code: dict[str, str]) -> Audit:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_code: dict[str, str]) -> Audit:
     jdbc = f"jdbc:mariadb://127.0.0.1:{mysql.port}/{mysql.name}?user={mysql.user}&password={mysql.password}"
     class_path = f"{tmp_path}{os.pathsep}{class_path}"  # a test may compile its own variant
     java = ["java", *QUICK_START, f"-Duser.home={tmp_path}", "-cp", class_path, "Senders", str(port), jdbc]

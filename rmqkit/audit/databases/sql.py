@@ -43,7 +43,7 @@ _ROWID: Final = Column("_rowid_", "_rowid_", "?")
 
 
 class _SqlRow(dict[str, Any]):
-    """``stored`` has the driver's values, with SQLite's rowid. Only a restore compares them."""
+    """``stored`` has the driver's values, with SQLite's rowid. They tell whether a row needs to be restored."""
 
     __slots__ = ("stored",)
     stored: tuple[Any, ...]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from database_accounts import PASSWORD, Account, free_port, start_server
+from database_accounts import PASSWORD, Account, start_server
 from testcontainers.core.config import testcontainers_config
 
 from rmqkit.audit.databases import OwnedDatabases
@@ -79,10 +79,9 @@ def until(condition):
 
 
 @pytest.mark.parametrize("kind", ["mysql", "postgresql"])
-def test_a_free_port_gets_one_server_with_all_databases_and_their_files(kind):
+def test_a_free_port_gets_one_server_with_all_databases_and_their_files(kind, port):
     if kind == "mysql":
         Path("schema.sql").write_text(";\n".join(["create database stock", "USE stock", *SCHEMA]))
-    port = free_port()
     urls = (f"{kind}://root:p%25'w@localhost:{port}/orders", f"{kind}://app:{PASSWORD}@127.0.0.1:{port}/stock")
     with own("127.0.0.2", db=urls, db_init=("stock=schema.sql",)) as owned:
         databases = owned.open()
@@ -258,8 +257,8 @@ def test_a_client_of_the_originals_loses_nothing_and_no_server_is_left(ending, r
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_the_same_command_gives_the_same_result_twice(rmq_cluster):
-    url = f"postgresql://app@localhost:{free_port()}/shop"
+def test_the_same_command_gives_the_same_result_twice(port, rmq_cluster):
+    url = f"postgresql://app@localhost:{port}/shop"
     service = shlex.join([sys.executable, "service.py", url])
     plan = AuditPlan(
         service=(service,), db=(url,), db_init=("schema.sql",), messages="messages.jsonl", experiment=("redeliver",)

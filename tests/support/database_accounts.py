@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ import sqlalchemy as sa
 
 from rmqkit.audit.databases.address import parse_address
 from rmqkit.audit.databases.servers import SERVERS
+from rmqkit.cluster.ports import reserve_block
 
 USER = "app"
 PASSWORD = "s3cret-of-app"
@@ -52,16 +52,12 @@ class Account:
             return [tuple(row) for row in result] if result.returns_rows else []
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
-
-
 @contextmanager
 def start_server(kind: str) -> Iterator[Account]:
     """Start a server, and yield its administrator."""
     user, name = ("", "0") if kind == "redis" else ("admin", "shop")
-    address = parse_address(f"{kind}://{user}:{PASSWORD}@127.0.0.1:{free_port()}/{name}")
-    with SERVERS[address.kind](address) as server:
-        server.start([address])
-        yield Account(address.url, address.port, name, user, admin_url=address.url)
+    with reserve_block(10) as ports:
+        address = parse_address(f"{kind}://{user}:{PASSWORD}@127.0.0.1:{ports.base}/{name}")
+        with SERVERS[address.kind](address) as server:
+            server.start([address])
+            yield Account(address.url, address.port, name, user, admin_url=address.url)

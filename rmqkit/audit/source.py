@@ -56,7 +56,8 @@ def _writes(lab: Lab, repetition: Repetition, site: Site) -> Iterator[str]:
                 yield f"begins to write at {frames}"
             return
         for number in range(max(wanted) + 1):
-            lab.until(lambda: repetition.has_returned() or block.waiters(), lab.limit_s)
+            lab.until(lambda: repetition.has_returned() or block.waiters(), lab.limit_s)  # the waiter may be a job
+            lab.until(lambda: repetition.has_returned() or _waiting_frames(lab, entry, USES_DATABASE), step.arrival_s)
             if repetition.has_returned():
                 return
             if number in wanted and (frames := _waiting_frames(lab, entry, USES_DATABASE)):

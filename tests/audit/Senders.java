@@ -111,7 +111,7 @@ public class Senders implements TransactionListener {
                 send("timeout", id);
                 db.commit();
             }
-            case "takes-handler" -> take(db, 2);
+            case "takes-handler" -> take(afterPause(db), 2);
             case "pooled-handler" -> Executors.newCachedThreadPool().submit(() -> {
                 take(db, 3);
                 return null;
@@ -179,6 +179,12 @@ public class Senders implements TransactionListener {
         } catch (SQLException error) {
             error.printStackTrace();
         }
+    }
+
+    /** Lets recount reach the lock first. */
+    static Connection afterPause(Connection db) throws InterruptedException {
+        Thread.sleep(1000);
+        return db;
     }
 
     /** Changes nothing, but waits at the same lock as the handlers. */

@@ -36,7 +36,7 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
     def run(auditor: Auditor, _sandbox: object) -> None:
         script.plans.append(auditor.plan)
         text = f"<script> {SECRET}"
-        log = Log(auditor.folder / "service-1.log", auditor.passwords)
+        log = Log(auditor.folder / "service-1.log", auditor._passwords)
         with log.start(["printf", rf"\377{text}"], os.environ) as service:
             service.wait()
         log.flush()
@@ -49,9 +49,8 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
         if script.error:
             raise script.error
 
-    sandbox = SimpleNamespace(cluster=SimpleNamespace(describe_build=lambda: "5.5.1"))
-    monkeypatch.setattr("rmqkit.cli.audit.start_sandbox", lambda _: nullcontext(sandbox))
-    monkeypatch.setattr(Auditor, "run", run)
+    monkeypatch.setattr("rmqkit.cli.audit.start_sandbox", lambda _: nullcontext())
+    monkeypatch.setattr(Auditor, "_audit", run)
     monkeypatch.chdir(tmp_path)
     return script
 
@@ -89,7 +88,7 @@ def test_no_log_stays_after_rmqkit_was_killed() -> None:
             (auditor.folder / "service-1.log").touch()
             print(auditor.folder, flush=True)
             os.kill(os.getpid(), 9)
-        Auditor.check = die
+        Auditor._check_plan = die
         main([*{AUDIT}, "true"])"""
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert done.returncode == -9

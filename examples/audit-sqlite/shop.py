@@ -32,7 +32,7 @@ producer = Producer(ChannelPool(), NAMESERVERS, producer_group="order-desk")
 
 @contextmanager
 def transaction():
-    with closing(sqlite3.connect("shop.db", timeout=1)) as database, database:
+    with closing(sqlite3.connect("shop.db", timeout=2)) as database, database:
         yield database
 
 

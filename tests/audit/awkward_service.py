@@ -32,7 +32,7 @@ remembered: set[str] = set()
 
 
 def execute(*statements: str) -> list[Any]:
-    with closing(sqlite3.connect("shop.db", timeout=1)) as database, database:
+    with closing(sqlite3.connect("shop.db", timeout=2)) as database, database:
         rows = []
         for statement in statements:
             rows = database.execute(statement).fetchall()

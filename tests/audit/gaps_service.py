@@ -42,7 +42,7 @@ writing = threading.Lock()
 
 @contextmanager
 def transaction() -> Iterator[sqlite3.Connection]:
-    with closing(sqlite3.connect("shop.db", timeout=1)) as database, database:
+    with closing(sqlite3.connect("shop.db", timeout=2)) as database, database:
         yield database
 
 
@@ -130,6 +130,11 @@ def times_out_once(body: Body) -> None:
             database.execute(PAY, body)
 
 
+def times_out_always(body: Body) -> None:
+    seen.clear()
+    times_out_once(body)
+
+
 def throws(body: Body) -> None:
     body["order"].strip()
 
@@ -195,6 +200,7 @@ HANDLERS = (
     reward,
     slow_check,
     times_out_once,
+    times_out_always,
     throws,
     expire,
     notify,

@@ -254,6 +254,21 @@ class Purchase:
         """The relay also waits at rmqkit's lock, and looks like the duplicate there."""
         self.slow_second_connection(1)
 
+    def late_duplicate(self) -> None:
+        self.slow_second_connection(0.8)
+
+    def impatient_duplicate(self) -> None:
+        """The duplicate's connection has a short lock timeout. This needs PostgreSQL."""
+        is_duplicate = self.account in remembered
+        remembered.add(self.account)
+        if sql("SELECT status FROM account WHERE id = :id", id=self.account) == ["new"]:
+            with transaction():
+                sql(f"SET LOCAL lock_timeout = {200 if is_duplicate else 0}")
+                self.charge()
+                self.set_status("paid")
+                sql("SELECT pg_sleep(0.3)")
+        remembered.discard(self.account)
+
     def one_thread(self) -> None:
         self.check_then_act()
 

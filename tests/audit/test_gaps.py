@@ -143,6 +143,10 @@ def test_a_timeout_at_the_lock_hides_no_race(audit: Audit) -> None:
     summary = audit("times_out_once", [("times_out_once", {"order": 1})], experiment=("batch",))
     assert failures(summary) == {"times_out_once": "batch"}
 
+    summary = audit("times_out_always", [("times_out_always", {"order": 1})], experiment=("batch",))
+    assert summary.assessment.status is VerdictStatus.INCONCLUSIVE
+    assert gaps(summary) == {"audit:batch times_out_always times_out_always"}
+
 
 @pytest.mark.long
 def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyPatch) -> None:

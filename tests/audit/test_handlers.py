@@ -53,8 +53,8 @@ SUITES = {
     },
 }
 """The outcome of each handler, and the first experiment that shows it."""
-ON_SQLITE = {"two_writes": "not tested failed-write"}
-"""Only the first transaction in a SQLite file can be disturbed."""
+ON_SQLITE = {"two_writes": "not tested failed-write", "lease": "not tested deliver-concurrently"}
+"""Only the first transaction in a SQLite file can be disturbed, and a rejected duplicate looks like a timeout."""
 
 Audit = Callable[..., Assessment]
 Check = Callable[..., None]
@@ -165,6 +165,18 @@ def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
         "one_thread": "not tested deliver-concurrently",
     }
     check(mysql, expected, experiment=("deliver-concurrently",))
+
+
+@pytest.mark.long
+def test_a_race_in_sqlite_waits_for_a_late_duplicate(check: Check, sqlite: Account) -> None:
+    expected = {"late_duplicate": "FAILED deliver-concurrently", "waits_for_lock": "survived"}
+    check(sqlite, expected, experiment=("deliver-concurrently",))
+
+
+@pytest.mark.long
+def test_a_duplicate_that_times_out_at_the_lock_is_a_gap(check: Check, postgresql: Account) -> None:
+    expected = {"impatient_duplicate": "not tested deliver-concurrently", "lease": "survived"}
+    check(postgresql, expected, experiment=("deliver-concurrently",))
 
 
 @pytest.mark.long

@@ -424,6 +424,7 @@ class Batch(Race):
 
     name = "batch"
     condition = "a message is delivered twice in one batch"
+    begins_together = True
 
     def fits(self) -> bool:
         return self.write == self.writes[0]

@@ -6,6 +6,8 @@ import time
 from abc import abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import ClassVar, Final
 
 from rmqkit.audit import waits
 from rmqkit.audit.experiments.experiment import NO_WRITE, NOT_FETCHED, Experiment
@@ -14,6 +16,10 @@ from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import Row
 from rmqkit.audit.steps import DeliveryStep, Step
 from rmqkit.interceptor.gate import Copy, CopyState
+from rmqkit.services.assessment import Outcome
+
+_TIMED_OUT: Final = "one side may have given up at rmqkit's lock, so the race may not have happened"
+_IF_TIMED_OUT: Final = "If its log shows a timeout, raise that. If it rejects one side on purpose, accept this gap."
 
 
 def check_can_race(step: DeliveryStep) -> None:
@@ -28,13 +34,14 @@ class Racing(Experiment):
 
     A database cannot show that moment: a waiting session may be a job's, and the second step may wait for a lock
     elsewhere. So a short race measures how long both steps take, and the next one holds the write for longer than that.
-    SQLite's writes soon time out, so they are never held for longer. If one side fails, a shorter race follows.
     """
 
+    begins_together: ClassVar[bool] = False
+    """Whether the second step may get a lock of the service before the first."""
     measured_s: float = field(default=0.0, init=False)
     """The time from the start of the second step until the end of both. 0 if it was not measured."""
     hold_s: float = field(default=0.0, init=False)
-    """How much longer the write is held than in the short race, unless the second step ends sooner."""
+    """The least time that the second step gets, unless it ends sooner."""
     may_have_timed_out: bool = field(default=False, init=False)
 
     @abstractmethod
@@ -44,10 +51,13 @@ class Racing(Experiment):
     def conduct(self, lab: Lab) -> Result:
         """A difference in the data proves that the two have met, so it needs no second race."""
         result = super().conduct(lab)
-        if result.is_finding or self.suspicion or not (self.measured_s or self.may_have_timed_out):
+        if result.is_finding or self.suspicion or not self.measured_s:
             return result
-        self.hold_s = self.measured_s + waits.REACTION_S if self.measured_s else 0.0
-        return super().conduct(lab)
+        self.hold_s = self.measured_s + waits.REACTION_S
+        result = super().conduct(lab)
+        if result.outcome is Outcome.SURVIVED and self.may_have_timed_out:
+            return self.result(Outcome.NOT_TESTED, _TIMED_OUT, advice=_IF_TIMED_OUT)
+        return result
 
     def race(
         self, lab: Lab, ahead: Step, behind: Step, *, table: str, row: Row | None = None
@@ -55,37 +65,46 @@ class Racing(Experiment):
         """Run both steps to their end. Also return why they did not meet, else ""."""
         is_server = lab.databases.can_fail(table)
         starts = self.begin(lab)
+        counts: list[int] = []
+
+        def count_held() -> int:
+            counts.append(block.held())
+            return counts[-1]
+
         with lab.databases.block(table, row) as block:
             first = next(starts)
             lab.until(lambda: _has_begun(first), ahead.arrival_s)
             # SQLite shows no waiters. Without a pause, a client that polls may take both messages as one batch.
-            is_held = lab.until(block.held, ahead.arrival_s if is_server else waits.QUIET_S)
+            is_held = lab.until(count_held, ahead.arrival_s if is_server else waits.QUIET_S)
             second = next(starts)
             has_begun = lab.until(lambda: _has_begun(second), waits.MIN_WAIT_S)
             began = time.monotonic()
-            catch_up_s = max(ahead.catch_up_s, behind.catch_up_s)
-            if self.may_have_timed_out:
-                catch_up_s = max(ahead.took_s, behind.took_s) + waits.REACTION_S
-            lab.until(lambda: block.held() > 1 or (has_ended(second) and not behind.late_s), catch_up_s)
-            has_yielded = has_ended(first) and block.held() > 0  # in a batch, the second may get a lock first
-            if self.hold_s and lab.until(lambda: has_ended(second), self.hold_s):
+
+            def has_caught_up() -> bool:
+                seems_held = count_held() > 1 and not self.hold_s
+                return seems_held or (has_ended(second) and not behind.late_s)
+
+            lab.until(has_caught_up, max(ahead.catch_up_s, behind.catch_up_s, self.hold_s))
+            if self.hold_s and has_ended(second):
                 time.sleep(waits.with_margin(behind.late_s))
-            # A step with background work may end although its write still waits.
-            has_given_up = _has_failed(first) or (has_ended(first) and not ahead.late_s)
+            has_given_up = _has_left(first, ahead) and (not self.begins_together or _has_left(second, behind))
+            still_held = count_held()
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
-        self.may_have_timed_out |= not is_server and (_has_failed(first) or _has_failed(second))
+        # A server shows that a waiter has left. In SQLite, any error may come from rmqkit's lock.
+        has_lost_waiter = counts != sorted(counts) if is_server else _has_failed(first) or _has_failed(second)
+        self.may_have_timed_out = has_given_up or has_lost_waiter
 
         missed = ""
         if is_server and not is_held:
             missed = NO_WRITE
         elif not has_begun:
             missed = NOT_FETCHED
-        elif has_given_up and not has_yielded:
+        elif has_given_up and not still_held:
             missed = "a write timed out before the other side of the race had made its checks"
-        elif is_server:
+        else:
             self.measured_s = time.monotonic() - began
         if not has_kept_up:
             missed = missed or "one side was too slow to meet the other, so no race happened"
@@ -96,5 +115,12 @@ def _has_begun(running: Running) -> bool:
     return not isinstance(running, Copy) or running.was_fetched
 
 
+def _has_left(running: Running, step: Step) -> bool:
+    """A step with background work may end although its write still waits."""
+    return has_ended(running) and (_has_failed(running) or not step.late_s)
+
+
 def _has_failed(running: Running) -> bool:
-    return isinstance(running, Copy) and running.state is CopyState.RETRY
+    if isinstance(running, Copy):
+        return running.state is CopyState.RETRY
+    return not 0 < running.result().status < HTTPStatus.INTERNAL_SERVER_ERROR

@@ -23,7 +23,6 @@ NOT_FETCHED: Final = "its client did not fetch the second message while the firs
 RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
 """The column of the experiments that need a new process. Their first runs share one restart."""
-_IF_MISSED: Final = "Turn off its schedulers, raise its database timeouts, and repeat the audit on an idle machine."
 _IF_BROKEN: Final = "Handle errors, set timeouts, and end each transaction. If this is intended, accept this finding."
 _MAX_RUNS: Final = 3
 
@@ -51,6 +50,7 @@ class Experiment(ABC):
     """Its column in the table of senders and handlers."""
     follows: ClassVar[str] = ""
     """A simpler experiment. If that one has failed, this one would show nothing new, and is skipped."""
+    if_missed: ClassVar[str] = "Turn off its schedulers, raise its database timeouts, and audit it on an idle machine."
 
     step: AnyStep
     baseline: BaselineEffect
@@ -98,7 +98,7 @@ class Experiment(ABC):
             except ServiceError as error:
                 return self._break_off(lab, error.what, observations)
             if observation.missed and has_missed:
-                return self._give_up(observation.missed, observations)
+                return self._give_up(observation.missed, observations, self.if_missed)
             if observation.missed:
                 has_missed = True
                 continue
@@ -132,7 +132,7 @@ class Experiment(ABC):
         text = f"does not finish its work in the experiment {self.name}"
         return self.result(Outcome.REVIEW, text, evidence=[reason, "its data was not checked"], advice=_IF_BROKEN)
 
-    def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = _IF_MISSED) -> Result:
+    def _give_up(self, reason: str, unconfirmed: Sequence[Observation], remedy: str = if_missed) -> Result:
         """Return the result of an experiment that could not be completed or confirmed.
 
         A failure in one run may be a rare race. Other differences probably come from a job.

@@ -7,7 +7,7 @@ from abc import abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import ClassVar, Final
+from typing import ClassVar
 
 from rmqkit.audit import waits
 from rmqkit.audit.experiments.experiment import NO_WRITE, NOT_FETCHED, Experiment
@@ -15,11 +15,7 @@ from rmqkit.audit.lab import Lab, Running, has_ended
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import Row
 from rmqkit.audit.steps import DeliveryStep, Step
-from rmqkit.interceptor.gate import Copy, CopyState
-from rmqkit.services.assessment import Outcome
-
-_TIMED_OUT: Final = "one side may have given up at rmqkit's lock, so the race may not have happened"
-_IF_TIMED_OUT: Final = "If its log shows a timeout, raise that. If it rejects one side on purpose, accept this gap."
+from rmqkit.interceptor.gate import Copy
 
 
 def check_can_race(step: DeliveryStep) -> None:
@@ -34,15 +30,16 @@ class Racing(Experiment):
 
     A database cannot show that moment: a waiting session may be a job's, and the second step may wait for a lock
     elsewhere. So a short race measures how long both steps take, and the next one holds the write for longer than that.
+    The long race counts only if neither side gives up, because a retry would find the work done.
     """
 
+    if_missed = f"{Experiment.if_missed} If it fails one side on purpose, as for a duplicate key, accept this gap."
     begins_together: ClassVar[bool] = False
-    """Whether the second step may get a lock of the service before the first."""
+    """Whether both steps begin at once, so that either may get the service's lock first."""
     measured_s: float = field(default=0.0, init=False)
     """The time from the start of the second step until the end of both. 0 if it was not measured."""
     hold_s: float = field(default=0.0, init=False)
     """The least time that the second step gets, unless it ends sooner."""
-    may_have_timed_out: bool = field(default=False, init=False)
 
     @abstractmethod
     def begin(self, lab: Lab) -> Iterator[Running]:
@@ -54,10 +51,7 @@ class Racing(Experiment):
         if result.is_finding or self.suspicion or not self.measured_s:
             return result
         self.hold_s = self.measured_s + waits.REACTION_S
-        result = super().conduct(lab)
-        if result.outcome is Outcome.SURVIVED and self.may_have_timed_out:
-            return self.result(Outcome.NOT_TESTED, _TIMED_OUT, advice=_IF_TIMED_OUT)
-        return result
+        return super().conduct(lab)
 
     def race(
         self, lab: Lab, ahead: Step, behind: Step, *, table: str, row: Row | None = None
@@ -87,23 +81,25 @@ class Racing(Experiment):
             lab.until(has_caught_up, max(ahead.catch_up_s, behind.catch_up_s, self.hold_s))
             if self.hold_s and has_ended(second):
                 time.sleep(waits.with_margin(behind.late_s))
-            has_given_up = _has_left(first, ahead) and (not self.begins_together or _has_left(second, behind))
-            still_held = count_held()
+            # A step with background work may end although its write still waits.
+            has_left = has_ended(first) and (_has_failed(first) or not ahead.late_s)
+            has_waiter = count_held() > 0
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
         # A server shows that a waiter has left. In SQLite, any error may come from rmqkit's lock.
         has_lost_waiter = counts != sorted(counts) if is_server else _has_failed(first) or _has_failed(second)
-        self.may_have_timed_out = has_given_up or has_lost_waiter
 
         missed = ""
         if is_server and not is_held:
             missed = NO_WRITE
         elif not has_begun:
             missed = NOT_FETCHED
-        elif has_given_up and not still_held:
+        elif has_left and not has_waiter:
             missed = "a write timed out before the other side of the race had made its checks"
+        elif self.hold_s and (has_lost_waiter or (has_left and not self.begins_together)):
+            missed = "one side failed or stopped waiting, so the race may not have happened"
         else:
             self.measured_s = time.monotonic() - began
         if not has_kept_up:
@@ -115,12 +111,7 @@ def _has_begun(running: Running) -> bool:
     return not isinstance(running, Copy) or running.was_fetched
 
 
-def _has_left(running: Running, step: Step) -> bool:
-    """A step with background work may end although its write still waits."""
-    return has_ended(running) and (_has_failed(running) or not step.late_s)
-
-
 def _has_failed(running: Running) -> bool:
     if isinstance(running, Copy):
-        return running.state is CopyState.RETRY
+        return not running.is_acked
     return not 0 < running.result().status < HTTPStatus.INTERNAL_SERVER_ERROR

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Final
@@ -21,6 +21,7 @@ from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Key, State, diff
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, form_of, party_of, sender_of
+from rmqkit.checks import Party
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Handler, Message
 from rmqkit.services.findings import listed
@@ -129,7 +130,7 @@ class Recorder:
         self._lab = lab
         self._held: deque[_Held] = deque()
         self._delayed: deque[_Held] = deque()
-        self._delivered: list[_Held] = []
+        self._delivered: list[tuple[Message, Sequence[Handler]]] = []
         self._too_early: list[tuple[Handler, _Held]] = []
         self._collected = len(lab.gate.messages())
         """How many of the gate's messages have been queued or skipped."""
@@ -263,38 +264,31 @@ class Recorder:
                     self._record_delivery(first_try.handler, held)
                 continue
             held = self._held.popleft()
-            self._delivered.append(held)
-            for handler in self._lab.gate.handlers_of(held.message):
+            handlers = self._lab.gate.handlers_of(held.message)
+            self._delivered.append((held.message, handlers))
+            for handler in handlers:
                 step = self._record_delivery(handler, held)
                 if step and step.may_be_too_early(self._lab.roles):
                     self._too_early.append((handler, held))
                 elif step and step.failed:
                     failed.append((step, held))
 
-    def record_late_handlers(self) -> list[AnyStep]:
-        """Give the earlier messages to handlers that have subscribed since, and return the new steps."""
-        first = len(self.steps)
-        reached = set(map(party_of, self._deliveries_left))
-        for held in list(self._delivered):
-            for handler in self._lab.gate.handlers_of(held.message):
-                if party_of(handler) not in reached:
-                    self._record_from(held.sent_in, handler, held)
-        return self.steps[first:]
+    def late_handlers(self) -> Iterator[Party]:
+        """Yield the handlers that have missed a message, because they subscribed after its delivery."""
+        for message, reached in self._delivered:
+            yield from set(map(party_of, self._lab.gate.handlers_of(message))) - set(map(party_of, reached))
 
     def record_early_timeouts(self) -> None:
         """Deliver each delayed message that did not act again, with the data as it was right after its send.
 
         For example, "cancel after 30 minutes" does nothing once the traffic has paid the order.
         """
-        for handler, held in list(self._too_early):
-            self._record_from(held.sent_in, handler, held)
-
-    def _record_from(self, checkpoint: State, handler: Handler, held: _Held) -> None:
-        self._accounted = self._lab.restore(checkpoint)
-        self._collected = len(self._lab.gate.messages())  # those of repeated steps are not followed
         first = len(self.timeline)
-        self._record_delivery(handler, held)
-        self._deliver_all()
+        for handler, held in list(self._too_early):
+            self._accounted = self._lab.restore(held.sent_in)
+            self._collected = len(self._lab.gate.messages())  # those of repeated steps are not followed
+            self._record_delivery(handler, held)
+            self._deliver_all()
         for step in self.timeline[first:]:
             step.is_rewound = True
 

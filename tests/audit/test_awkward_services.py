@@ -166,15 +166,15 @@ def test_a_restart_that_fails_keeps_the_earlier_results(shop: Shop) -> None:
 
 
 @pytest.mark.long
-def test_a_handler_that_subscribes_after_its_message_was_sent_is_tested(shop: Shop) -> None:
-    shop.audit("once", f"{shop.order} && curl -fsS -X POST 127.0.0.1:{shop.port}/subscribe")
-    assert shop.outcomes("twice") == {Outcome.FAILED}
+def test_a_handler_that_subscribes_between_two_messages_is_tested_with_a_gap(shop: Shop) -> None:
+    shop.audit("once", f"{shop.order} && curl -fsS -X POST 127.0.0.1:{shop.port}/subscribe && {shop.order}")
+    assert shop.outcomes("twice") == {Outcome.FAILED, "it got no message, or missed one"}
 
 
 @pytest.mark.long
-def test_a_handler_that_subscribes_during_the_experiments_is_tested(shop: Shop) -> None:
+def test_a_handler_that_subscribes_during_the_experiments_is_a_gap(shop: Shop) -> None:
     shop.audit("once after_restart", shop.order, experiment=("redeliver", "restart"), only=("once-*", "twice-*"))
-    assert Outcome.FAILED in shop.outcomes("twice")
+    assert shop.outcomes("twice") == {"it got no message, or missed one"}
 
 
 @pytest.mark.long

@@ -5,14 +5,13 @@ from __future__ import annotations
 import base64
 import http.client
 import ipaddress
-import json
 import queue
 import re
 import secrets
 import socketserver
 import threading
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
@@ -23,7 +22,7 @@ from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
 from rmqkit.audit import waits
-from rmqkit.audit.edits import without_ids, without_times
+from rmqkit.audit.edits import NULL, flattened, without_ids, without_times
 from rmqkit.spec.layout import LOOPBACK
 
 Headers = tuple[tuple[str, str], ...]
@@ -52,16 +51,13 @@ class Answer:
     body: bytes = field(default=b"", repr=False)
 
     @property
-    def fields(self) -> dict[str, object]:
+    def fields(self) -> dict[str, str]:
         """The values of a JSON body by their paths, such as ``data.id``. Any other body has the path ""."""
         body = self.body
         with suppress(zlib.error):
             body = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, _MAX_BYTES) or body
-        text = body.decode(errors="replace")
-        try:
-            return dict(_leaves(json.loads(text), ""))
-        except ValueError:
-            return {"": text}
+        # The length of a list says nothing about success: it may hold warnings.
+        return {path: value for path, value in flattened("", body.strip()) if path.rpartition(".")[2] != "length"}
 
     @property
     def is_error(self) -> bool:
@@ -75,8 +71,8 @@ class Answer:
         usual = [each.fields for each in others]
         for path in set(usual[0]).intersection(*usual):
             for form in (without_times, without_ids):
-                values = {form(str(fields[path])) for fields in usual}
-                if len(values) == 1 and form(str(seen.get(path))) not in values:
+                values = {form(fields[path]) for fields in usual}
+                if len(values) == 1 and form(seen.get(path, NULL)) not in values:
                     return False
         return True
 
@@ -86,19 +82,9 @@ class Answer:
             return "no answer"
         parts = [f"HTTP {self.status}"]
         for path, value in self.fields.items():
-            if _RESULT_FIELD.fullmatch(path) and _PLAIN_WORD.fullmatch(str(value)):
-                parts.append(f"{path}={json.dumps(value, ensure_ascii=False)}")
+            if _RESULT_FIELD.fullmatch(path) and _PLAIN_WORD.fullmatch(value):
+                parts.append(f"{path}={value}")
         return ", ".join(parts)
-
-
-def _leaves(value: object, path: str) -> Iterator[tuple[str, object]]:
-    if isinstance(value, list):
-        value = dict(enumerate(value))
-    if isinstance(value, dict):
-        for name, item in value.items():
-            yield from _leaves(item, f"{path}.{name}".lstrip("."))
-    else:
-        yield path, value
 
 
 def answer_later(ask: Callable[[], Answer]) -> Future[Answer]:

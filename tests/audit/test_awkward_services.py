@@ -167,7 +167,9 @@ def test_a_restart_that_fails_keeps_the_earlier_results(shop: Shop) -> None:
 
 @pytest.mark.long
 def test_a_handler_that_subscribes_between_two_messages_is_tested_with_a_gap(shop: Shop) -> None:
-    shop.audit("once", f"{shop.order} && curl -fsS -X POST 127.0.0.1:{shop.port}/subscribe && {shop.order}")
+    Path("messages.jsonl").write_text(f'{{"topic": "{shop.name}", "body": "order 2"}}\n')
+    subscribe = f"curl -fsS -X POST 127.0.0.1:{shop.port}/subscribe"
+    shop.audit("once", f"{shop.order} && {subscribe}", messages="messages.jsonl")
     assert shop.outcomes("twice") == {Outcome.FAILED, "it got no message, or missed one"}
 
 

@@ -110,6 +110,11 @@ class Purchase:
             self.mark()
             self.charge()
 
+    def nested_atomic(self) -> None:
+        with transaction():
+            sql("INSERT INTO receipts VALUES (:id, :id)", id=self.account)
+            self.atomic()
+
     def noisy(self) -> None:
         sql("INSERT INTO audit_log VALUES (:uuid, :now)")
         cache.incr("metrics:purchases")
@@ -340,6 +345,12 @@ class Purchase:
             self.charge()
             if not cache.set(f"done:{self.account}", 1, nx=True, ex=86400):
                 local.connection.rollback()
+
+    def second_connection(self) -> None:
+        with transaction():
+            self.mark()
+            local.connection = None
+            self.charge()
 
     def try_lock(self) -> None:
         with suppress(LaterError):

@@ -197,6 +197,15 @@ def test_a_write_to_redis_outlives_the_transaction_around_it(check: Check, mysql
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
+def test_a_write_on_a_second_connection_outlives_the_transaction_around_it(
+    check: Check, request: pytest.FixtureRequest, kind: str
+) -> None:
+    expected = {"second_connection": "FAILED crash", "nested_atomic": "survived"}
+    check(request.getfixturevalue(kind), expected, experiment=("crash",))
+
+
+@pytest.mark.long
 def test_a_copy_overtakes_a_delivery_that_waits_for_its_send(check: Check, mysql: Account) -> None:
     check(mysql, {"marks_after_send": "FAILED overtake"}, experiment=("overtake",))
 

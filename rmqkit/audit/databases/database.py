@@ -108,6 +108,10 @@ class Database(Closing):
         """Fail the statement that a session is running."""
         raise NotImplementedError
 
+    def abort_idle_transactions(self) -> int:
+        """End the idle sessions of this database that have uncommitted writes, and return their number."""
+        return 0
+
     def too_large(self, limit: str) -> DatabaseError:
         """Return the error for data that does not fit into snapshots."""
         hint = "audit with less data, for example from SQL files (--db-init)"

@@ -152,6 +152,16 @@ class MySql(SqlDatabase, ServerDatabase):
         with suppress(sa.exc.OperationalError):  # it has ended
             self.query(f"KILL QUERY {session}")
 
+    def abort_idle_transactions(self) -> int:
+        rows = self.query(
+            """SELECT id FROM information_schema.processlist JOIN information_schema.innodb_trx
+            ON id = trx_mysql_thread_id WHERE db = DATABASE() AND command = 'Sleep' AND trx_rows_modified > 0"""
+        )
+        for (session,) in rows:
+            with suppress(sa.exc.OperationalError):  # it has ended
+                self.query(f"KILL {session}")
+        return len(rows)
+
     def use_count(self) -> int:
         return int(self.query("SHOW GLOBAL STATUS LIKE 'Connections'")[0][1])
 

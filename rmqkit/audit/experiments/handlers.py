@@ -502,7 +502,7 @@ class FailedWrite(WriteDisturbance):
 
     def _let_fail(self, lab: Lab, block: Database, copy: Copy) -> None:
         """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
-        if any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits):
+        if not block.has_tables:
             lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
         else:
             lab.until(lambda: not block.waiters(), waits.REACTION_S)
@@ -549,18 +549,23 @@ class Crash(WriteDisturbance):
         return held
 
 
-class CrashAfterRedis(Crash):
-    """Crash as soon as Redis has made a write. A SQL transaction around it is rolled back, but the write stays."""
+class CrashAfterWrite(Crash):
+    """Crash after a write to Redis, or on a second connection. It stays, but a transaction around it is rolled back."""
 
     condition = "it crashes right after {write}"
 
     def fits(self) -> bool:
-        is_redis = any(edit.is_redis and edit.table == self.write.table for edit in self.baseline.edits)
-        return is_redis and any(write.table != self.write.table for write in self.writes)
+        return any(write.table != self.write.table for write in self.writes)
 
     def state_at_crash(self, lab: Lab, block: Database, held: State) -> State:
-        block.advance()
-        return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
+        if not block.has_tables:
+            block.advance()
+            return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
+        if block.can_fail and sum(database.abort_idle_transactions() for database in lab.databases.all):
+            block.advance()
+            return lab.wait_quiet(waits.QUIET_S)
+        self.was_acked = False  # no transaction is around the write, so Crash has left nothing to test
+        return self.start
 
 
 HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
@@ -572,7 +577,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
     Overtake,
     FailedWrite,
     Crash,
-    CrashAfterRedis,
+    CrashAfterWrite,
     AfterRestart,
 )
 """The simplest come first, because the first that shows a mistake describes it."""

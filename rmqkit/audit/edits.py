@@ -267,13 +267,13 @@ def _edit(change: Change, effect: Effect) -> Edit:
         new = {column: new.get(column, NULL) for column in changed}
     new = {_masked(column, effect): _masked(value, effect) for column, value in new.items()}
     old = {_masked(column, effect): value for column, value in old.items()}
-    key = _masked(", ".join(map(_text, change.key)), effect)
+    key = _masked(", ".join(map(text_of, change.key)), effect)
     return Edit(action=action, table=change.table, key=key, old=old, new=new, made_at=effect.began_at)
 
 
 def flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
     """Yield the path and the text of each field. Text that is JSON has fields, too."""
-    if isinstance(value, str | bytes) and _text(value).startswith(("{", "[", '"')):
+    if isinstance(value, str | bytes) and text_of(value).startswith(("{", "[", '"')):
         with suppress(ValueError, RecursionError):
             yield from list(flattened(path, json.loads(value)))  # all fields or none
             return
@@ -285,10 +285,10 @@ def flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
         for index, item in enumerate(value):
             yield from flattened(dotted(path, str(index)), item)
     else:
-        yield path, _text(value)
+        yield path, text_of(value)
 
 
-def _text(value: object) -> str:
+def text_of(value: object) -> str:
     if value is None:
         return NULL
     if isinstance(value, bytes):

@@ -11,7 +11,7 @@ from functools import partial
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases import Database, Databases
-from rmqkit.audit.edits import SENDS, Effect, without_jobs
+from rmqkit.audit.edits import SENDS, Effect, text_of, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services, TrafficSource
@@ -89,8 +89,7 @@ class Lab:
         sends = _sends(self._checkpoint)
         for message in self.sent():
             rows = sends.setdefault(SENDS + message.topic, {})
-            body = message.body.decode(errors="backslashreplace")
-            rows[(len(rows) + 1,)] = {"tag": message.tag, "keys": message.keys, "body": body}
+            rows[(len(rows) + 1,)] = {"tag": message.tag, "keys": message.keys, "body": text_of(message.body)}
         return state.with_tables(sends)
 
     def sent(self) -> tuple[Message, ...]:

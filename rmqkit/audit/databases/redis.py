@@ -18,6 +18,7 @@ from redis.retry import Retry
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import ServerDatabase, Version
+from rmqkit.audit.edits import text_of
 from rmqkit.audit.state import Key, RedisRow, Row, State, Table
 from rmqkit.errors import DatabaseError
 
@@ -87,7 +88,7 @@ class Redis(ServerDatabase):
             now = time.time()
             answers = pipeline.execute()
             for name, dump, lifetime_ms in zip(batch, answers[::2], answers[1::2], strict=True):
-                key = (_text(name),)
+                key = (text_of(name),)
                 if key in rows:  # a byte that is not UTF-8, and its escape sequence
                     raise DatabaseError(f"two keys of {self.address} are both shown as {key[0]}")
                 row = self._rows.get(key)
@@ -112,7 +113,7 @@ class Redis(ServerDatabase):
             return None
         if kind == b"string" and value.startswith(b"HYLL"):  # PFCOUNT caches its result in the header
             value = value[:8] + value[16:]
-        row = RedisRow(key=_text(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
+        row = RedisRow(key=text_of(name), value=_decoded(kind, value), expires=lifetime_ms >= 0)
         row.name = name
         row.dump = dump
         row.expires_at = now + lifetime_ms / 1000 if row["expires"] else None
@@ -201,7 +202,7 @@ class Redis(ServerDatabase):
         return True
 
     def contents(self) -> set[str]:
-        return set(map(_text, self._client.scan_iter(count=5000)))
+        return set(map(text_of, self._client.scan_iter(count=5000)))
 
     def clear(self) -> None:
         self._client.flushdb()
@@ -210,21 +211,17 @@ class Redis(ServerDatabase):
         self._client.set(name, 1)
 
 
-def _text(value: bytes) -> str:
-    return value.decode(errors="backslashreplace")
-
-
 def _pairs(values: list[bytes]) -> dict[str, str]:
-    return dict(sorted(zip(map(_text, values[::2]), map(_text, values[1::2]), strict=True)))
+    return dict(sorted(zip(map(text_of, values[::2]), map(text_of, values[1::2]), strict=True)))
 
 
 def _decoded(kind: bytes, value: Any) -> object:
     if kind in (b"hash", b"zset"):
         return _pairs(value)
     if kind == b"set":
-        return frozenset(map(_text, value))
+        return frozenset(map(text_of, value))
     if kind == b"list":
-        return list(map(_text, value))
+        return list(map(text_of, value))
     if kind == b"stream":
         return [_pairs(fields) for _id, fields in value]
-    return _text(value)
+    return text_of(value)

@@ -21,10 +21,9 @@ from typing import Final
 import psutil
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases.address import LOCAL_HOSTS, REDIS, SQLITE, Address, parse_address
+from rmqkit.audit.databases.address import KINDS, LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, SQLITE, Address, parse_address
 from rmqkit.audit.databases.database import Database, ServerDatabase, connect, database_at
 from rmqkit.audit.databases.facade import Databases
-from rmqkit.audit.databases.redirection import path_pattern, server_pattern, usual_variables
 from rmqkit.audit.databases.servers import SERVERS, Server
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.state import State
@@ -106,7 +105,7 @@ class OwnedDatabases(Closing):
             hosts = [first.host]
             if first.host in LOCAL_HOSTS:
                 hosts = [*LOCAL_HOSTS, self._advertise, "host.docker.internal"]
-            self._replacements[server_pattern(first, hosts)] = f"{self._advertise}:{port}"
+            self._replacements[_server_pattern(first, hosts)] = f"{self._advertise}:{port}"
             for host in set(hosts) - {"host.docker.internal"}:
                 with suppress(OSError, UnicodeError):
                     self._forbidden |= {each[4][:2]: first for each in socket.getaddrinfo(host, first.port)}
@@ -148,7 +147,7 @@ class OwnedDatabases(Closing):
         except OSError:
             raise DatabaseError(f"another audit is using {address}", hint="wait until it has ended") from None
         if original.exists():
-            pattern = path_pattern(address.name)
+            pattern = _path_pattern(address.name)
             texts = [*self._commands, *os.environ.values()]
             if not any(re.search(pattern, text) or self._prefix(address) in text for text in texts):
                 what = f"{address.name} exists, so the service must use a copy, but its command does not name the file"
@@ -220,7 +219,7 @@ class OwnedDatabases(Closing):
             variables |= {f"{prefix}HOST": reachable.host, f"{prefix}PORT": str(own.port)}
             if self._is_moved(address):
                 rivals = [each for each in self._owned.values() if (each.kind is REDIS) == (own.kind is REDIS)]
-                variables |= usual_variables(reachable, rivals)
+                variables |= _usual_variables(reachable, rivals)
         redirected = {name: self.redirect(value) for name, value in os.environ.items()}
         changed = dict(redirected.items() - os.environ.items())
         if "SPRING_DATASOURCE_URL" in variables.keys() - changed.keys():
@@ -299,6 +298,40 @@ class OwnedDatabases(Closing):
             what = f"{process.name()} opened {address} instead of the private database, so rmqkit killed it"
             self._databases.failure = DatabaseError(what, hint=self._advice(address))
             process.kill()
+
+
+def _server_pattern(address: Address, hosts: Iterable[str]) -> str:
+    """Match HOST:PORT. A URL of the same kind may leave out the default port."""
+    host = "|".join(re.escape(f"[{each}]" if ":" in each else each) for each in hosts)
+    schemes = "|".join(scheme for scheme, kind in KINDS.items() if kind is address.kind)
+    before = rf"(?<![\w.-])(?=(?:{host}):{address.port})"
+    if address.port == address.kind.port:
+        before += rf"|(?:{schemes})(?:\+\w+)?://(?:[^\s/@]*@)?"
+    return rf"(?P<before>{before})(?:{host})(?::{address.port})?(?![\w.:@-])"
+
+
+def _path_pattern(name: str) -> str:
+    """Match a whole path, as a word, a value, or the end of a URL."""
+    path = Path(name)
+    spellings = {name, str(path), str(path.absolute()), str(path.resolve())}
+    if path.absolute().is_relative_to(Path.cwd()):
+        spellings.add(str(path.absolute().relative_to(Path.cwd())))
+    paths = "|".join(map(re.escape, spellings))
+    return rf"""(?P<before>^|[\s='":]|:///?)(?:\./|\$PWD/)?(?:{paths})(?![\w./-])"""
+
+
+def _usual_variables(address: Address, rivals: Sequence[Address]) -> dict[str, str]:
+    """Return the variables that frameworks read, unless they could also mean another database."""
+    variables: dict[str, str] = {}
+    if address.kind is REDIS and all(each.port == address.port for each in rivals):
+        for prefix in ("SPRING_REDIS", "SPRING_DATA_REDIS"):
+            variables |= {f"{prefix}_HOST": address.host, f"{prefix}_PORT": str(address.port)}
+    if len(rivals) == 1:
+        variables["REDIS_URL" if address.kind is REDIS else "DATABASE_URL"] = address.url
+        if address.kind in (MYSQL, POSTGRESQL):
+            scheme = "mariadb" if address.scheme == "mariadb" else address.kind.name
+            variables["SPRING_DATASOURCE_URL"] = f"jdbc:{replace(address, scheme=scheme)}"
+    return variables
 
 
 def _assign_files(options: Sequence[str], addresses: Sequence[Address]) -> Mapping[Address, list[Path]]:

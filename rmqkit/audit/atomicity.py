@@ -120,6 +120,12 @@ class SenderBaseline:
         self.unread = set(unread if self.handled.work else self.routes)
         """The routes whose messages have no handler with visible work."""
 
+    def predict(self, run: Run) -> Run | None:
+        """Add the handlers' usual work to a run, if the sender left the usual data and messages. Else None."""
+        if count_routes(run.sent) != self.routes or self.own.compare(run.own).differences:
+            return None
+        return replace(run, handled=self.last_run.handled, whole=self.last_run.whole)
+
     def is_success(self, answer: Answer) -> bool:
         return answer.resembles(self._answers)
 

@@ -83,7 +83,7 @@ class Repetition:
         self._step = step
         self._start = lab.rewind(step)
         self._message_id = new_id()
-        self._delivered: set[str] = set()
+        self.delivered: set[str] = set()
         self.failed: list[Send] = []
         self.sent_before_crash: Sequence[Message] = ()
 
@@ -114,9 +114,8 @@ class Repetition:
         lacks_ack = len(acked) < len(sent) <= len(_tested(self._lab, self._step.sent))
         return Run(answer=answer, sent=sent, own=own, handled=replace(own, changes=()), whole=own, lacks_ack=lacks_ack)
 
-    def with_handlers(self, answer: Answer, state: State) -> Run:
+    def with_handlers(self, run: Run, state: State) -> Run:
         """Let the handlers work on what the sender has left in ``state``, and on each other's messages."""
-        run = self.before_handlers(answer, state)
         lab = self._lab
         for _ in range(_MAX_CHAIN):
             for message in self.sent():
@@ -129,9 +128,9 @@ class Repetition:
 
     def new_readers(self, message: Message) -> list[Handler]:
         """Return the handlers of a message, but only the first time."""
-        if content_of(message) in self._delivered:
+        if content_of(message) in self.delivered:
             return []
-        self._delivered.add(content_of(message))
+        self.delivered.add(content_of(message))
         return _readers(self._lab, message)
 
     def wait_for(self, handler: Handler) -> None:
@@ -285,7 +284,9 @@ class SenderExperiment(Experiment):
             state = wait(limit_s)
             if not outcome_in(state).is_final():
                 self.target.unrepaired.append(outcome_in(state).ruling())
-        run = self.repetition.with_handlers(answer, state)
+        alone = self.repetition.before_handlers(answer, state)
+        run = None if self.repetition.delivered else self.sender.predict(alone)
+        run = run or self.repetition.with_handlers(alone, state)
         return SendObservation(effect=run.whole, missed=missed, run=run, repair_time_s=repair_time_s)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
@@ -736,4 +737,4 @@ def _undisturbed(lab: Lab, step: AnyStep) -> Run:
     step.took_s = time.monotonic() - began
     lab.settle_undisturbed(step)
     state = lab.wait_quiet(waits.REACTION_S)
-    return repetition.with_handlers(answer, state)
+    return repetition.with_handlers(repetition.before_handlers(answer, state), state)

@@ -508,6 +508,7 @@ class FailedWrite(WriteDisturbance):
             lab.until(lambda: not block.waiters(), waits.REACTION_S)
 
 
+@dataclass
 class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
@@ -521,6 +522,8 @@ class Crash(WriteDisturbance):
     condition = "it crashes before {write}"
     if_different = _FINISH
     if_lost = _MARKED_EARLY
+
+    closed_connections: int = 0  # a service may never open them again
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -536,10 +539,10 @@ class Crash(WriteDisturbance):
             if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
-        if observation.missed or not (self.was_acked or stored.changes):
+        if observation.missed or not (self.was_acked or stored.changes or self.closed_connections):
             return observation
 
-        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered
+        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered or self.closed_connections > 0
         lab.resume_from(crashed, with_restart=with_restart)
         observation = self.observe(lab, copy if self.was_acked else lab.deliver(self.step, copy.id))
         return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
@@ -550,9 +553,9 @@ class Crash(WriteDisturbance):
 
 
 class CrashAfterWrite(Crash):
-    """Crash after a write to Redis, or on a second connection. It stays, but a transaction around it is rolled back."""
+    """Roll back the transaction around a write to Redis or on a second connection. The write stays."""
 
-    condition = "it crashes right after {write}"
+    condition = "it crashes, or fails to commit, right after {write}"
 
     def fits(self) -> bool:
         return any(write.table != self.write.table for write in self.writes)
@@ -561,11 +564,11 @@ class CrashAfterWrite(Crash):
         if not block.has_tables:
             block.advance()
             return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
-        if block.can_fail and sum(database.abort_idle_transactions() for database in lab.databases.all):
-            block.advance()
-            return lab.wait_quiet(waits.QUIET_S)
-        self.was_acked = False  # no transaction is around the write, so Crash has left nothing to test
-        return self.start
+        self.closed_connections = sum(each.abort_idle_transactions() for each in lab.databases.all if block.can_fail)
+        if not self.closed_connections:
+            return held if self.was_acked else self.start  # with no transaction around it, Crash has tested this
+        block.advance()
+        return lab.wait_quiet(waits.QUIET_S)
 
 
 HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (

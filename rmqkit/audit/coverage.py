@@ -157,6 +157,6 @@ def endless_writes(names: Iterable[str]) -> list[Result]:
 
 def idle_handlers(handlers: Iterable[Handler], reached: Iterable[Party | None]) -> list[Result]:
     """Return the gaps for the handlers that were not reached."""
-    remedy = "Reach it with a request or --messages. If it subscribes late, use --ready, or let the traffic wait."
+    remedy = "Reach it with a request or --messages. If it subscribes late, use --ready, or pause before the traffic."
     parties = set(map(party_of, handlers)).difference(reached)
     return [gap("no-message", "it got no message, or missed one", remedy, party=party) for party in sorted(parties)]

@@ -21,7 +21,6 @@ from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Key, State, diff
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, form_of, party_of, sender_of
-from rmqkit.checks import Party
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Handler, Message
 from rmqkit.services.findings import listed
@@ -130,7 +129,7 @@ class Recorder:
         self._lab = lab
         self._held: deque[_Held] = deque()
         self._delayed: deque[_Held] = deque()
-        self._delivered: list[tuple[Message, Sequence[Handler]]] = []
+        self._delivered: list[tuple[Message, set[Hashable]]] = []
         self._too_early: list[tuple[Handler, _Held]] = []
         self._collected = len(lab.gate.messages())
         """How many of the gate's messages have been queued or skipped."""
@@ -265,7 +264,7 @@ class Recorder:
                 continue
             held = self._held.popleft()
             handlers = self._lab.gate.handlers_of(held.message)
-            self._delivered.append((held.message, handlers))
+            self._delivered.append((held.message, set(map(party_of, handlers))))
             for handler in handlers:
                 step = self._record_delivery(handler, held)
                 if step and step.may_be_too_early(self._lab.roles):
@@ -273,10 +272,10 @@ class Recorder:
                 elif step and step.failed:
                     failed.append((step, held))
 
-    def late_handlers(self) -> Iterator[Party]:
+    def late_handlers(self) -> Iterator[Handler]:
         """Yield the handlers that have missed a message, because they subscribed after its delivery."""
         for message, reached in self._delivered:
-            yield from set(map(party_of, self._lab.gate.handlers_of(message))) - set(map(party_of, reached))
+            yield from (each for each in self._lab.gate.handlers_of(message) if party_of(each) not in reached)
 
     def record_early_timeouts(self) -> None:
         """Deliver each delayed message that did not act again, with the data as it was right after its send.

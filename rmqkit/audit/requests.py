@@ -56,8 +56,9 @@ class Answer:
         body = self.body
         with suppress(zlib.error):
             body = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, _MAX_BYTES) or body
+        fields = flattened("", body.decode(errors="replace").strip())
         # The length of a list says nothing about success: it may hold warnings.
-        return {path: value for path, value in flattened("", body.strip()) if path.rpartition(".")[2] != "length"}
+        return {path: value for path, value in fields if path.rpartition(".")[2] != "length"}
 
     @property
     def is_error(self) -> bool:

@@ -176,11 +176,12 @@ class Auditor:
                 self._examine(lab, self._choose(lab, recorder.steps))
                 if any(plan.includes(kind.name) for kind in PAIR_EXPERIMENTS):
                     self._examine_pairs(lab, pairing)
+                self._report(idle_handlers(recorder.late_handlers(), reached=()))
             finally:
                 seen = {party for step in recorder.steps for party in step.parties}
                 seen.update(each.party for each in recorder.gaps if each.party)
                 self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained), *endless_writes(lab.restless)])
-                self._report(idle_handlers(gate.handlers(), seen - set(recorder.late_handlers())))
+                self._report(idle_handlers(gate.handlers(), seen))
             seen.update(map(party_of, gate.handlers()))
             if self._sites and gate.has_seen_java_consumer():
                 try:

@@ -33,7 +33,7 @@ class Racing(Experiment):
     The long race counts only if neither side gives up, because a retry would find the work done.
     """
 
-    if_missed = f"{Experiment.if_missed} If it fails one side on purpose, as for a duplicate key, accept this gap."
+    if_missed = f"{Experiment.if_missed} If one side is meant to fail, as on a duplicate key, accept this gap."
     begins_together: ClassVar[bool] = False
     """Whether both steps begin at once, so that either may get the service's lock first."""
     measured_s: float = field(default=0.0, init=False)

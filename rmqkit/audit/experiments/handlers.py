@@ -611,9 +611,11 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
     """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
     start = lab.rewind(step)
+    commits_before = lab.databases.commit_count()
     began = time.monotonic()
     first = lab.deliver(step, message_id)
     lab.finish(first)
+    step.sqlite_commits = lab.databases.commit_count() - commits_before
     step.needs_retry = first.state is CopyState.RETRY and step.needs_retry is not False
     step.took_s = time.monotonic() - began
     return lab.effect(start, lab.settle_undisturbed(step))
@@ -656,22 +658,15 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
 def _writes_of(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
     in_sqlite = [table for table in tables if not lab.databases.can_fail(table)]
     writes = [Write(table) for table in in_sqlite[:1]]  # it has one lock for all tables
-    if in_sqlite and all(_count_commits(lab, step) > 1 for _ in range(_COMMIT_COUNTS)):
+    for _ in range(_COMMIT_COUNTS):
+        if in_sqlite and step.sqlite_commits > 1:
+            _undisturbed(lab, step)
+    if in_sqlite and step.sqlite_commits > 1:
         writes.append(Write(in_sqlite[0], 1))
     for table in tables:
         if table not in in_sqlite:
             writes += [Write(table, number) for number in range(_count_writes(lab, step, baseline, table))]
     return writes
-
-
-def _count_commits(lab: Lab, step: DeliveryStep) -> int:
-    """Count the commits to SQLite during a delivery."""
-    lab.rewind(step)
-    before = lab.databases.commit_count()
-    lab.finish(lab.deliver(step))
-    count = lab.databases.commit_count() - before
-    lab.settle_undisturbed(step)
-    return count
 
 
 def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table: str) -> int:

@@ -399,8 +399,6 @@ class TrafficSource:
         elif code:
             what = f"the command exited with code {code}"
             hint = "check that it works without rmqkit, and allow each request a minute: it waits while handlers run"
-            if "--accept" in self.argv:
-                hint = "if --accept is meant for rmqkit, put it before the two dashes"
         else:
             return None
         return UsageError(what, hint=hint, details=self.log.tail())

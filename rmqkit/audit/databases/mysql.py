@@ -148,9 +148,9 @@ class MySql(SqlDatabase, ServerDatabase):
         [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
         return len(self.waiters()) + re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status).count(self.name)
 
-    def kill(self, session: int) -> None:
+    def kill(self, session: int, scope: str = "QUERY") -> None:
         with suppress(sa.exc.OperationalError):  # it has ended
-            self.query(f"KILL QUERY {session}")
+            self.query(f"KILL {scope} {session}")
 
     def abort_idle_transactions(self) -> int:
         rows = self.query(
@@ -158,8 +158,7 @@ class MySql(SqlDatabase, ServerDatabase):
             ON id = trx_mysql_thread_id WHERE db = DATABASE() AND command = 'Sleep' AND trx_rows_modified > 0"""
         )
         for (session,) in rows:
-            with suppress(sa.exc.OperationalError):  # it has ended
-                self.query(f"KILL {session}")
+            self.kill(session, "CONNECTION")
         return len(rows)
 
     def use_count(self) -> int:

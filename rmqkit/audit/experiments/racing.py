@@ -83,22 +83,21 @@ class Racing(Experiment):
                 time.sleep(waits.with_margin(behind.late_s))
             # A step with background work may end although its write still waits.
             has_left = has_ended(first) and (_has_failed(first) or not ahead.late_s)
-            has_waiter = count_held() > 0
+            has_given_up = not count_held() and has_left
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
         # A server shows that a waiter has left. In SQLite, any error may come from rmqkit's lock.
-        has_lost_waiter = counts != sorted(counts) if is_server else _has_failed(first) or _has_failed(second)
+        may_have_given_up = counts != sorted(counts) if is_server else _has_failed(first) or _has_failed(second)
+        may_have_given_up |= has_left and not self.begins_together
 
         missed = ""
         if is_server and not is_held:
             missed = NO_WRITE
         elif not has_begun:
             missed = NOT_FETCHED
-        elif has_left and not has_waiter:
-            missed = "a write timed out before the other side of the race had made its checks"
-        elif self.hold_s and (has_lost_waiter or (has_left and not self.begins_together)):
+        elif has_given_up or (self.hold_s and may_have_given_up):
             missed = "one side failed or stopped waiting, so the race may not have happened"
         else:
             self.measured_s = time.monotonic() - began

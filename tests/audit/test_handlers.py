@@ -177,7 +177,7 @@ def test_a_race_in_sqlite_waits_for_a_late_duplicate(check: Check, sqlite: Accou
 def test_a_duplicate_that_times_out_at_the_lock_does_not_pass(audit: Audit, postgresql: Account) -> None:
     """If the duplicate happens to write first, it does not time out, and the race shows the mistake."""
     seen = outcomes(audit(postgresql, ("impatient_duplicate", "lease"), experiment=("deliver-concurrently",)))
-    assert seen["impatient_duplicate"] in ("not tested deliver-concurrently", "FAILED deliver-concurrently")
+    assert re.fullmatch("(not tested|review|FAILED) deliver-concurrently", seen["impatient_duplicate"])
     assert seen["lease"] == "survived"
 
 

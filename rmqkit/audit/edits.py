@@ -271,19 +271,20 @@ def _edit(change: Change, effect: Effect) -> Edit:
     return Edit(action=action, table=change.table, key=key, old=old, new=new, made_at=effect.began_at)
 
 
-def flattened(path: str, value: Any) -> Iterator[tuple[str, str]]:
+def flattened(path: str, value: Any, *, with_lengths: bool = True) -> Iterator[tuple[str, str]]:
     """Yield the path and the text of each field. Text that is JSON has fields, too."""
     if isinstance(value, str | bytes) and text_of(value).startswith(("{", "[", '"')):
         with suppress(ValueError, RecursionError):
-            yield from list(flattened(path, json.loads(value)))  # all fields or none
+            yield from list(flattened(path, json.loads(value), with_lengths=with_lengths))  # all fields or none
             return
     if isinstance(value, Mapping):
         for name, item in value.items():
-            yield from flattened(dotted(path, name), item)
+            yield from flattened(dotted(path, name), item, with_lengths=with_lengths)
     elif isinstance(value, list) and not _DATE_TIME.fullmatch(str(value)[1:-1]):  # Jackson writes times as lists
-        yield dotted(path, "length"), str(len(value))
+        if with_lengths:
+            yield dotted(path, "length"), str(len(value))
         for index, item in enumerate(value):
-            yield from flattened(dotted(path, str(index)), item)
+            yield from flattened(dotted(path, str(index)), item, with_lengths=with_lengths)
     else:
         yield path, text_of(value)
 
@@ -293,7 +294,7 @@ def text_of(value: object) -> str:
         return NULL
     if isinstance(value, bytes):
         return value.decode(errors="backslashreplace")
-    return str(value)
+    return json.dumps(value) if isinstance(value, bool) else str(value)
 
 
 def _masked(text: str, effect: Effect) -> str:

@@ -56,9 +56,8 @@ class Answer:
         body = self.body
         with suppress(zlib.error):
             body = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, _MAX_BYTES) or body
-        fields = flattened("", body.decode(errors="replace").strip())
         # The length of a list says nothing about success: it may hold warnings.
-        return {path: value for path, value in fields if path.rpartition(".")[2] != "length"}
+        return dict(flattened("", body.decode(errors="replace").strip(), with_lengths=False))
 
     @property
     def is_error(self) -> bool:

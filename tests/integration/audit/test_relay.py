@@ -146,6 +146,13 @@ def test_credentials_are_never_shown() -> None:
     assert "s3cret" not in repr((request, answer))
 
 
+@pytest.mark.parametrize("name", ["ok", "length"])
+def test_each_field_of_an_answer_counts(name: str) -> None:
+    usual, other = (Answer(200, body=f'{{"{name}": {value}}}'.encode()) for value in ("true", "false"))
+    assert other.fields == {name: "false"}
+    assert not other.resembles([usual])
+
+
 def test_a_success_may_come_with_a_warning() -> None:
     usual = [Answer(200, body=b'{"ok": true, "warnings": []}')]
     assert Answer(200, body=b'{"ok": true, "warnings": ["slow"]}').resembles(usual)

@@ -27,7 +27,7 @@ _HINTS: Final = {
 
 
 def _propose_role(place: str) -> DataRole | None:
-    """Guess a role from a name. Nothing else in the audit reads the words of a name."""
+    """Guess a role from a name. Nowhere else do the words of a name affect an outcome."""
     words = " ".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[^ -~]+", place.replace("{id}", ""))).lower()
     for role, hints in _HINTS.items():
         if re.search(f"(?<![a-z])({hints})s?(?![a-z])", words):

@@ -39,7 +39,6 @@ _HOP_BY_HOP: Final = frozenset(
 )
 _MAX_BYTES: Final = 64 << 20
 _PLAIN_WORD: Final = re.compile(r"[A-Za-z_.-]{0,30}|[v-]?\d{1,6}")
-_RESULT_FIELD: Final = re.compile(r"(err|error|result|ret)?_?code|status|state|success|ok|errno", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,14 +76,7 @@ class Answer:
         return True
 
     def __str__(self) -> str:
-        """Return the status and the result codes in the body, but nothing that could be a credential."""
-        if not self.status:
-            return "no answer"
-        parts = [f"HTTP {self.status}"]
-        for path, value in self.fields.items():
-            if _RESULT_FIELD.fullmatch(path) and _PLAIN_WORD.fullmatch(value):
-                parts.append(f"{path}={value}")
-        return ", ".join(parts)
+        return f"HTTP {self.status}" if self.status else "no answer"
 
 
 def answer_later(ask: Callable[[], Answer]) -> Future[Answer]:

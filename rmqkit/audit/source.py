@@ -50,7 +50,7 @@ def _writes(lab: Lab, repetition: Repetition, site: Site) -> Iterator[str]:
     entry = HANDLES_MESSAGE if isinstance(step, DeliveryStep) else HANDLES_REQUEST
     with lab.databases.block(table) as block:
         repetition.begin()
-        if not lab.databases.can_fail(table):  # SQLite locks all tables, and does not show who waits
+        if not block.can_fail:  # SQLite locks all tables, and does not show who waits
             lab.until(repetition.has_returned, waits.REACTION_S + step.took_s)
             if frames := _waiting_frames(lab, entry, USES_DATABASE):
                 yield f"begins to write at {frames}"

@@ -149,7 +149,6 @@ class DeliveryStep(Step):
     """What the service logged during its recording."""
     needs_retry: bool | None = None
     """Whether the first delivery failed in each undisturbed repetition."""
-    sqlite_commits: int = 0
 
     def __str__(self) -> str:
         return f"{self.party} {self.subject}".rstrip()

@@ -103,6 +103,14 @@ public class Senders implements TransactionListener {
                 place(db, id);
                 enqueue(db, id);
             }
+            case "outbox-nested", "outbox-nested-deletes" -> {
+                db.setAutoCommit(false);
+                place(db, id);
+                try (Connection second = DriverManager.getConnection(url)) {
+                    enqueue(second, id);
+                }
+                db.commit();
+            }
             case "tx-ignores-rollback" -> producer.sendMessageInTransaction(message("ship", id), null);
             case "timeout-keeps-stock" -> {
                 take(db, 1);

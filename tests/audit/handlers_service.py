@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import importlib
 import json
+import sqlite3
 import sys
 import threading
 import time
 import traceback
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -109,11 +110,6 @@ class Purchase:
         with transaction():
             self.mark()
             self.charge()
-
-    def nested_atomic(self) -> None:
-        with transaction():
-            sql("INSERT INTO receipts VALUES (:id, :id)", id=self.account)
-            self.atomic()
 
     def noisy(self) -> None:
         sql("INSERT INTO audit_log VALUES (:uuid, :now)")
@@ -263,16 +259,15 @@ class Purchase:
         self.slow_second_connection(0.8)
 
     def impatient_duplicate(self) -> None:
-        """The duplicate's connection has a short lock timeout. This needs PostgreSQL."""
-        is_duplicate = self.account in remembered
-        remembered.add(self.account)
+        """The duplicate waits only briefly for a lock that it takes after its check. This needs PostgreSQL."""
         if sql("SELECT status FROM account WHERE id = :id", id=self.account) == ["new"]:
             with transaction():
-                sql(f"SET LOCAL lock_timeout = {200 if is_duplicate else 0}")
+                if not sql("SELECT pg_try_advisory_xact_lock(1)").scalar():
+                    sql("SET LOCAL lock_timeout = 200")
+                    sql("SELECT pg_advisory_xact_lock(1)")
                 self.charge()
                 self.set_status("paid")
                 sql("SELECT pg_sleep(0.3)")
-        remembered.discard(self.account)
 
     def one_thread(self) -> None:
         self.check_then_act()
@@ -352,6 +347,14 @@ class Purchase:
             local.connection = None
             self.charge()
 
+    def nested_in_a_job(self) -> None:
+        self.inbox()
+
+    def marks_in_a_file(self) -> None:
+        with closing(sqlite3.connect("marks.db", timeout=2)) as marks, marks:
+            if marks.execute("INSERT OR IGNORE INTO marks VALUES (?)", [self.account]).rowcount:
+                self.charge()
+
     def try_lock(self) -> None:
         with suppress(LaterError):
             self.lease()
@@ -379,6 +382,8 @@ def relay() -> None:
     for account in sql("SELECT id FROM inbox WHERE status = 'new'"):
         with transaction():
             if sql("UPDATE inbox SET status = 'done' WHERE id = :id AND status = 'new'", id=account).rowcount:
+                if account == "nested_in_a_job":
+                    local.connection = None
                 Purchase(account).charge()
     for event in sql("SELECT id FROM outbox"):
         send(eventId=event)

@@ -68,9 +68,9 @@ def audit(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
     def run(database: Account, handlers: Iterable[str], script: Path = SERVICE, **options: Any) -> Assessment:
         urls = (database.url, redis_db.url)
         service = shlex.join([sys.executable, str(script), *urls, *handlers])
-        files = () if database.port else (database.url,)
+        options.setdefault("db", () if database.port else (database.url,))
         servers = tuple(each.admin_url for each in (database, redis_db) if each.port)
-        plan = AuditPlan(service=(service,), db=files, disposable_db=servers, messages="messages.jsonl", **options)
+        plan = AuditPlan(service=(service,), disposable_db=servers, messages="messages.jsonl", **options)
         auditor = Auditor(plan=plan, folder=tmp_path)
         auditor.run(open_sandbox(rmq_cluster))
         assessment = auditor.summary().assessment
@@ -174,11 +174,9 @@ def test_a_race_in_sqlite_waits_for_a_late_duplicate(check: Check, sqlite: Accou
 
 
 @pytest.mark.long
-def test_a_duplicate_that_times_out_at_the_lock_does_not_pass(audit: Audit, postgresql: Account) -> None:
-    """If the duplicate happens to write first, it does not time out, and the race shows the mistake."""
-    seen = outcomes(audit(postgresql, ("impatient_duplicate", "lease"), experiment=("deliver-concurrently",)))
-    assert re.fullmatch("(not tested|review|FAILED) deliver-concurrently", seen["impatient_duplicate"])
-    assert seen["lease"] == "survived"
+def test_a_duplicate_that_times_out_at_a_lock_is_a_gap(check: Check, postgresql: Account) -> None:
+    expected = {"impatient_duplicate": "not tested deliver-concurrently", "lease": "survived"}
+    check(postgresql, expected, experiment=("deliver-concurrently",))
 
 
 @pytest.mark.long
@@ -200,11 +198,21 @@ def test_a_write_to_redis_outlives_the_transaction_around_it(check: Check, mysql
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["mysql", "postgresql"])
-def test_a_write_on_a_second_connection_outlives_the_transaction_around_it(
-    check: Check, request: pytest.FixtureRequest, kind: str
-) -> None:
-    expected = {"second_connection": "FAILED crash", "nested_atomic": "survived"}
-    check(request.getfixturevalue(kind), expected, experiment=("crash",))
+def test_a_write_on_a_second_connection_is_a_gap(audit: Audit, request: pytest.FixtureRequest, kind: str) -> None:
+    nested = ("nested_in_a_job", "second_connection")
+    assessment = audit(request.getfixturevalue(kind), (*nested, "atomic", "inbox"), experiment=("failed-write",))
+    assert assessment.status is VerdictStatus.INCONCLUSIVE
+    gaps = [f"audit:nested-write {group} purchases (not tested)" for group in nested]
+    assert assessment.answers == {"rmqkit-accepted.txt": gaps}
+
+
+@pytest.mark.long
+def test_a_commit_in_sqlite_beside_another_database_is_a_gap(audit: Audit, mysql: Account) -> None:
+    Path("marks.sql").write_text("CREATE TABLE marks (id TEXT PRIMARY KEY)")
+    options = {"db": ("sqlite:///marks.db",), "db_init": ("marks.db=marks.sql",)}
+    assessment = audit(mysql, ["marks_in_a_file"], experiment=("failed-write",), **options)
+    assert outcomes(assessment) == {"marks_in_a_file": "not tested"}
+    assert "to SQLite and to another database" in assessment.findings[0].title
 
 
 @pytest.mark.long
@@ -230,5 +238,5 @@ def test_a_transaction_that_stays_open_is_named_and_stops_nobody_else(audit: Aud
 
 @pytest.mark.long
 def test_each_write_is_disturbed_or_a_gap(check: Check, sqlite: Account) -> None:
-    expected = {"fifth_write": "FAILED failed-write", "many_writes": "not tested failed-write", **ON_SQLITE}
-    check(sqlite, expected, experiment=("failed-write",))
+    gaps = dict.fromkeys(("many_writes", "two_writes"), "not tested failed-write")
+    check(sqlite, {"fifth_write": "FAILED failed-write", **gaps}, experiment=("failed-write",))

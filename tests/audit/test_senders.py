@@ -176,6 +176,12 @@ def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_a_write_on_a_second_connection_is_a_gap(audit: Audit) -> None:
+    expected = {"outbox-nested": ["not tested"], "outbox-nested-deletes": ["not tested"], "outbox": []}
+    assert audit(*expected, experiments=("failed-write",)) == expected
+
+
+@pytest.mark.long
 def test_without_the_proxy_only_a_silent_loss_fails(audit: Audit) -> None:
     found = audit("swallows", "cancels", experiments=("busy",), curl=("--noproxy", "*"))
     assert found == {"swallows": ["FAILED busy"], "cancels": ["review busy"]}

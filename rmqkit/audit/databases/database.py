@@ -108,9 +108,9 @@ class Database(Closing):
         """Fail the statement that a session is running."""
         raise NotImplementedError
 
-    def abort_idle_transactions(self) -> int:
-        """End the idle sessions of this database that have uncommitted writes, and return their number."""
-        return 0
+    def has_open_transaction(self) -> bool:
+        """Return whether an idle session has uncommitted writes. Only a SQL server can tell."""
+        return False
 
     def too_large(self, limit: str) -> DatabaseError:
         """Return the error for data that does not fit into snapshots."""

@@ -79,13 +79,8 @@ class Databases(Closing):
             return f"{self._names[database]}.{table}"
         return table
 
-    def commit_count(self) -> int:
-        """Return a number that rises with each commit to a SQLite file."""
-        return sum(database.commit_count() for database in self.all)
-
-    def can_fail(self, table: str) -> bool:
-        """Whether a block of this table sees its waiters, and can fail them."""
-        return self._places[table][0].can_fail
+    def of(self, table: str) -> Database:
+        return self._places[table][0]
 
     @contextmanager
     def block(self, table: str, row: Row | None = None) -> Iterator[Database]:

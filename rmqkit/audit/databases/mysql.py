@@ -148,18 +148,16 @@ class MySql(SqlDatabase, ServerDatabase):
         [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
         return len(self.waiters()) + re.findall(r"TRX HAS BEEN WAITING.*\n.* table `(.+?)`", status).count(self.name)
 
-    def kill(self, session: int, scope: str = "QUERY") -> None:
+    def kill(self, session: int) -> None:
         with suppress(sa.exc.OperationalError):  # it has ended
-            self.query(f"KILL {scope} {session}")
+            self.query(f"KILL QUERY {session}")
 
-    def abort_idle_transactions(self) -> int:
-        rows = self.query(
-            """SELECT id FROM information_schema.processlist JOIN information_schema.innodb_trx
-            ON id = trx_mysql_thread_id WHERE db = DATABASE() AND command = 'Sleep' AND trx_rows_modified > 0"""
-        )
-        for (session,) in rows:
-            self.kill(session, "CONNECTION")
-        return len(rows)
+    def has_open_transaction(self) -> bool:
+        [(*_, status)] = self.query("SHOW ENGINE INNODB STATUS")
+        present = status.rpartition("\nTRANSACTIONS\n")[2]  # the latest deadlock comes before
+        writers = re.findall(r"undo log entries \d+\n\w+ thread id (\d+)", present)
+        idle = self.query("SELECT id FROM information_schema.processlist WHERE db = DATABASE() AND command = 'Sleep'")
+        return any(str(session) in writers for (session,) in idle)
 
     def use_count(self) -> int:
         return int(self.query("SHOW GLOBAL STATUS LIKE 'Connections'")[0][1])

@@ -106,9 +106,9 @@ class PostgreSql(SqlDatabase, ServerDatabase):
     def kill(self, session: int) -> None:
         self.query(f"SELECT pg_cancel_backend({session})")
 
-    def abort_idle_transactions(self) -> int:
+    def has_open_transaction(self) -> bool:
         idle = "datname = current_database() AND state = 'idle in transaction' AND backend_xid IS NOT NULL"
-        return len(self.query(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {idle}"))
+        return bool(self.query(f"SELECT 1 FROM pg_stat_activity WHERE {idle}"))
 
     def use_count(self) -> int:
         return int(self.query("SELECT sessions FROM pg_stat_database WHERE datname = current_database()")[0][0])

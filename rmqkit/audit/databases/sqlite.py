@@ -42,8 +42,6 @@ class Sqlite(SqlDatabase):
 
     def _header(self, path: Path) -> bytes:
         """The file stays open as long as the sessions, because closing it would drop their locks."""
-        if not path.exists():
-            return b""
         if path not in self._files:
             self._files[path] = self.closing.enter_context(path.open("rb", buffering=0))
             self.closing.callback(self._files.pop, path)

@@ -26,11 +26,11 @@ from rmqkit.audit.experiments.experiment import (
     Observation,
 )
 from rmqkit.audit.experiments.racing import Racing, check_can_race
-from rmqkit.audit.lab import Lab
+from rmqkit.audit.lab import Lab, has_ended
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
-from rmqkit.audit.steps import DeliveryStep, Site
+from rmqkit.audit.steps import AnyStep, DeliveryStep, Site
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 _ORDINALS: Final = ("", "second ", "third ", *(f"{number}th " for number in range(4, 13)))
 _MAX_WRITES: Final = len(_ORDINALS)
 """How many writes to one table are disturbed. More are a gap."""
-_COMMIT_COUNTS: Final = 5
+_COMMIT_COUNTS: Final = 6
 """How often commits are counted, because those of a job can fall into a delivery."""
 _MAX_SITES: Final = 2
 _MIN_DEDUP_LIFETIME_S: Final = 3500
@@ -62,6 +62,7 @@ _SWALLOWED: Final = (
     "If another service makes the write, check its answer."
 )
 _ACKED_EARLY: Final = "The message was acknowledged while the write still waited. Wait until the work is stored."
+_ONE_CONNECTION: Final = "Make all writes in one SQL transaction. If one may stay, as in a log, accept this gap."
 _REDIS_SCRIPT: Final = "No SQL transaction covers Redis. Make the change and set a dedup key in one Redis script."
 _FINISH: Final = "Make all writes in one transaction, or let the next delivery finish what the first one began."
 _TWO_STORES: Final = (
@@ -77,6 +78,8 @@ class Write:
 
     table: str
     number: int = 0
+    is_nested: bool = False
+    """Whether another connection had uncommitted writes meanwhile."""
 
     def __str__(self) -> str:
         return f"its {_ORDINALS[self.number]}write to {self.table}"
@@ -111,7 +114,7 @@ class HandlerExperiment(Experiment):
         """Wait for the copies. Raise ServiceError if they leave a transaction open, which would block later runs."""
         lab.wait_for(*copies)
         tables = {edit.table for edit in self.baseline.edits if not edit.is_send and not edit.is_redis}
-        for table in filter(lab.databases.can_fail, sorted(tables)):
+        for table in sorted(each for each in tables if lab.databases.of(each).can_fail):
             try:
                 with lab.databases.block(table):
                     pass
@@ -375,7 +378,7 @@ class WriteDisturbance(Disturbance):
         return [each for each in candidates if each.fits()]
 
     def reset(self, lab: Lab) -> None:
-        if self.write.number and not lab.databases.can_fail(self.write.table):
+        if self.write.number and not lab.databases.of(self.write.table).can_fail:
             reason = "it commits several transactions, and in SQLite only the first can be disturbed"
             raise UntestableError(reason, hint="Make its writes in one transaction, or audit it on a database server.")
         if self.write.number >= _MAX_WRITES:
@@ -385,7 +388,7 @@ class WriteDisturbance(Disturbance):
 
     def reach_write(self, lab: Lab, block: Database, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
-        if not lab.databases.can_fail(self.write.table):  # SQLite does not show who waits
+        if not block.can_fail:  # SQLite does not show who waits
             was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
             lab.until(lambda: copy.has_ended, self.step.catch_up_s)
             return was_fetched
@@ -478,7 +481,7 @@ class FailedWrite(WriteDisturbance):
     def conduct(self, lab: Lab) -> Result:
         """A service is slow at its first error, so a late retry proves little. The second error comes sooner."""
         result = super().conduct(lab)
-        if result.outcome is Outcome.SURVIVED and self.may_have_timed_out and lab.databases.can_fail(self.write.table):
+        if result.outcome is Outcome.SURVIVED and self.may_have_timed_out:
             return super().conduct(lab)
         return result
 
@@ -486,7 +489,7 @@ class FailedWrite(WriteDisturbance):
         with lab.databases.block(self.write.table) as block:
             prompt = Deadline.after(waits.with_margin(waits.REACTION_S))
             copy = lab.deliver(self.step)
-            if not lab.databases.can_fail(self.write.table):
+            if not block.can_fail:
                 # After an acknowledgement, a background thread may still wait for the lock.
                 lab.until(lambda: copy.has_ended and not copy.is_acked, waits.GIVE_UP_S)
                 missed = "" if copy.has_ended else "SQLite cannot fail a write that keeps waiting for its lock"
@@ -497,7 +500,7 @@ class FailedWrite(WriteDisturbance):
                 missed = NO_WRITE
         lab.wait_for(copy)
         self.was_acked = copy.is_acked
-        self.may_have_timed_out = prompt.passed and not copy.is_acked
+        self.may_have_timed_out = block.can_fail and prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
 
     def _let_fail(self, lab: Lab, block: Database, copy: Copy) -> None:
@@ -508,7 +511,6 @@ class FailedWrite(WriteDisturbance):
             lab.until(lambda: not block.waiters(), waits.REACTION_S)
 
 
-@dataclass
 class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
@@ -520,10 +522,9 @@ class Crash(WriteDisturbance):
     column = "crash"
     follows = FailedWrite.name
     condition = "it crashes before {write}"
+    keeps_write: ClassVar[bool] = False
     if_different = _FINISH
     if_lost = _MARKED_EARLY
-
-    closed_connections: int = 0  # a service may never open them again
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
@@ -534,41 +535,31 @@ class Crash(WriteDisturbance):
             if diff(crashed, lab.state()):
                 missed = "the data kept changing while a write waited"
             is_undecided = bool(lab.gate.transactions())
-            crashed = self.state_at_crash(lab, block, crashed)
+            if self.keeps_write:
+                block.advance()
+                crashed = crashed.with_tables({self.write.table: lab.state().tables[self.write.table]})
             stored = lab.effect(self.start, crashed)
             if stored.changes and is_undecided:
                 missed = "a transactional message was undecided while a write waited"
         observation = self.observe(lab, copy, missed=missed)
-        if observation.missed or not (self.was_acked or stored.changes or self.closed_connections):
+        if observation.missed or not (self.was_acked or stored.changes):
             return observation
 
-        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered or self.closed_connections > 0
+        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered
         lab.resume_from(crashed, with_restart=with_restart)
         observation = self.observe(lab, copy if self.was_acked else lab.deliver(self.step, copy.id))
         return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
 
-    def state_at_crash(self, lab: Lab, block: Database, held: State) -> State:  # noqa: ARG002
-        """Return the data that the crash leaves, given the data while the write is held."""
-        return held
-
 
 class CrashAfterWrite(Crash):
-    """Roll back the transaction around a write to Redis or on a second connection. The write stays."""
+    """Roll back the transaction around a write to Redis. The write stays."""
 
     condition = "it crashes, or fails to commit, right after {write}"
+    keeps_write = True
 
-    def fits(self) -> bool:
-        return any(write.table != self.write.table for write in self.writes)
-
-    def state_at_crash(self, lab: Lab, block: Database, held: State) -> State:
-        if not block.has_tables:
-            block.advance()
-            return held.with_tables({self.write.table: lab.state().tables[self.write.table]})
-        self.closed_connections = sum(each.abort_idle_transactions() for each in lab.databases.all if block.can_fail)
-        if not self.closed_connections:
-            return held if self.was_acked else self.start  # with no transaction around it, Crash has tested this
-        block.advance()
-        return lab.wait_quiet(waits.QUIET_S)
+    def variants(self, lab: Lab) -> list[Self]:
+        in_redis = [write for write in self.writes if not lab.databases.of(write.table).has_tables]
+        return [replace(self, write=write) for write in in_redis if len(in_redis) < len(self.writes)]
 
 
 HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
@@ -604,18 +595,18 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
     tables = [table for table in baseline.tables if not table.startswith(SENDS)]
     writes = [Write(table) for table in tables]
     if baseline.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
-        writes = _writes_of(lab, step, baseline, tables)
+        writes = list(_writes_of(lab, step, tables))
+        in_sql = {table for table in tables if lab.databases.of(table).has_tables}  # CrashAfterWrite covers Redis
+        step.results += nested_writes(lab, step, in_sql, suspects={each.table for each in writes if each.is_nested})
     return [variant for kind in kinds for variant in kind(step, baseline, writes=writes).variants(lab)]
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
     """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
     start = lab.rewind(step)
-    commits_before = lab.databases.commit_count()
     began = time.monotonic()
     first = lab.deliver(step, message_id)
     lab.finish(first)
-    step.sqlite_commits = lab.databases.commit_count() - commits_before
     step.needs_retry = first.state is CopyState.RETRY and step.needs_retry is not False
     step.took_s = time.monotonic() - began
     return lab.effect(start, lab.settle_undisturbed(step))
@@ -655,32 +646,53 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
     return recorded
 
 
-def _writes_of(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
-    in_sqlite = [table for table in tables if not lab.databases.can_fail(table)]
-    writes = [Write(table) for table in in_sqlite[:1]]  # it has one lock for all tables
-    for _ in range(_COMMIT_COUNTS):
-        if in_sqlite and step.sqlite_commits > 1:
-            _undisturbed(lab, step)
-    if in_sqlite and step.sqlite_commits > 1:
-        writes.append(Write(in_sqlite[0], 1))
-    for table in tables:
-        if table not in in_sqlite:
-            writes += [Write(table, number) for number in range(_count_writes(lab, step, baseline, table))]
+def _writes_of(lab: Lab, step: DeliveryStep, tables: Sequence[str]) -> Iterator[Write]:
+    in_sqlite = [table for table in tables if not lab.databases.of(table).can_fail]
+    for table in in_sqlite[:1]:  # it has one lock for all tables
+        yield Write(table)
+        if all(_count_commits(lab, step, lab.databases.of(table)) > 1 for _ in range(_COMMIT_COUNTS)):
+            yield Write(table, 1)
+    for table in sorted(set(tables) - set(in_sqlite)):
+        yield from _writes_to(lab, step, table) or [Write(table)]
+
+
+def _count_commits(lab: Lab, step: DeliveryStep, database: Database) -> int:
+    lab.rewind(step)
+    before = database.commit_count()
+    lab.finish(lab.deliver(step))
+    count = database.commit_count() - before
+    lab.settle_undisturbed(step)
+    return count
+
+
+def _writes_to(lab: Lab, step: AnyStep, table: str) -> list[Write]:
+    """Let a step's writes to a table through one by one. Only the first may follow its answer or acknowledgement."""
+    lab.rewind(step)
+    writes: list[Write] = []
+    with suppress(LockBusyError), lab.databases.block(table) as block:
+        running = lab.begin(step)
+        is_waiting = lab.until(block.waiters, step.arrival_s)
+        while is_waiting and len(writes) <= _MAX_WRITES:
+            writes.append(Write(table, len(writes), any(each.has_open_transaction() for each in lab.databases.all)))
+            block.advance()
+            has_stopped = lab.until(lambda: has_ended(running) or block.waiters(), step.arrival_s)
+            is_waiting = has_stopped and not has_ended(running)
+    lab.recover()
+    lab.settle_undisturbed(step)
     return writes
 
 
-def _count_writes(lab: Lab, step: DeliveryStep, baseline: BaselineEffect, table: str) -> int:
-    """Count the handler's writes to a table by letting them through one by one."""
-    start = lab.rewind(step)
-    count = 0
-    with suppress(LockBusyError), lab.databases.block(table) as block:
-        copy = lab.deliver(step)
-        while count <= _MAX_WRITES:
-            has_stopped = lab.until(lambda: copy.has_ended or block.waiters(), step.arrival_s)
-            if not has_stopped or copy.has_ended:
-                break
-            count += 1
-            block.advance()
-    lab.recover()
-    lab.settle(step, lambda state: baseline.is_complete(lab.effect(start, state)))
-    return max(count, 1)
+def nested_writes(lab: Lab, step: AnyStep, tables: set[str], *, suspects: set[str]) -> Iterator[Result]:
+    """Yield the gaps for writes that would outlive the transaction around them, because no experiment fails a commit.
+
+    The ``suspects`` among the step's ``tables`` get two runs, since one may meet the transaction of a job.
+    """
+    databases = set(map(lab.databases.of, tables))
+    if all(each.can_fail for each in databases):
+        for table in sorted(tables & suspects):
+            if all(any(write.is_nested for write in _writes_to(lab, step, table)) for _ in range(2)):
+                reason = f"its write to {table} would stay if the transaction around it failed to commit"
+                yield from step.gaps("nested-write", reason, _ONE_CONNECTION)
+    elif len(databases) > 1:
+        reason = "it writes to SQLite and to another database, so a failed commit may undo only a part of its work"
+        yield from step.gaps("nested-write", reason, _ONE_CONNECTION)

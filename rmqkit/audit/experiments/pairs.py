@@ -160,7 +160,7 @@ class PairRace(PairExperiment, Racing):
 
     def variants(self, lab: Lab) -> list[Self]:
         # SQLite has one lock for all tables.
-        rows = {edit.table if lab.databases.can_fail(edit.table) else "": edit for edit in self.pair.contested}
+        rows = {edit.table if lab.databases.of(edit.table).can_fail else "": edit for edit in self.pair.contested}
         lanes = [1]
         has_instances = isinstance(self.step, DeliveryStep) and self.step.handler.members > 1
         if has_instances and self.step.parties != self.other.parties:

@@ -57,25 +57,25 @@ class Racing(Experiment):
         self, lab: Lab, ahead: Step, behind: Step, *, table: str, row: Row | None = None
     ) -> tuple[list[Running], str]:
         """Run both steps to their end. Also return why they did not meet, else ""."""
-        is_server = lab.databases.can_fail(table)
+        is_server = lab.databases.of(table).can_fail
         starts = self.begin(lab)
-        counts: list[int] = []
+        samples: list[int] = []
 
-        def count_held() -> int:
-            counts.append(block.held())
-            return counts[-1]
+        def sample_held() -> int:
+            samples.append(block.held())
+            return samples[-1]
 
         with lab.databases.block(table, row) as block:
             first = next(starts)
             lab.until(lambda: _has_begun(first), ahead.arrival_s)
             # SQLite shows no waiters. Without a pause, a client that polls may take both messages as one batch.
-            is_held = lab.until(count_held, ahead.arrival_s if is_server else waits.QUIET_S)
+            is_held = lab.until(sample_held, ahead.arrival_s if is_server else waits.QUIET_S)
             second = next(starts)
             has_begun = lab.until(lambda: _has_begun(second), waits.MIN_WAIT_S)
             began = time.monotonic()
 
             def has_caught_up() -> bool:
-                seems_held = count_held() > 1 and not self.hold_s
+                seems_held = sample_held() > 1 and not self.hold_s
                 return seems_held or (has_ended(second) and not behind.late_s)
 
             lab.until(has_caught_up, max(ahead.catch_up_s, behind.catch_up_s, self.hold_s))
@@ -83,13 +83,13 @@ class Racing(Experiment):
                 time.sleep(waits.with_margin(behind.late_s))
             # A step with background work may end although its write still waits.
             has_left = has_ended(first) and (_has_failed(first) or not ahead.late_s)
-            has_given_up = not count_held() and has_left
+            has_given_up = not sample_held() and has_left
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
         # A server shows that a waiter has left. In SQLite, any error may come from rmqkit's lock.
-        may_have_given_up = counts != sorted(counts) if is_server else _has_failed(first) or _has_failed(second)
+        may_have_given_up = samples != sorted(samples) if is_server else _has_failed(first) or _has_failed(second)
         may_have_given_up |= has_left and not self.begins_together
 
         missed = ""

@@ -26,7 +26,7 @@ from rmqkit.audit.coverage import possible_messages, unsent_rows
 from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of
 from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import IF_REPAIRED, NO_SEND, RESTART, RUNS_DISAGREE, Experiment, Observation
-from rmqkit.audit.experiments.handlers import short_lived, without_keys
+from rmqkit.audit.experiments.handlers import nested_writes, short_lived, without_keys
 from rmqkit.audit.lab import Lab, has_ended
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Result, UntestableError
@@ -334,7 +334,7 @@ class SenderExperiment(Experiment):
         if isinstance(self.step, DeliveryStep):
             end = "acknowledged its message" if is_success else "still asks for a retry"
             return f"the handler {end}; it sends as {sender_of(self.target.message)}"
-        return f"the caller got {'the usual success' if is_success else 'no success'} ({answer})"
+        return f"the caller {'got' if is_success else 'did not get'} the usual success ({answer})"
 
     def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:  # noqa: ARG002
         """Return what to change. Experiments that return the same become one finding."""
@@ -470,7 +470,7 @@ class FailedWrite(SenderExperiment):
     def variants(self, lab: Lab) -> list[Self]:
         """A row of an outbox may exist only during the send. SQLite has one lock for all tables."""
         written = sorted({*self.sender.own.tables, *(change.table for change in self.target.at_send.changes)})
-        tables = list(filter(lab.databases.can_fail, written))
+        tables = [table for table in written if lab.databases.of(table).can_fail]
         in_sqlite = [table for table in written if table not in tables]
         if isinstance(self.step, DeliveryStep) and not self.target.message.is_transactional:
             tables = [table for table in tables if table not in self.sender.own.tables]  # the rest is tested already
@@ -499,7 +499,7 @@ class FailedWrite(SenderExperiment):
         repetition = self.repetition
         with lab.databases.block(self.table) as block:
             repetition.begin()
-            if lab.databases.can_fail(self.table):
+            if block.can_fail:
                 has_failed = repetition.reaches(block.waiters) and block.fail() > 0
                 # The first write may have been a scheduler's, or the client may try again.
                 lab.fail_writes(block, until=repetition.has_returned, timeout_s=waits.CLIENT_TIMEOUT_S)
@@ -689,6 +689,12 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
         unrelayed = _unrevised_since(lab, cut.state, unrelayed)
     if all(map(lab.plan.selects, step.parties)):
         step.results += unsent_rows(step, unrelayed)
+    if FailedWrite in kinds and targets:
+        written = {*baseline.own.tables, *(change.table for each in targets for change in each.at_send.changes)}
+        tables = {table for table in written if lab.databases.of(table).has_tables}
+        if isinstance(step, RequestStep):  # for a handler, CrashAfterWrite covers Redis
+            tables |= {edit.table for edit in baseline.own.work}
+        step.results += nested_writes(lab, step, tables, suspects=tables)
     experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]
     return [variant for experiment in experiments for variant in experiment.variants(lab)]
 

@@ -142,7 +142,7 @@ def test_credentials_are_never_shown() -> None:
     request = Request("POST", "http://me:s3cret@localhost/v1/s3cret/pay?token=s3cret", headers, b"s3cret")
     answer = Answer(200, headers, gzip.compress(b'{"code": 0, "auth_code": "s3cret", "result": "s3cret"}'))
     assert str(request) == "POST /v1/*/pay"
-    assert str(answer) == "HTTP 200, code=0"
+    assert str(answer) == "HTTP 200"
     assert "s3cret" not in repr((request, answer))
 
 

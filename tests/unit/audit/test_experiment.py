@@ -107,8 +107,8 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
     lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=State)
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy("billing", step.message, "id", state=state) for state in states]
-    lab.databases.can_fail.return_value = False
-    lab.databases.block.return_value = nullcontext(Mock(waiters=lambda: 0, held=lambda: 0))
+    lab.databases.of.return_value.can_fail = False
+    lab.databases.block.return_value = nullcontext(Mock(can_fail=False, waiters=lambda: 0, held=lambda: 0))
     lab.gate.deciding.return_value = nullcontext([Send((Message(sent_to, b""),))])
     assert bool(kind(step, baseline).run(lab).missed) is is_missed
 

@@ -109,9 +109,10 @@ class Step(ABC):
         """How long it usually needs to reach a write. This is for waits whose end cannot be seen."""
         return waits.REACTION_S + self.took_s + min(self.took_s, waits.REACTION_S)
 
-    def gaps(self, kind: str, reason: str, remedy: str) -> list[Result]:
+    def gaps(self, kind: str, reason: str, remedy: str, table: str = "") -> list[Result]:
         """Return a gap for each of its parties."""
-        return [gap(kind, reason, remedy, party=party, subject=self.subject) for party in self.parties]
+        subject = f"{self.subject} {table}".strip()
+        return [gap(kind, reason, remedy, party=party, subject=subject) for party in self.parties]
 
 
 @dataclass(eq=False, kw_only=True)

@@ -202,7 +202,7 @@ def test_a_write_on_a_second_connection_is_a_gap(audit: Audit, request: pytest.F
     nested = ("nested_in_a_job", "second_connection")
     assessment = audit(request.getfixturevalue(kind), (*nested, "atomic", "inbox"), experiment=("failed-write",))
     assert assessment.status is VerdictStatus.INCONCLUSIVE
-    gaps = [f"audit:nested-write {group} purchases (not tested)" for group in nested]
+    gaps = [f"audit:nested-write {group} purchases account (not tested)" for group in nested]
     assert assessment.answers == {"rmqkit-accepted.txt": gaps}
 
 
@@ -211,7 +211,7 @@ def test_a_commit_in_sqlite_beside_another_database_is_a_gap(audit: Audit, mysql
     Path("marks.sql").write_text("CREATE TABLE marks (id TEXT PRIMARY KEY)")
     options = {"db": ("sqlite:///marks.db",), "db_init": ("marks.db=marks.sql",)}
     assessment = audit(mysql, ["marks_in_a_file"], experiment=("failed-write",), **options)
-    assert outcomes(assessment) == {"marks_in_a_file": "not tested"}
+    assert outcomes(assessment) == {"marks_in_a_file": "not tested, not tested"}
     assert "to SQLite and to another database" in assessment.findings[0].title
 
 

@@ -109,7 +109,7 @@ class Database(Closing):
         raise NotImplementedError
 
     def has_open_transaction(self) -> bool:
-        """Return whether an idle session has uncommitted writes. Only a SQL server can tell."""
+        """Return whether an idle session has uncommitted writes. Always False for SQLite and Redis."""
         return False
 
     def too_large(self, limit: str) -> DatabaseError:

@@ -62,13 +62,15 @@ _SWALLOWED: Final = (
     "If another service makes the write, check its answer."
 )
 _ACKED_EARLY: Final = "The message was acknowledged while the write still waited. Wait until the work is stored."
-_ONE_CONNECTION: Final = "Make all writes in one SQL transaction. If one may stay, as in a log, accept this gap."
 _REDIS_SCRIPT: Final = "No SQL transaction covers Redis. Make the change and set a dedup key in one Redis script."
 _FINISH: Final = "Make all writes in one transaction, or let the next delivery finish what the first one began."
 _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
+_NESTED: Final = "this write would stay if the transaction around it failed to commit"
+_MAY_BE_NESTED: Final = "it writes to SQLite and to another database, so this write may outlive a failed commit"
+_IF_NESTED: Final = "Store it in that transaction. If it is harmless after a rollback and a retry, accept this gap."
 _NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
 
 
@@ -647,13 +649,14 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
 
 
 def _writes_of(lab: Lab, step: DeliveryStep, tables: Sequence[str]) -> Iterator[Write]:
-    in_sqlite = [table for table in tables if not lab.databases.of(table).can_fail]
-    for table in in_sqlite[:1]:  # it has one lock for all tables
-        yield Write(table)
-        if all(_count_commits(lab, step, lab.databases.of(table)) > 1 for _ in range(_COMMIT_COUNTS)):
-            yield Write(table, 1)
-    for table in sorted(set(tables) - set(in_sqlite)):
-        yield from _writes_to(lab, step, table) or [Write(table)]
+    files = {lab.databases.of(table): table for table in reversed(tables) if not lab.databases.of(table).can_fail}
+    for table in tables:
+        if lab.databases.of(table).can_fail:
+            yield from _writes_to(lab, step, table) or [Write(table)]
+        elif table in files.values():  # SQLite has one lock for all tables
+            yield Write(table)
+            if all(_count_commits(lab, step, lab.databases.of(table)) > 1 for _ in range(_COMMIT_COUNTS)):
+                yield Write(table, 1)
 
 
 def _count_commits(lab: Lab, step: DeliveryStep, database: Database) -> int:
@@ -666,7 +669,7 @@ def _count_commits(lab: Lab, step: DeliveryStep, database: Database) -> int:
 
 
 def _writes_to(lab: Lab, step: AnyStep, table: str) -> list[Write]:
-    """Let a step's writes to a table through one by one. Only the first may follow its answer or acknowledgement."""
+    """Let a step's writes to a table through one by one. Once it has ended, only a first write is awaited."""
     lab.rewind(step)
     writes: list[Write] = []
     with suppress(LockBusyError), lab.databases.block(table) as block:
@@ -683,16 +686,12 @@ def _writes_to(lab: Lab, step: AnyStep, table: str) -> list[Write]:
 
 
 def nested_writes(lab: Lab, step: AnyStep, tables: set[str], *, suspects: set[str]) -> Iterator[Result]:
-    """Yield the gaps for writes that would outlive the transaction around them, because no experiment fails a commit.
-
-    The ``suspects`` among the step's ``tables`` get two runs, since one may meet the transaction of a job.
-    """
+    """Yield a gap for each table with a nested write. The ``suspects`` get two runs, since one may meet a job."""
     databases = set(map(lab.databases.of, tables))
-    if all(each.can_fail for each in databases):
-        for table in sorted(tables & suspects):
-            if all(any(write.is_nested for write in _writes_to(lab, step, table)) for _ in range(2)):
-                reason = f"its write to {table} would stay if the transaction around it failed to commit"
-                yield from step.gaps("nested-write", reason, _ONE_CONNECTION)
-    elif len(databases) > 1:
-        reason = "it writes to SQLite and to another database, so a failed commit may undo only a part of its work"
-        yield from step.gaps("nested-write", reason, _ONE_CONNECTION)
+    is_visible = all(each.can_fail for each in databases)
+    for table in sorted(tables):
+        runs = (any(write.is_nested for write in _writes_to(lab, step, table)) for _ in range(2))
+        if is_visible and table in suspects and all(runs):
+            yield from step.gaps("nested-write", _NESTED, _IF_NESTED, table)
+        elif not is_visible and len(databases) > 1:
+            yield from step.gaps("nested-write", _MAY_BE_NESTED, _IF_NESTED, table)

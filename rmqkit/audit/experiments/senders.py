@@ -334,7 +334,7 @@ class SenderExperiment(Experiment):
         if isinstance(self.step, DeliveryStep):
             end = "acknowledged its message" if is_success else "still asks for a retry"
             return f"the handler {end}; it sends as {sender_of(self.target.message)}"
-        return f"the caller {'got' if is_success else 'did not get'} the usual success ({answer})"
+        return f"the caller got {answer}, which {'is' if is_success else 'differs from'} its usual response"
 
     def fix(self, flaw: Flaw, outcome: SenderOutcome) -> str:  # noqa: ARG002
         """Return what to change. Experiments that return the same become one finding."""
@@ -692,7 +692,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
     if FailedWrite in kinds and targets:
         written = {*baseline.own.tables, *(change.table for each in targets for change in each.at_send.changes)}
         tables = {table for table in written if lab.databases.of(table).has_tables}
-        if isinstance(step, RequestStep):  # for a handler, CrashAfterWrite covers Redis
+        if isinstance(step, RequestStep) or tables.isdisjoint(baseline.own.tables):  # else CrashAfterWrite covers Redis
             tables |= {edit.table for edit in baseline.own.work}
         step.results += nested_writes(lab, step, tables, suspects=tables)
     experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]

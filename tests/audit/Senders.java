@@ -254,7 +254,11 @@ public class Senders implements TransactionListener {
             remembered.add(message.getKeys());
             return LocalTransactionState.COMMIT_MESSAGE;
         } catch (SQLException error) {
-            return decision(name.equals("tx-commits-anyway"));
+            return switch (name) {
+                case "tx-commits-anyway" -> decision(true);
+                case "tx", "admission" -> LocalTransactionState.UNKNOW;
+                default -> decision(false);
+            };
         }
     }
 

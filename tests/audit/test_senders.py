@@ -182,6 +182,12 @@ def test_a_write_on_a_second_connection_is_a_gap(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_a_rollback_after_any_database_error_is_a_gap(audit: Audit) -> None:
+    expected = {"tx-rolls-back": ["not tested lost-rollback"], "tx": []}
+    assert audit(*expected, experiments=("lost-rollback",)) == expected
+
+
+@pytest.mark.long
 def test_without_the_proxy_only_a_silent_loss_fails(audit: Audit) -> None:
     found = audit("swallows", "cancels", experiments=("busy",), curl=("--noproxy", "*"))
     assert found == {"swallows": ["FAILED busy"], "cancels": ["review busy"]}

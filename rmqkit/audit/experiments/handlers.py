@@ -497,20 +497,16 @@ class FailedWrite(WriteDisturbance):
                 missed = "" if copy.has_ended else "SQLite cannot fail a write that keeps waiting for its lock"
             elif self.reach_write(lab, block, copy) and block.fail():
                 missed = ""
-                self._let_fail(lab, block, copy)
+                if block.has_tables:
+                    lab.until(lambda: not block.waiters(), waits.REACTION_S)
+                else:  # Redis clients repeat a command by themselves
+                    lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
             else:
                 missed = NO_WRITE
         lab.wait_for(copy)
         self.was_acked = copy.is_acked
         self.may_have_timed_out = block.can_fail and prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
-
-    def _let_fail(self, lab: Lab, block: Database, copy: Copy) -> None:
-        """Let the error reach the handler. Redis clients repeat a command by themselves, so fail those, too."""
-        if not block.has_tables:
-            lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
-        else:
-            lab.until(lambda: not block.waiters(), waits.REACTION_S)
 
 
 class Crash(WriteDisturbance):

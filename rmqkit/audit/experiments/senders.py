@@ -59,6 +59,7 @@ _CHECKER: Final = (
     "Answer a check-back from the database: commit only if this transaction's change is there, else roll back."
 )
 _ONLY_SEND_OK: Final = "Count a message as sent only after SEND_OK: clients raise no error for the other statuses."
+_UNKNOWN_COMMIT: Final = "If a commit fails, leave the decision to the check-back. If you do so already, accept this."
 _ROLLED_BACK: Final = (
     "A transactional send also returns normally after a rollback. Report a success only if it returns SEND_OK, "
     "and getLocalTransactionState() is COMMIT_MESSAGE."
@@ -573,6 +574,9 @@ class LostRollback(FailedWrite):
                 missed = _check_back(lab, transaction) or missed
                 if not missed and not transaction.answers:
                     missed = "no check-back was answered after the failed write"
+                elif transaction.decision is TransactionEnd.ROLLBACK and TransactionEnd.ROLLBACK in transaction.answers:
+                    reason = "it rolls its message back after a database error, but a commit can succeed despite one"
+                    raise UntestableError(reason, hint=_UNKNOWN_COMMIT)
         return self.observe(lab, self.repetition.finish(), missed=missed, limit_s=0)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:

@@ -53,7 +53,11 @@ SUITES = {
     },
 }
 """The outcome of each handler, and the first experiment that shows it."""
-ON_SQLITE = {"two_writes": "not tested failed-write", "lease": "not tested deliver-concurrently"}
+ON_SQLITE = {
+    "two_writes": "not tested failed-write",
+    "lease": "not tested deliver-concurrently",
+    "lease_as_mark": "review failed-write, not tested deliver-concurrently",
+}
 """Only the first transaction in a SQLite file can be disturbed, and a rejected duplicate looks like a timeout."""
 
 Audit = Callable[..., Assessment]

@@ -107,6 +107,8 @@ def test_a_lost_update_fails_unlike_a_retry_or_a_refusal(
     traffic = dict.fromkeys(("lost_update", "retries", "one_thread"), "deposit/5 deposit/7")
     assessment = audit(request.getfixturevalue(kind), traffic | {"try_lock": "/deposit/5 deposit/7"})
     expected = {"lost_update": "FAILED", "retries": "survived", "try_lock": "survived", "one_thread": "not tested"}
+    if kind == "sqlite":  # a retry there may come from rmqkit's own lock
+        expected |= dict.fromkeys(("retries", "try_lock"), "not tested")
     assert column(assessment, "pair") == expected
     assert column(assessment, "order")["retries"] == "review"
     assert (
@@ -136,14 +138,14 @@ def test_a_second_instance_exposes_a_lock_in_one_process(audit: Audit, mysql: Ac
 
 
 @pytest.mark.long
-def test_the_printed_line_answers_the_question_about_order(audit: Audit, sqlite: Account) -> None:
+def test_the_printed_line_answers_the_question_about_order(audit: Audit, mysql: Account) -> None:
     traffic = dict.fromkeys(("drops", "tombstone", "waits", "orderly"), "create/2 cancel/2")
-    first = audit(sqlite, traffic)
+    first = audit(mysql, traffic)
     expected = {"drops": "review", "tombstone": "survived", "waits": "survived"}
     assert column(first, "order") == expected
     assert first.answers == {ACCEPTED_FILE: ["audit:reorder drops drops cancel with drops create (review)"]}
     Path(ACCEPTED_FILE).write_text(first.answers[ACCEPTED_FILE][0])
-    assert audit(sqlite, traffic).status is VerdictStatus.PASSED
+    assert audit(mysql, traffic).status is VerdictStatus.PASSED
 
 
 @pytest.mark.long
@@ -157,7 +159,7 @@ def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: 
 
 
 @pytest.mark.long
-def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, sqlite: Account, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, mysql: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
-    assessment = audit(sqlite, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"), ignore=RUNNING_TOTAL)
+    assessment = audit(mysql, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"), ignore=RUNNING_TOTAL)
     assert assessment.answers == {ACCEPTED_FILE: ["audit:too-many pairs of steps (not tested)"]}

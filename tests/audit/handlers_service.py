@@ -137,6 +137,13 @@ class Purchase:
         with transaction():
             sql("INSERT INTO inbox VALUES (:id, 'new')", id=self.account)
 
+    def fast_inbox(self) -> None:
+        """Unless its write is held, the job ends before the acknowledgement."""
+        self.inbox()
+        job = threading.Thread(target=relay)
+        job.start()
+        job.join(0.2)
+
     def outbox(self) -> None:
         with transaction():
             self.mark()

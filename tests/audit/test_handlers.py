@@ -164,7 +164,7 @@ def test_each_mistake_is_one_finding(check: Check, request: pytest.FixtureReques
 @pytest.mark.long
 def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
     expected = {
-        **dict.fromkeys(("atomic", "waits_for_lock"), "survived"),
+        **dict.fromkeys(("atomic", "waits_for_lock", "fast_inbox"), "survived"),
         **dict.fromkeys(("slow_second_connection", "stalled_duplicate"), "FAILED deliver-concurrently"),
         "one_thread": "not tested deliver-concurrently",
     }

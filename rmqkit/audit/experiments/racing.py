@@ -80,10 +80,10 @@ class Racing(Experiment):
 
             lab.until(has_caught_up, max(ahead.catch_up_s, behind.catch_up_s, self.hold_s))
             if self.hold_s and has_ended(second):
-                time.sleep(waits.with_margin(behind.late_s))
-            # A step with background work may end although its write still waits.
-            has_left = has_ended(first) and (_has_failed(first) or not ahead.late_s)
-            has_given_up = not sample_held() and has_left
+                time.sleep(waits.QUIET_S + waits.with_margin(behind.late_s))
+            # A step may end while its background work still waits, also if that work was too fast to be measured.
+            is_waiting = sample_held() > 0
+            has_left = has_ended(first) and (_has_failed(first) or not (is_waiting or ahead.late_s))
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
@@ -97,7 +97,7 @@ class Racing(Experiment):
             missed = NO_WRITE
         elif not has_begun:
             missed = NOT_FETCHED
-        elif has_given_up or (self.hold_s and may_have_given_up):
+        elif (has_left and not is_waiting) or (self.hold_s and may_have_given_up):
             missed = "one side failed or stopped waiting, so the race may not have happened"
         else:
             self.measured_s = time.monotonic() - began

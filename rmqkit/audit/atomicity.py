@@ -185,6 +185,9 @@ class SenderOutcome:
     def _atomicity(self) -> Ruling | None:
         if self.unsent:
             return None if self._is_done_directly() else self._without_message()
+        if self._may_lack_only_mark() and not self._handled.differences:
+            marks = {Declaration(DataRole.OUTBOX, each.name) for each in self._unfinished}
+            return Ruling(Flaw.DIFFERENT, declarations=sorted(marks))
         if self._unfinished or (self._reactions and (self._run.lacks_ack or not self.is_success)):
             return self._without_work()
         return self._with_surplus()
@@ -195,7 +198,7 @@ class SenderOutcome:
             return not self._run.sent and self._atomicity() is None
         if self._run.lacks_ack and self._pending():
             return False
-        return not (self._unfinished and self.is_success)
+        return not self._unfinished or bool(self._missing and not self.is_success)
 
     def early_ruling(self) -> Ruling | None:
         """Judge the order of writes and send. The handlers got the message while the sender waited for its answer."""
@@ -205,9 +208,7 @@ class SenderOutcome:
         if self.whole.differences and not self._run.handler_fails:
             late += self.whole.differences
             return self._blame(Flaw.EARLY, late, may_be_logs=False)
-        # A new row before the send may itself be a log, so it cannot excuse a new row after it.
-        done = [each for each in self._at_send.done if each.column or all(other.column for other in late)]
-        stored = [each for each in (*done, *self._at_send.traces) if each.edit.lifetime_s is None]
+        stored = [each for each in (*self._at_send.done, *self._at_send.traces) if each.edit.lifetime_s is None]
         return self._blame(Flaw.EARLY, late, may_be_logs=bool(stored))
 
     def _without_message(self) -> Ruling | None:
@@ -227,7 +228,8 @@ class SenderOutcome:
             return Ruling(flaw, places=sorted({SENDS + route.topic for route in self.unsent}))
         if self.is_success:
             return self._blame(flaw, self._unfinished, may_be_logs=bool(remains))
-        has_rolled_back = self._missing and any(each.is_transactional for each in self._baseline.last_run.sent)
+        undone = [each for each in self._missing if self._baseline.own.likely_role(each.edit) is not DataRole.CACHE]
+        has_rolled_back = undone and any(each.is_transactional for each in self._baseline.last_run.sent)
         return self._blame(flaw, remains, may_be_logs=self.compensates or bool(has_rolled_back))
 
     def _other_way(self) -> str:
@@ -281,6 +283,12 @@ class SenderOutcome:
         if self._baseline.unread & with_new_ids.keys():
             return Ruling(Flaw.DOUBLED, "its consumers recognize the resend, although its body or keys differ")
         return None
+
+    def _may_lack_only_mark(self) -> bool:
+        """Return whether all went well, except that a row has kept the state that it had during the send."""
+        if self._run.lacks_ack or self._missing or self.compensates or not self.whole.differences:
+            return False
+        return bool(self._unfinished) and all(_step(each) >= 0 for each in self._unfinished)
 
     def _is_done_directly(self) -> bool:
         """Return whether the sender has done the work of the handlers itself."""

@@ -161,6 +161,12 @@ class BaselineEffect:
         """Return whether nothing is missing or half done, so that there is no reason to wait longer."""
         return all(each.kind is Kind.DOUBLED for each in self.compare(effect).differences)
 
+    def awaits_write(self, effect: Effect, table: str) -> bool:
+        """Return whether a table, even a declared outbox, is not yet as an undisturbed run leaves it."""
+        comparison = self.compare(effect)
+        queued = [each for each in comparison.tolerated if each.reason is IgnoreReason.OUTBOX]
+        return any(each.edit.table == table for each in (*comparison.differences, *queued))
+
     def likely_role(self, edit: Edit) -> DataRole | None:
         """Return the role that an edit behaves like. That is a reason to ask, but never to pass."""
         values = set(edit.new.values())

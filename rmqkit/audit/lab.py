@@ -73,9 +73,8 @@ class Lab:
         self.restless: set[str] = set()
         """The tables, keys and topics whose work was still changing when a wait for quiet gave up."""
         self._answers: list[Future[Answer]] = []
-        self._checkpoint = State()
-        self._restored = self._checkpoint
-        """The data after the checkpoint was restored. Deadlines in Redis move."""
+        self._restored = State()
+        """The data after the last restore. Its deadlines in Redis are later than those of the checkpoint."""
         self._first_message = 0
 
     # ---- states ------------------------------------------------------------------------------------------------------
@@ -86,7 +85,7 @@ class Lab:
         Only a ``thorough`` look is sure to see new tables and columns.
         """
         state = self.databases.snapshot(thorough=thorough)
-        sends = _sends(self._checkpoint)
+        sends = _sends(self._restored)
         for message in self.sent():
             rows = sends.setdefault(SENDS + message.topic, {})
             rows[(len(rows) + 1,)] = {"tag": message.tag, "keys": message.keys, "body": text_of(message.body)}
@@ -104,8 +103,6 @@ class Lab:
         """Return the changes from ``before`` to ``after``, or until now."""
         if after is None:
             after = self.state()
-        if before is self._checkpoint:
-            before = self._restored
         effect = Effect(diff(before, after), before.taken_at, time.time(), self.gate.ids(), self.background)
         return without_jobs(effect) if self.background else effect
 
@@ -126,7 +123,6 @@ class Lab:
 
     def _restore_rows(self, checkpoint: State) -> State:
         self.gate.forget_transactions()
-        self._checkpoint = checkpoint
         self._first_message = len(self.gate.messages())
         self._restored = self.databases.restore(checkpoint).with_tables(_sends(checkpoint))
         return self._restored
@@ -206,7 +202,7 @@ class Lab:
     def restart_after_traffic(self) -> None:
         """Restart the services with all work done, and note whether their start resets that work."""
         self.restart(self.final_state)
-        changes = self.effect(self.final_state).changes
+        changes = self.effect(self._restored).changes
         self._resets_data = any((change.table, change.key) in self.written_rows for change in changes)
 
     def resume_from(self, crashed: State, *, with_restart: bool) -> None:
@@ -260,7 +256,7 @@ class Lab:
         recorded = BaselineEffect([step.effect], self.roles)
 
         def is_complete(state: State) -> bool:
-            return not recorded.compare(self.effect(step.before, state)).of(Kind.MISSING)
+            return not recorded.compare(self.effect(self._restored, state)).of(Kind.MISSING)
 
         expect_within_s = waits.JOB_S if step.late_s or step.sent else waits.MIN_WAIT_S
         state = self.wait_quiet(

@@ -112,6 +112,8 @@ class Auditor:
     def summary(self) -> AuditSummary:
         """Return the result so far. An unfinished audit cannot pass, but a failure that it has seen stays one."""
         notes = [*self.notes, f"build: {self._build}"]
+        if self.plan.only or self.plan.experiment:
+            notes.insert(0, f"this audit was limited to {', '.join([*self.plan.only, *self.plan.experiment])}")
         assessment = assess(self.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
         if not self._unfinished:
             assessment = replace(assessment, answers=answers(unaccepted(self.results, self._accepted), self.plan))

@@ -111,6 +111,16 @@ public class Senders implements TransactionListener {
                 }
                 db.commit();
             }
+            case "second-write" -> {
+                take(db, 2);
+                take(db, 3);
+                insist("ship", id);
+            }
+            case "many-sends" -> {
+                for (int i = 0; i < 5; i++) {
+                    send("ship", UUID.randomUUID().toString());
+                }
+            }
             case "tx-ignores-rollback" -> producer.sendMessageInTransaction(message("ship", id), null);
             case "timeout-keeps-stock" -> {
                 take(db, 1);
@@ -125,6 +135,25 @@ public class Senders implements TransactionListener {
                 return null;
             }).get();
             // Correct, at least without a crash
+            case "undoes-first-write" -> {
+                take(db, 2);
+                try {
+                    take(db, 5);
+                } catch (SQLException error) {
+                    take(db, -2);
+                    throw error;
+                }
+                insist("ship", id);
+            }
+            case "outbox-inline" -> {
+                db.setAutoCommit(false);
+                place(db, id);
+                sql(db, "insert into daifa values (?, ?, 'NEW', unix_timestamp() + 2, 0)", id, name);
+                db.setAutoCommit(true);
+                if (trySend("ship", id)) {
+                    sql(db, "update daifa set state = 'SENT' where id = ?", id);
+                }
+            }
             case "optional-timeout" -> {
                 place(db, id);
                 trySend("timeout", id);

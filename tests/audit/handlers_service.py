@@ -357,6 +357,23 @@ class Purchase:
     def nested_in_a_job(self) -> None:
         self.inbox()
 
+    def nested_in_one_table(self) -> None:
+        with transaction():
+            self.mark()
+            local.connection = None
+            time.sleep(0.2)
+            self.mark(":receipt")
+
+    def job_marks_last(self) -> None:
+        with transaction():
+            sql("INSERT INTO inbox VALUES (:id, 'queued')", id=self.account)
+
+    def job_deletes_last(self) -> None:
+        self.job_marks_last()
+
+    def job_sends_first(self) -> None:
+        self.job_marks_last()
+
     def marks_in_a_file(self) -> None:
         with closing(sqlite3.connect("marks.db", timeout=2)) as marks, marks:
             if marks.execute("INSERT OR IGNORE INTO marks VALUES (?)", [self.account]).rowcount:
@@ -392,6 +409,12 @@ def relay() -> None:
                 if account == "nested_in_a_job":
                     local.connection = None
                 Purchase(account).charge()
+    for account in sql("SELECT id FROM inbox WHERE status = 'queued'"):
+        if account == "job_sends_first":
+            send(account=account)
+        Purchase(account).charge()
+        end = "DELETE FROM inbox" if account == "job_deletes_last" else "UPDATE inbox SET status = 'done'"
+        sql(f"{end} WHERE id = :id", id=account)
     for event in sql("SELECT id FROM outbox"):
         send(eventId=event)
         sql("DELETE FROM outbox WHERE id = :id", id=event)

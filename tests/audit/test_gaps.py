@@ -99,6 +99,7 @@ def test_gaps_are_inconclusive_until_they_are_accepted(audit: Audit) -> None:
     summary = audit(*traffic, experiment=("redeliver",))
     assessment = summary.assessment
     assert assessment.status is VerdictStatus.PASSED
+    assert "this audit was limited to redeliver" in assessment.notes
     # notify has repeated its outside call for the duplicate.
     assert OUTSIDE_CALLS in terminal_lines(assessment, width=None)
     assert OUTSIDE_CALLS in result_json(summary, assessment)["notes"]
@@ -160,3 +161,9 @@ def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyP
 def test_a_second_transaction_in_a_write_ahead_log_is_a_gap(audit: Audit) -> None:
     summary = audit("charge reward", [("charge", {"order": 1}), ("reward", {"order": 2})], experiment=("crash",))
     assert gaps(summary) == {"audit:crash reward reward"}
+
+
+@pytest.mark.long
+def test_a_second_transaction_of_a_request_is_a_gap(audit: Audit) -> None:
+    summary = audit("charge", [("charge", {"order": 1})], "/buy /book_and_mark", experiment=("failed-write",))
+    assert gaps(summary) == {"audit:failed-write to_booked booked POST /book_and_mark"}

@@ -54,6 +54,7 @@ SUITES = {
 }
 """The outcome of each handler, and the first experiment that shows it."""
 ON_SQLITE = {
+    "inbox": "not tested failed-write",
     "two_writes": "not tested failed-write",
     "lease": "not tested deliver-concurrently",
     "lease_as_mark": "review failed-write, not tested deliver-concurrently",
@@ -208,6 +209,22 @@ def test_a_write_on_a_second_connection_is_a_gap(audit: Audit, request: pytest.F
     assert assessment.status is VerdictStatus.INCONCLUSIVE
     gaps = [f"audit:nested-write {group} purchases account (not tested)" for group in nested]
     assert assessment.answers == {"rmqkit-accepted.txt": gaps}
+
+
+@pytest.mark.long
+def test_writes_that_cannot_be_counted_are_a_gap(audit: Audit, postgresql: Account) -> None:
+    assessment = audit(postgresql, ["nested_in_one_table"], experiment=("failed-write",))
+    gap = "audit:uncounted-write nested_in_one_table purchases processed (not tested)"
+    assert assessment.answers == {"rmqkit-accepted.txt": [gap]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("outbox", [(), ("inbox",)], ids=["undeclared", "declared"])
+def test_the_writes_of_the_job_behind_an_inbox_fail_too(audit: Audit, mysql: Account, outbox: tuple[str, ...]) -> None:
+    wrong = ["job_marks_last", "job_sends_first", "job_deletes_last"]
+    seen = outcomes(audit(mysql, [*wrong, "inbox"], experiment=("failed-write",), outbox=outbox))
+    assert seen.pop("inbox") == "survived"
+    assert {name: found.split(", ")[0] for name, found in seen.items()} == dict.fromkeys(wrong, "FAILED failed-write")
 
 
 @pytest.mark.long

@@ -50,8 +50,8 @@ EXPECTED = {
     "outbox-after-failure": ["FAILED crash", "review busy"],
     "outbox-apart-deletes": ["FAILED failed-write"],
     "outbox-deletes": [],
-    "outbox-claims": ["review crash"],
-    "outbox-claims-until-start": [],
+    "outbox-claims": ["review failed-write", "review crash"],
+    "outbox-claims-until-start": ["review failed-write"],
     "outbox-new-id": ["FAILED lost-ack"],
     "long-timeout": ["FAILED lost-ack", "review crash"],
     "tx-ignores-rollback": ["FAILED replica-timeout"],
@@ -100,7 +100,11 @@ def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_
     carts.write_text('{"topic": "carts", "body": {"item": 1}}')
 
     def run(
-        *names: str, experiments: tuple[str, ...] = (), curl: Iterable[str] = (), repair_time_s: float | None = 3
+        *names: str,
+        experiments: tuple[str, ...] = (),
+        curl: Iterable[str] = (),
+        repair_time_s: float | None = 3,
+        outbox: tuple[str, ...] = (),
     ) -> dict[str, list[str]]:
         service = shlex.join([*java, *names])
         requests = [f"http://127.0.0.1:{port}/{name}" for name in names if not name.endswith("-handler")]
@@ -109,6 +113,7 @@ def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_
             service=(service,),
             disposable_db=(mysql.admin_url,),
             only=names,
+            outbox=outbox,
             experiment=experiments,
             repair_time_s=repair_time_s,
         )
@@ -176,6 +181,24 @@ def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
 
 
 @pytest.mark.long
+def test_each_write_and_send_is_disturbed_or_a_gap(audit: Audit, shown_code: dict[str, str]) -> None:
+    expected = {
+        "second-write": ["FAILED failed-write"],
+        "many-sends": ["not tested"],
+        "outbox-inline": [],
+        "undoes-first-write": [],
+    }
+    assert audit(*expected, experiments=("failed-write",), repair_time_s=10) == expected
+    assert "take(db, 3)" in shown_code["second-write"]
+
+
+@pytest.mark.long
+def test_a_sent_message_may_stay_unmarked_in_a_declared_outbox(audit: Audit) -> None:
+    expected = {"outbox-claims-until-start": [], "outbox-claims": ["review crash"]}
+    assert audit(*expected, experiments=("failed-write", "crash"), outbox=("daifa.state",)) == expected
+
+
+@pytest.mark.long
 def test_a_write_on_a_second_connection_is_a_gap(audit: Audit) -> None:
     expected = {"outbox-nested": ["not tested"], "outbox-nested-deletes": ["not tested"], "outbox": []}
     assert audit(*expected, experiments=("failed-write",)) == expected
@@ -183,7 +206,8 @@ def test_a_write_on_a_second_connection_is_a_gap(audit: Audit) -> None:
 
 @pytest.mark.long
 def test_a_rollback_after_any_database_error_is_a_gap(audit: Audit) -> None:
-    expected = {"tx-rolls-back": ["not tested lost-rollback"], "tx": []}
+    gap = ["not tested lost-rollback"]
+    expected = {"tx-rolls-back": gap, "tx-always-unknown": gap, "tx": []}
     assert audit(*expected, experiments=("lost-rollback",)) == expected
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
 from rmqkit.audit.databases.address import Address
@@ -81,6 +81,13 @@ class Databases(Closing):
 
     def of(self, table: str) -> Database:
         return self._places[table][0]
+
+    def one_per_lock(self, tables: Iterable[str]) -> list[str]:
+        """Keep only the first table of each SQLite file, which has one lock for all."""
+        first: dict[str | Database, str] = {}
+        for table in tables:
+            first.setdefault(table if self.of(table).can_fail else self.of(table), table)
+        return list(first.values())
 
     @contextmanager
     def block(self, table: str, row: Row | None = None) -> Iterator[Database]:

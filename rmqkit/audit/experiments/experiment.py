@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Self
 
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.steps import AnyStep, Site
@@ -54,6 +55,9 @@ class Experiment(ABC):
 
     step: AnyStep
     baseline: BaselineEffect
+    writes: Sequence[Write] = field(default=(), kw_only=True)
+    write: Write = field(default_factory=Write, kw_only=True)
+    """The one of the step's ``writes`` that is disturbed, if any."""
     suspicion: Outcome | None = field(default=None, init=False)
     """The outcome of an earlier run that the present one is to confirm."""
     sites: Sequence[Site] = field(default=(), init=False)
@@ -119,6 +123,7 @@ class Experiment(ABC):
     def _reset_and_run(self, lab: Lab) -> Observation:
         if self.column == RESTART and self.suspicion:
             lab.restart(lab.final_state)
+        self.write.check_reachable(lab)
         self.reset(lab)
         lab.services.mark(f"{self.name}: {self.party}: {self.step.trigger}")
         return self.run(lab)

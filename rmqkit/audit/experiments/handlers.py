@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self, cast
 
@@ -26,11 +25,12 @@ from rmqkit.audit.experiments.experiment import (
     Observation,
 )
 from rmqkit.audit.experiments.racing import Racing, check_can_race
-from rmqkit.audit.lab import Lab, has_ended
+from rmqkit.audit.experiments.writes import Write, find_writes
+from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Change, State, diff, has_expired
-from rmqkit.audit.steps import AnyStep, DeliveryStep, Site
+from rmqkit.audit.steps import DeliveryStep, Site
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Fate, Send, new_id
 from rmqkit.services.assessment import Outcome
@@ -39,11 +39,6 @@ from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
-_ORDINALS: Final = ("", "second ", "third ", *(f"{number}th " for number in range(4, 13)))
-_MAX_WRITES: Final = len(_ORDINALS)
-"""How many writes to one table are disturbed. More are a gap."""
-_COMMIT_COUNTS: Final = 6
-"""How often commits are counted, because those of a job can fall into a delivery."""
 _MAX_SITES: Final = 2
 _MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
@@ -68,23 +63,7 @@ _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
-_NESTED: Final = "this write would stay if the transaction around it failed to commit"
-_MAY_BE_NESTED: Final = "it writes to SQLite and to another database, so this write may outlive a failed commit"
-_IF_NESTED: Final = "Store it in that transaction. If it is harmless after a rollback and a retry, accept this gap."
 _NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
-
-
-@dataclass(frozen=True, slots=True)
-class Write:
-    """One of a handler's writes to a table, counted from 0. Those of one transaction count as one."""
-
-    table: str
-    number: int = 0
-    is_nested: bool = False
-    """Whether another connection had uncommitted writes meanwhile."""
-
-    def __str__(self) -> str:
-        return f"its {_ORDINALS[self.number]}write to {self.table}"
 
 
 @dataclass
@@ -102,10 +81,6 @@ class HandlerExperiment(Experiment):
     """Whether the handler gets an error, which it may note or compensate."""
 
     step: DeliveryStep
-    write: Write = Write("")
-    """The write that is disturbed, if any."""
-    writes: Sequence[Write] = ()
-    """All writes of the handler that can be disturbed."""
     was_acked: bool = False
     """Whether the handler acknowledged the delivery whose write was disturbed."""
 
@@ -320,6 +295,7 @@ class Disturbance(HandlerExperiment):
         def is_complete(state: State) -> bool:
             return not is_acked or self.baseline.is_complete(lab.effect(self.start, state))
 
+        self.write.wait_for_retry(lab, self.step, self.baseline, self.start)
         effect = lab.effect(self.start, lab.settle(self.step, is_complete))
         comparison = self.baseline.compare(effect)
         if not is_acked or missed or not comparison.of(Kind.MISSING):
@@ -379,26 +355,13 @@ class WriteDisturbance(Disturbance):
         candidates = [replace(self, write=write) for write in self.writes]
         return [each for each in candidates if each.fits()]
 
-    def reset(self, lab: Lab) -> None:
-        if self.write.number and not lab.databases.of(self.write.table).can_fail:
-            reason = "it commits several transactions, and in SQLite only the first can be disturbed"
-            raise UntestableError(reason, hint="Make its writes in one transaction, or audit it on a database server.")
-        if self.write.number >= _MAX_WRITES:
-            reason = f"only its first {_MAX_WRITES} writes to {self.write.table} were disturbed"
-            raise UntestableError(reason, hint="Send a message with fewer items, or write them in one transaction.")
-        super().reset(lab)
-
     def reach_write(self, lab: Lab, block: Database, copy: Copy) -> bool:
         """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
         if not block.can_fail:  # SQLite does not show who waits
             was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
             lab.until(lambda: copy.has_ended, self.step.catch_up_s)
             return was_fetched
-        for _ in range(self.write.number):
-            if not lab.until(block.waiters, self.step.arrival_s):
-                return False
-            block.advance()
-        return lab.until(block.waiters, self.step.arrival_s)
+        return self.write.reach(lab, self.step, block)
 
 
 @dataclass
@@ -489,7 +452,7 @@ class FailedWrite(WriteDisturbance):
 
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
-            prompt = Deadline.after(waits.with_margin(waits.REACTION_S))
+            prompt = Deadline.after(waits.REACTION_S + waits.with_margin(waits.REACTION_S))
             copy = lab.deliver(self.step)
             if not block.can_fail:
                 # After an acknowledgement, a background thread may still wait for the lock.
@@ -557,7 +520,7 @@ class CrashAfterWrite(Crash):
 
     def variants(self, lab: Lab) -> list[Self]:
         in_redis = [write for write in self.writes if not lab.databases.of(write.table).has_tables]
-        return [replace(self, write=write) for write in in_redis if len(in_redis) < len(self.writes)]
+        return [replace(self, write=write) for write in in_redis if len(lab.databases.all) > 1]
 
 
 HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
@@ -593,9 +556,7 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
     tables = [table for table in baseline.tables if not table.startswith(SENDS)]
     writes = [Write(table) for table in tables]
     if baseline.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
-        writes = list(_writes_of(lab, step, tables))
-        in_sql = {table for table in tables if lab.databases.of(table).has_tables}  # CrashAfterWrite covers Redis
-        step.results += nested_writes(lab, step, in_sql, suspects={each.table for each in writes if each.is_nested})
+        writes = find_writes(lab, step, baseline, tables)
     return [variant for kind in kinds for variant in kind(step, baseline, writes=writes).variants(lab)]
 
 
@@ -642,52 +603,3 @@ def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:
         return repeated
     recorded.is_repeatable = False
     return recorded
-
-
-def _writes_of(lab: Lab, step: DeliveryStep, tables: Sequence[str]) -> Iterator[Write]:
-    files = {lab.databases.of(table): table for table in reversed(tables) if not lab.databases.of(table).can_fail}
-    for table in tables:
-        if lab.databases.of(table).can_fail:
-            yield from _writes_to(lab, step, table) or [Write(table)]
-        elif table in files.values():  # SQLite has one lock for all tables
-            yield Write(table)
-            if all(_count_commits(lab, step, lab.databases.of(table)) > 1 for _ in range(_COMMIT_COUNTS)):
-                yield Write(table, 1)
-
-
-def _count_commits(lab: Lab, step: DeliveryStep, database: Database) -> int:
-    lab.rewind(step)
-    before = database.commit_count()
-    lab.finish(lab.deliver(step))
-    count = database.commit_count() - before
-    lab.settle_undisturbed(step)
-    return count
-
-
-def _writes_to(lab: Lab, step: AnyStep, table: str) -> list[Write]:
-    """Let a step's writes to a table through one by one. Once it has ended, only a first write is awaited."""
-    lab.rewind(step)
-    writes: list[Write] = []
-    with suppress(LockBusyError), lab.databases.block(table) as block:
-        running = lab.begin(step)
-        is_waiting = lab.until(block.waiters, step.arrival_s)
-        while is_waiting and len(writes) <= _MAX_WRITES:
-            writes.append(Write(table, len(writes), any(each.has_open_transaction() for each in lab.databases.all)))
-            block.advance()
-            has_stopped = lab.until(lambda: has_ended(running) or block.waiters(), step.arrival_s)
-            is_waiting = has_stopped and not has_ended(running)
-    lab.recover()
-    lab.settle_undisturbed(step)
-    return writes
-
-
-def nested_writes(lab: Lab, step: AnyStep, tables: set[str], *, suspects: set[str]) -> Iterator[Result]:
-    """Yield a gap for each table with a nested write. The ``suspects`` get two runs, since one may meet a job."""
-    databases = set(map(lab.databases.of, tables))
-    is_visible = all(each.can_fail for each in databases)
-    for table in sorted(tables):
-        runs = (any(write.is_nested for write in _writes_to(lab, step, table)) for _ in range(2))
-        if is_visible and table in suspects and all(runs):
-            yield from step.gaps("nested-write", _NESTED, _IF_NESTED, table)
-        elif not is_visible and len(databases) > 1:
-            yield from step.gaps("nested-write", _MAY_BE_NESTED, _IF_NESTED, table)

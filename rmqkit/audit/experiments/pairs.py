@@ -159,14 +159,13 @@ class PairRace(PairExperiment, Racing):
     """Those that are right if an unusual answer without an error status means that the request was refused."""
 
     def variants(self, lab: Lab) -> list[Self]:
-        # SQLite has one lock for all tables.
-        rows = {edit.table if lab.databases.of(edit.table).can_fail else "": edit for edit in self.pair.contested}
+        keys = {edit.table: edit.key for edit in self.pair.contested}
         lanes = [1]
         has_instances = isinstance(self.step, DeliveryStep) and self.step.handler.members > 1
         if has_instances and self.step.parties != self.other.parties:
             lanes.append(0)  # one of the two is not the instance that runs the other step
-        choices = product(rows.values(), permutations(self.pair.steps), lanes)
-        return [replace(self, table=edit.table, key=edit.key, order=order, lane=lane) for edit, order, lane in choices]
+        choices = product(lab.databases.one_per_lock(keys), permutations(self.pair.steps), lanes)
+        return [replace(self, table=table, key=keys[table], order=order, lane=lane) for table, order, lane in choices]
 
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
         if isinstance(self.step, DeliveryStep) and self.step.parties == self.other.parties:

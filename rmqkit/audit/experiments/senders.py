@@ -26,10 +26,11 @@ from rmqkit.audit.coverage import possible_messages, unsent_rows
 from rmqkit.audit.edits import SENDS, Action, Edit, Effect, edits_of
 from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import IF_REPAIRED, NO_SEND, RESTART, RUNS_DISAGREE, Experiment, Observation
-from rmqkit.audit.experiments.handlers import nested_writes, short_lived, without_keys
+from rmqkit.audit.experiments.handlers import short_lived, without_keys
+from rmqkit.audit.experiments.writes import find_writes
 from rmqkit.audit.lab import Lab, has_ended
 from rmqkit.audit.requests import Answer
-from rmqkit.audit.results import Result, UntestableError
+from rmqkit.audit.results import Result, UntestableError, gap
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, Site, sender_of
 from rmqkit.checks import Party
@@ -45,8 +46,8 @@ _CHECK_BACKS: Final = 15
 """After these, a broker drops the message (transactionCheckMax)."""
 _MAX_CHAIN: Final = 5
 """How many handlers in a row are followed, if each sends to the next."""
-_FIRST_SENDS: Final = 3
-"""How many sends of a loop are disturbed, besides its last one."""
+_MAX_SENDS: Final = 4
+"""How many sends on one route are disturbed. More are a gap."""
 _MAX_BASELINE_RUNS: Final = 4
 _ACKED: Final = Answer(200)
 _UNACKED: Final = Answer(500)
@@ -82,7 +83,7 @@ class Repetition:
     def __init__(self, lab: Lab, step: AnyStep) -> None:
         self._lab = lab
         self._step = step
-        self._start = lab.rewind(step)
+        self.start = lab.rewind(step)
         self._message_id = new_id()
         self.delivered: set[str] = set()
         self.failed: list[Send] = []
@@ -109,7 +110,7 @@ class Repetition:
         return _tested(self._lab, [*self.sent_before_crash, *self._lab.sent()])
 
     def before_handlers(self, answer: Answer, state: State) -> Run:
-        own = self._effect(self._start, state)
+        own = self._effect(self.start, state)
         sent = self.sent()
         acked = [message for message in sent if all(message not in send.messages for send in self.failed)]
         lacks_ack = len(acked) < len(sent) <= len(_tested(self._lab, self._step.sent))
@@ -125,7 +126,7 @@ class Repetition:
                         run = replace(run, handler_fails=True)
                     self.wait_for(handler)
         end = lab.state()
-        return replace(run, handled=self._effect(state, end), whole=self._effect(self._start, end))
+        return replace(run, handled=self._effect(state, end), whole=self._effect(self.start, end))
 
     def new_readers(self, message: Message) -> list[Handler]:
         """Return the handlers of a message, but only the first time."""
@@ -243,11 +244,10 @@ class SenderExperiment(Experiment):
     """An experiment on one send. A subclass has ``run``, and the words for its findings."""
 
     condition: ClassVar[str] = ""
-    """Ends the title of a finding. It may contain ``{table}``."""
+    """Ends the title of a finding. It may contain ``{write}``."""
 
     sender: SenderBaseline
     target: Target
-    table: str = ""
     repetition: Repetition = field(init=False, repr=False)
 
     @property
@@ -257,7 +257,7 @@ class SenderExperiment(Experiment):
     def reset(self, lab: Lab) -> None:
         self.repetition = Repetition(lab, self.step)
         send = Site(self.step, message=self.target.message, number=self.target.number)
-        self.sites = [Site(self.step, self.table) if self.table else send]
+        self.sites = [Site(self.step, self.write.table, number=self.write.number) if self.write.table else send]
 
     def outcome(self, *runs: Run) -> SenderOutcome:
         return SenderOutcome(self.sender, self.target.at_send, runs)
@@ -315,7 +315,7 @@ class SenderExperiment(Experiment):
         title = f"{ruling.flaw.value} {self.condition}".strip()
         return self.result(
             Outcome.FAILED if ruling.is_certain and not needs_time else Outcome.REVIEW,
-            title.format(topic=route.topic, table=self.table),
+            title.format(topic=route.topic, write=self.write),
             evidence=[self._caller(seen[-1].run.answer), *outcome.evidence(ruling.flaw)],
             data=outcome.rows(ruling.flaw),
             advice=self._advice(ruling, outcome),
@@ -457,30 +457,26 @@ class EarlyDelivery(SenderExperiment):
 
 
 class FailedWrite(SenderExperiment):
-    """Fail the writes to one table. No message may get out without its data."""
+    """Fail one write. No message may get out without its data."""
 
     name = "failed-write"
     column = "commit"
-    condition = "if its write to {table} fails"
+    condition = "if {write} fails"
 
     def fits(self) -> bool:
         """The writes are the same for all sends of a party, so only its first send gets this experiment."""
         own = [message for message in self.sender.last_run.sent if _party(self.step, message) == self.party]
         return self.target.message is own[0]
 
-    def variants(self, lab: Lab) -> list[Self]:
-        """A row of an outbox may exist only during the send. SQLite has one lock for all tables."""
-        written = sorted({*self.sender.own.tables, *(change.table for change in self.target.at_send.changes)})
-        tables = [table for table in written if lab.databases.of(table).can_fail]
-        in_sqlite = [table for table in written if table not in tables]
+    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
+        writes = self.writes
         if isinstance(self.step, DeliveryStep) and not self.target.message.is_transactional:
-            tables = [table for table in tables if table not in self.sender.own.tables]  # the rest is tested already
-        else:
-            tables += in_sqlite[:1]
-        return [replace(self, table=table) for table in tables if self.fits()]
+            writes = [each for each in writes if each.table not in self.sender.own.tables]  # the rest is tested already
+        return [replace(self, write=write) for write in writes if self.fits()]
 
     def run(self, lab: Lab) -> Observation:
         missed = self.fail_writes(lab)
+        self.write.wait_for_retry(lab, self.step, self.baseline, self.repetition.start)
         return self.observe(lab, self.repetition.finish(), missed=missed)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
@@ -492,18 +488,20 @@ class FailedWrite(SenderExperiment):
         sends_anyway = flaw is Flaw.ORPHAN and not self.target.message.is_transactional and not self.sends_early()
         if flaw is not Flaw.UNSENT and not sends_anyway:
             return super().fix(flaw, outcome)
-        if any(edit.is_redis and edit.table == self.table for edit in self.sender.own.edits):
+        if any(edit.is_redis and edit.table == self.write.table for edit in self.sender.own.edits):
             return "Check the result of each Redis command. If one fails, undo the rest, send nothing, and fail."
         return "Make all writes, also to an outbox, in one transaction on one connection. If it fails, send nothing."
 
     def fail_writes(self, lab: Lab) -> str:
         repetition = self.repetition
-        with lab.databases.block(self.table) as block:
+        with lab.databases.block(self.write.table) as block:
             repetition.begin()
             if block.can_fail:
-                has_failed = repetition.reaches(block.waiters) and block.fail() > 0
-                # The first write may have been a scheduler's, or the client may try again.
-                lab.fail_writes(block, until=repetition.has_returned, timeout_s=waits.CLIENT_TIMEOUT_S)
+                has_failed = self.write.reach(lab, self.step, block) and block.fail() > 0
+                if self.write.number:  # the next write may undo the earlier ones, and must get through
+                    lab.until(lambda: not block.waiters(), waits.REACTION_S)
+                else:  # the client may try again
+                    lab.fail_writes(block, until=repetition.has_returned, timeout_s=waits.CLIENT_TIMEOUT_S)
             else:
                 has_failed = lab.until(repetition.has_returned, waits.GIVE_UP_S)
         return "" if has_failed else "no write failed at rmqkit's lock"
@@ -560,7 +558,7 @@ class LostRollback(FailedWrite):
 
     name = "lost-rollback"
     column = "check-back"
-    condition = "if its write to {table} fails, and the rollback is lost"
+    condition = "if {write} fails, and the rollback is lost"
 
     def fits(self) -> bool:
         return self.target.message.is_transactional and super().fits()
@@ -572,12 +570,13 @@ class LostRollback(FailedWrite):
             lab.until(self.repetition.has_returned, lab.limit_s)
             for transaction in lab.gate.transactions():
                 missed = _check_back(lab, transaction) or missed
+                is_saved = TransactionEnd.COMMIT in transaction.answers
                 if not missed and not transaction.answers:
                     missed = "no check-back was answered after the failed write"
-                elif transaction.decision is TransactionEnd.ROLLBACK and TransactionEnd.ROLLBACK in transaction.answers:
+                elif transaction.decision is TransactionEnd.ROLLBACK and not is_saved:
                     reason = "it rolls its message back after a database error, but a commit can succeed despite one"
                     raise UntestableError(reason, hint=_UNKNOWN_COMMIT)
-        return self.observe(lab, self.repetition.finish(), missed=missed, limit_s=0)
+        return self.observe(lab, self.repetition.finish(), missed=missed, limit_s=math.inf if self.write.number else 0)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         """Judge only the check-back. Any other mistake also shows without the loss."""
@@ -677,13 +676,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
             "its request goes to another machine, and is never repeated", hint="Send it to a loopback address."
         )
     baseline = _baseline_of(lab, step)
-    targets = []
-    for route, count in baseline.routes.items():
-        messages = [message for message in baseline.last_run.sent if Route.of(message) == route]
-        if lab.plan.selects(_party(step, messages[0])):
-            targets += [
-                Target(messages[number], number) for number in sorted({*range(count)[:_FIRST_SENDS], count - 1})
-            ]
+    targets = list(_targets(lab, step, baseline))
     unrelayed = {edit.name for edit in possible_messages(baseline.own)} - _revised(baseline.last_run.handled)
     for target in targets:
         cut = target.cut(lab, Repetition(lab, step))
@@ -693,14 +686,24 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
         unrelayed = _unrevised_since(lab, cut.state, unrelayed)
     if all(map(lab.plan.selects, step.parties)):
         step.results += unsent_rows(step, unrelayed)
-    if FailedWrite in kinds and targets:
-        written = {*baseline.own.tables, *(change.table for each in targets for change in each.at_send.changes)}
-        tables = {table for table in written if lab.databases.of(table).has_tables}
-        if isinstance(step, RequestStep) or tables.isdisjoint(baseline.own.tables):  # else CrashAfterWrite covers Redis
-            tables |= {edit.table for edit in baseline.own.work}
-        step.results += nested_writes(lab, step, tables, suspects=tables)
-    experiments = [kind(step, baseline.own, baseline, target) for kind in kinds for target in targets]
+    writes = []
+    if targets and any(issubclass(kind, FailedWrite) for kind in kinds):
+        at_send = {change.table for each in targets for change in each.at_send.changes}  # a relay may delete its rows
+        writes = find_writes(lab, step, baseline.own, [*baseline.own.tables, *sorted(at_send)])
+    experiments = [kind(step, baseline.own, baseline, target, writes=writes) for kind in kinds for target in targets]
     return [variant for experiment in experiments for variant in experiment.variants(lab)]
+
+
+def _targets(lab: Lab, step: AnyStep, baseline: SenderBaseline) -> Iterator[Target]:
+    for route in baseline.routes:
+        messages = [message for message in baseline.last_run.sent if Route.of(message) == route]
+        party = _party(step, messages[0])
+        if lab.plan.selects(party):
+            *first, last = (Target(message, number) for number, message in enumerate(messages))
+            yield from [*first[: _MAX_SENDS - 1], last]
+            if len(messages) > _MAX_SENDS:
+                reason = f"only {_MAX_SENDS} of its {len(messages)} messages to {route.topic} were tested one by one"
+                step.results.append(gap("many-sends", reason, "Let it send fewer.", party=party, subject=step.subject))
 
 
 def _revised(effect: Effect) -> set[str]:

@@ -12,6 +12,7 @@ from rmqkit.audit.edits import edits_of, places_of
 from rmqkit.audit.effects import BaselineEffect, Effect
 from rmqkit.audit.experiments.experiment import Observation
 from rmqkit.audit.experiments.handlers import Race
+from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.recording import watch_idle
@@ -43,6 +44,16 @@ def test_a_heartbeat_that_first_inserts_its_row_is_noticed(monkeypatch: pytest.M
     )
     assert watch_idle(lab, 0)
     assert lab.background == {"nodes[1].beats"}
+
+
+def test_a_polling_job_does_not_get_an_error_in_place_of_the_handler() -> None:
+    step = DeliveryStep(
+        before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""), took_s=0.1
+    )
+    arrives_at = time.monotonic() + step.took_s
+    block = Mock(waiters=lambda: ["job"] if time.monotonic() < arrives_at else ["job", "handler"])
+    assert Write("account").reach(lab_that_sees(State()), step, block)
+    assert "handler" in block.waiters()
 
 
 RECORDS: dict[str, Callable[[int, int], Table]] = {

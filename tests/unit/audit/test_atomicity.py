@@ -135,6 +135,7 @@ WRONG = {
     "an error leaves a draft": Case(shipped(ORDER), run(DRAFT, told=ERROR), Flaw.UNSENT, run(DRAFT)),
     "success without anything": Case(shipped(), run(), Flaw.FALSE_SUCCESS),
     "success after a rollback": Case(run(PAID, sent=[HALF]), run(), Flaw.FALSE_SUCCESS, run()),
+    "rolled back for a missing key": Case(run(ORDER, CACHED, sent=[HALF]), run(ORDER, told=ERROR), Flaw.UNSENT, run()),
     "cancelled without its stock": Case(shipped(ORDER, STOCK), run(CANCELLED, STOCK, told=ERROR), Flaw.UNSENT),
     "cancelled, but shipped": Case(shipped(ORDER), unanswered(shipped(CANCELLED)), Flaw.ORPHAN),
     "a swallowed write": Case(run(ORDER, sent=[EVENT]), run(sent=[EVENT]), Flaw.ORPHAN),
@@ -151,7 +152,7 @@ WRONG = {
 TO_DECLARE = {
     "a cache and a logged error": Case(shipped(CACHED, ORDER), run(CACHED, NOTE, told=ERROR), Flaw.PARTIAL),
     "a success with another state": Case(shipped(ORDER), shipped(CANCELLED), Flaw.DIFFERENT),
-    "a retry leaves a draft": Case(shipped(ORDER), shipped(DRAFT), Flaw.ORPHAN, run(DRAFT)),
+    "a retry leaves a draft": Case(shipped(ORDER), shipped(DRAFT), Flaw.DIFFERENT, run(DRAFT)),
     "a filled cache": Case(shipped(CACHED, ORDER), run(CACHED, told=ERROR), Flaw.PARTIAL, run(CACHED)),
     "a crash after a counter": Case(shipped(LIKES), run(LIKES, told=CRASH), Flaw.UNSENT),
     "a log and a compensation": Case(shipped(NOTE, ORDER, STOCK), run(NOTE, CANCELLED, told=ERROR), Flaw.UNSENT),

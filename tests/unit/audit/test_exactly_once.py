@@ -17,7 +17,8 @@ from rmqkit.audit.edits import Effect
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.experiments.experiment import Observation
-from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId, Write
+from rmqkit.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId
+from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.questions import toml_answers, with_question
 from rmqkit.audit.results import Result
@@ -85,7 +86,7 @@ def judge(
     baseline = BaselineEffect([step.effect, effect(again or once, 100)], roles or Roles())
     assert baseline.is_repeatable
     observations = [Observation(effect=effect(run, 200), **seen) for run in runs]
-    return with_question(kind(step, baseline, Write("account")).judge(observations))
+    return with_question(kind(step, baseline, write=Write("account")).judge(observations))
 
 
 CHARGE = update("account", balance=(100, 90))

@@ -14,14 +14,15 @@ from rmqkit.audit.experiments.experiment import Experiment, Observation
 from rmqkit.audit.experiments.handlers import (
     AfterRestart,
     Crash,
+    CrashAfterWrite,
     Disturbance,
     FailedWrite,
     Overtake,
     Race,
     SameId,
-    Write,
     plan_handler,
 )
+from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
@@ -142,6 +143,7 @@ def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finis
 def test_a_handler_that_hangs_is_a_question(is_orderly: bool, state: CopyState, reason: str) -> None:
     lab = Lab(plan=AuditPlan(time_limit_s=30), gate=MagicMock(), databases=Mock(), services=Mock(), traffic=Mock())
     lab.until = lambda condition, _timeout_s: condition()
+    lab.databases.restore.return_value = State()
     lab.gate.running.return_value = []
     lab.gate.handlers.return_value = [Mock(group="billing", is_orderly=is_orderly)]
     lab.gate.deliver.return_value = Copy("billing", Message("orders", b""), "id", state=state)
@@ -157,6 +159,13 @@ def test_a_client_that_cannot_race_is_a_gap() -> None:
     result = race.conduct(MagicMock())
     assert result.outcome is Outcome.NOT_TESTED
     assert "second instance" in result.advice
+
+
+def test_a_crash_follows_each_write_to_two_redis_databases() -> None:
+    writes = [Write("redis"), Write("redis-2")]
+    databases = {write.table: Mock(has_tables=False) for write in writes}
+    lab = Mock(databases=Mock(all=list(databases.values()), of=databases.get))
+    assert [each.write for each in CrashAfterWrite(Mock(), Mock(), writes=writes).variants(lab)] == writes
 
 
 def test_a_broadcast_gets_only_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,152 @@
+"""Count the writes of a step, so that each can be disturbed. What cannot be counted or disturbed is a gap."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from rmqkit.audit import waits
+from rmqkit.audit.databases import Database
+from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
+from rmqkit.audit.edits import Action, edits_of
+from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.lab import Lab, has_ended
+from rmqkit.audit.results import UntestableError
+from rmqkit.audit.roles import DataRole
+from rmqkit.audit.state import State
+from rmqkit.audit.steps import AnyStep, RequestStep
+from rmqkit.errors import LockBusyError
+
+_ORDINALS: Final = ("", "second ", "third ", *(f"{number}th " for number in range(4, 13)))
+_MAX_WRITES: Final = len(_ORDINALS)
+"""How many writes to one table are disturbed. More are a gap."""
+_MAX_RUNS: Final = 3
+"""A run with a nested or a missing write is repeated, because it may have met a job."""
+
+_NESTED: Final = "this write would stay if the transaction around it failed to commit"
+_MAY_BE_NESTED: Final = "it writes to SQLite and to another database, so this write may outlive a failed commit"
+_IF_NESTED: Final = "Store it in that transaction. If it is harmless after a rollback and a retry, accept this gap."
+_UNCOUNTED: Final = "its writes could not be counted, because one never reached rmqkit's lock, or did not end"
+_IF_UNCOUNTED: Final = f"End each transaction within {LOCK_TIMEOUT_S} s, and use no second connection inside it."
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """One of a step's writes to a table, counted from 0. Those of one transaction count as one."""
+
+    table: str = ""
+    number: int = 0
+
+    def __str__(self) -> str:
+        return f"its {_ORDINALS[self.number]}write to {self.table}"
+
+    def check_reachable(self, lab: Lab) -> None:
+        if self.number and not lab.databases.of(self.table).can_fail:
+            reason = "it or a job commits a second transaction, and in SQLite only the first can be disturbed"
+            raise UntestableError(reason, hint="Make its writes in one transaction, or audit it on a database server.")
+        if self.number >= _MAX_WRITES:
+            reason = f"only its first {_MAX_WRITES} writes to {self.table} were disturbed"
+            raise UntestableError(reason, hint="Write fewer items, and slow down any job that polls this table.")
+
+    def reach(self, lab: Lab, step: AnyStep, block: Database) -> bool:
+        """Let the earlier writes of a running step through a block, and return whether this one waits there."""
+        for _ in range(self.number):
+            if not _wait_for_write(lab, step, block.waiters):
+                return False
+            block.advance()
+        return _wait_for_write(lab, step, block.waiters)
+
+    def wait_for_retry(self, lab: Lab, step: AnyStep, baseline: BaselineEffect, start: State) -> None:
+        """If this may be a job's write, give the job time to take up its unfinished row again."""
+        if self.number and step.late_s:
+            time_s = lab.plan.repair_time_s or waits.JOB_S
+            lab.until(lambda: not baseline.awaits_write(lab.effect(start), self.table), time_s)
+
+
+def _wait_for_write(lab: Lab, step: AnyStep, condition: Callable[[], object]) -> bool:
+    """First give the step time to reach the lock, because an earlier waiter may be a polling job."""
+    time.sleep(min(waits.with_margin(step.took_s), waits.REACTION_S))
+    return lab.until(condition, step.arrival_s + (waits.JOB_S if step.late_s else 0))
+
+
+def find_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
+    """Return a step's writes to these tables, and add their gaps to its results. Each table is counted once."""
+    must_not_nest = {table for table in tables if lab.databases.of(table).has_tables}
+    if isinstance(step, RequestStep):  # CrashAfterWrite tests a handler's writes to Redis
+        must_not_nest |= {edit.table for edit in baseline.work}
+    databases = set(map(lab.databases.of, must_not_nest))
+    if len(databases) > 1 and not all(each.can_fail for each in databases):
+        for table in sorted(must_not_nest):
+            step.results += step.gaps("nested-write", _MAY_BE_NESTED, _IF_NESTED, table)
+
+    counts = step.write_counts
+    for table in lab.databases.one_per_lock(tables):
+        counts.setdefault(table, 0)
+    while table := next((each for each in counts if not counts[each]), ""):  # counting can show more tables
+        database = lab.databases.of(table)
+        if database.can_fail:
+            may_nest = not database.has_tables and table not in must_not_nest
+            counts[table] = _count_writes(lab, step, baseline, table, may_nest=may_nest)
+        else:
+            counts[table] = _count_commits(lab, step, database)
+    return [Write(table, number) for table, count in counts.items() for number in range(count)]
+
+
+def _count_commits(lab: Lab, step: AnyStep, database: Database) -> int:
+    """Return 1, or 2 for several. A relay may commit once for each message, and other jobs in some of the runs."""
+    for _ in range(2 * _MAX_RUNS):
+        lab.rewind(step)
+        before = database.commit_count()
+        lab.finish(lab.begin(step))
+        prompt = database.commit_count() - before
+        lab.settle_undisturbed(step)
+        if prompt <= 1 and database.commit_count() - before <= 1 + len(step.sent):
+            return 1
+    return 2
+
+
+def _count_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str, *, may_nest: bool) -> int:
+    """Return at least 1. There is a gap unless one run has shown all writes, and nothing wrong with them."""
+    for _ in range(_MAX_RUNS):
+        nested, is_complete = _watch_writes(lab, step, baseline, table)
+        if is_complete and (may_nest or not any(nested)):
+            return len(nested)
+    if is_complete:
+        step.results += step.gaps("nested-write", _NESTED, _IF_NESTED, table)
+    else:
+        step.results += step.gaps("uncounted-write", _UNCOUNTED, _IF_UNCOUNTED, table)
+    return max(len(nested), 1)
+
+
+def _watch_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str) -> tuple[list[bool], bool]:
+    """Let the writes to a table through one by one. Return which were nested, and whether the count is complete."""
+    start = lab.rewind(step)
+    nested: list[bool] = []
+
+    def is_complete() -> bool:
+        if nested and has_ended(running) and not baseline.awaits_write(lab.effect(start), table):
+            return True
+        return len(nested) > _MAX_WRITES
+
+    was_complete = False
+    with suppress(LockBusyError), lab.databases.block(table) as block:
+        running = lab.begin(step)
+        while _wait_for_write(lab, step, lambda: is_complete() or block.waiters()) and not is_complete():
+            nested.append(any(each.has_open_transaction() for each in lab.databases.all))
+            _note_new_rows(lab, step, start)
+            block.advance()
+        was_complete = is_complete()
+    lab.recover()
+    lab.settle_undisturbed(step)
+    return nested, was_complete
+
+
+def _note_new_rows(lab: Lab, step: AnyStep, start: State) -> None:
+    """Note the tables in which a held step has new rows. The baseline lacks an inbox whose job deletes its rows."""
+    for edit in edits_of(lab.effect(start)):
+        is_on_sql_server = not edit.is_send and not edit.is_redis and lab.databases.of(edit.table).can_fail
+        if is_on_sql_server and lab.roles.of(edit) in (None, DataRole.OUTBOX) and edit.action is Action.INSERT:
+            step.write_counts.setdefault(edit.table, 0)

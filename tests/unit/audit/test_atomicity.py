@@ -226,7 +226,7 @@ def test_a_relay_that_backs_off_after_a_lost_answer_needs_only_time() -> None:
 
 
 @pytest.mark.parametrize(
-    ("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(NOTE), True), (run(ORDER, NEW), False)]
+    ("at_send", "is_certain"), [(run(), True), (run(CACHED), True), (run(ORDER), False), (run(ORDER, NEW), False)]
 )
 def test_a_send_before_all_work_is_certainly_early(at_send: Run, is_certain: bool) -> None:
     usual = shipped(CACHED, ORDER, NOTE)

@@ -276,6 +276,12 @@ class Purchase:
                 self.set_status("paid")
                 sql("SELECT pg_sleep(0.3)")
 
+    def unlocks_before_commit(self) -> None:
+        with transaction(), cache.lock(f"lock:{self.account}", timeout=30):
+            if sql("SELECT status FROM account WHERE id = :id", id=self.account).scalar() == "new":
+                self.charge()
+                self.set_status("paid")
+
     def one_thread(self) -> None:
         self.check_then_act()
 

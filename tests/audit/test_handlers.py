@@ -173,6 +173,13 @@ def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("kind", ["mysql", "postgresql"])
+def test_an_unlock_before_the_commit_is_a_gap(check: Check, request: pytest.FixtureRequest, kind: str) -> None:
+    expected = {"unlocks_before_commit": "not tested early-unlock", "waits_for_lock": "survived", "atomic": "survived"}
+    check(request.getfixturevalue(kind), expected, experiment=("early-unlock",))
+
+
+@pytest.mark.long
 def test_a_race_in_sqlite_waits_for_a_late_duplicate(check: Check, sqlite: Account) -> None:
     expected = {"late_duplicate": "FAILED deliver-concurrently", "waits_for_lock": "survived"}
     check(sqlite, expected, experiment=("deliver-concurrently",))

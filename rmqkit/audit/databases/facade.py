@@ -82,6 +82,12 @@ class Databases(Closing):
     def of(self, table: str) -> Database:
         return self._places[table][0]
 
+    def redis_names(self) -> list[str]:
+        return [name for database, name in self._names.items() if not database.has_tables]
+
+    def has_open_transaction(self) -> bool:
+        return any(database.has_open_transaction() for database in self.all)
+
     def one_per_lock(self, tables: Iterable[str]) -> list[str]:
         """Keep only the first table of each SQLite file, which has one lock for all."""
         first: dict[str | Database, str] = {}

@@ -401,6 +401,40 @@ class Batch(Race):
         yield from lab.gate.deliver_batch(self.step.handler.group, self.step.message, [new_id()] * 2)
 
 
+class EarlyUnlock(Disturbance):
+    """Report a gap if a lock in Redis is released before the commit. A race hits that moment only by chance."""
+
+    name = "early-unlock"
+    column = "race"
+    follows = Race.name
+    condition = "its writes to Redis are slow"
+    if_missed = "Release the lock after the commit. If a unique key also stops a duplicate, accept this gap."
+
+    def variants(self, lab: Lab) -> list[Self]:
+        has_sql = any(lab.databases.of(write.table).has_tables for write in self.writes)
+        return [replace(self, write=Write(table)) for table in lab.databases.redis_names() if has_sql]
+
+    def run(self, lab: Lab) -> Observation:
+        missed = ""
+        deadline = Deadline.after(self.step.arrival_s)
+        with lab.databases.block(self.write.table) as block:
+            copy = lab.deliver(self.step)
+            while not (copy.has_ended or deadline.passed):
+                if lab.until(block.waiters, waits.POLL_S):
+                    is_nested = lab.databases.has_open_transaction()
+                    held = self._new_keys(lab)
+                    block.advance()
+                    if is_nested and held - self._new_keys(lab):
+                        missed = "it releases a lock in Redis before its commit, and a duplicate can get in between"
+            if not copy.has_ended:
+                missed = missed or "it did not finish while its writes to Redis were watched"
+        return self.observe(lab, copy, missed=missed)
+
+    def _new_keys(self, lab: Lab) -> set[str]:
+        edits = edits_of(lab.effect(self.start))
+        return {edit.key for edit in edits if edit.table == self.write.table and edit.action is Action.INSERT}
+
+
 class Overtake(Disturbance):
     """Hold one delivery at its first send while another runs to its end."""
 
@@ -529,6 +563,7 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
     LateCopy,
     Race,
     Batch,
+    EarlyUnlock,
     Overtake,
     FailedWrite,
     Crash,

@@ -135,7 +135,7 @@ def _watch_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str)
     with suppress(LockBusyError), lab.databases.block(table) as block:
         running = lab.begin(step)
         while _wait_for_write(lab, step, lambda: is_complete() or block.waiters()) and not is_complete():
-            nested.append(any(each.has_open_transaction() for each in lab.databases.all))
+            nested.append(lab.databases.has_open_transaction())
             _note_new_rows(lab, step, start)
             block.advance()
         was_complete = is_complete()

@@ -402,21 +402,23 @@ class Batch(Race):
 
 
 class EarlyUnlock(Disturbance):
-    """Report a gap if a lock in Redis is released before the commit. A race hits that moment only by chance."""
+    """Report a gap if a lock in Redis is released while writes are uncommitted. A race rarely hits that moment."""
 
     name = "early-unlock"
     column = "race"
     follows = Race.name
     condition = "its writes to Redis are slow"
-    if_missed = "Release the lock after the commit. If a unique key also stops a duplicate, accept this gap."
+    if_missed = "Unlock after the commit. If the key is a cache, declare it; if a unique key protects you, accept this."
 
     def variants(self, lab: Lab) -> list[Self]:
-        has_sql = any(lab.databases.of(write.table).has_tables for write in self.writes)
-        return [replace(self, write=Write(table)) for table in lab.databases.redis_names() if has_sql]
+        databases = [lab.databases.of(write.table) for write in self.writes]
+        if self.step.handler.is_orderly or not any(each.has_tables and each.can_fail for each in databases):
+            return []
+        return [replace(self, write=Write(table)) for table in lab.databases.redis_names()]
 
     def run(self, lab: Lab) -> Observation:
         missed = ""
-        deadline = Deadline.after(self.step.arrival_s)
+        deadline = Deadline.after(lab.limit_s)
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
             while not (copy.has_ended or deadline.passed):
@@ -427,11 +429,11 @@ class EarlyUnlock(Disturbance):
                     if is_nested and held - self._new_keys(lab):
                         missed = "it releases a lock in Redis before its commit, and a duplicate can get in between"
             if not copy.has_ended:
-                missed = missed or "it did not finish while its writes to Redis were watched"
+                raise UntestableError("it did not finish while its writes to Redis were watched")
         return self.observe(lab, copy, missed=missed)
 
     def _new_keys(self, lab: Lab) -> set[str]:
-        edits = edits_of(lab.effect(self.start))
+        edits = [edit for edit in edits_of(lab.effect(self.start)) if lab.roles.of(edit) is not DataRole.CACHE]
         return {edit.key for edit in edits if edit.table == self.write.table and edit.action is Action.INSERT}
 
 

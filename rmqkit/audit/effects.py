@@ -91,6 +91,11 @@ class Comparison:
         return [each for each in (*self.differences, *self.tolerated) if each.kind is Kind.OTHER]
 
     @property
+    def with_outbox(self) -> list[Difference]:
+        """The differences that count, and those in a declared outbox."""
+        return [*self.differences, *(each for each in self.tolerated if each.reason is IgnoreReason.OUTBOX)]
+
+    @property
     def ignored(self) -> dict[str, str]:
         """The names of the tolerated differences, with the reason."""
         return {each.name: each.reason.value for each in self.tolerated if each.reason}
@@ -160,12 +165,6 @@ class BaselineEffect:
     def is_complete(self, effect: Effect) -> bool:
         """Return whether nothing is missing or half done, so that there is no reason to wait longer."""
         return all(each.kind is Kind.DOUBLED for each in self.compare(effect).differences)
-
-    def awaits_write(self, effect: Effect, table: str) -> bool:
-        """Return whether a table, even a declared outbox, is not yet as an undisturbed run leaves it."""
-        comparison = self.compare(effect)
-        queued = [each for each in comparison.tolerated if each.reason is IgnoreReason.OUTBOX]
-        return any(each.edit.table == table for each in (*comparison.differences, *queued))
 
     def likely_role(self, edit: Edit) -> DataRole | None:
         """Return the role that an edit behaves like. That is a reason to ask, but never to pass."""

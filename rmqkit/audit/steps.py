@@ -59,8 +59,6 @@ class Step(ABC):
     """Whether it was recorded from an earlier checkpoint, so that not all steps before it had run."""
     is_remembered: bool = False
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
-    write_counts: dict[str, int] = field(default_factory=dict)
-    """How often it writes to each table. 0 until that is counted."""
     results: list[Result] = field(default_factory=list)
     """The gaps and findings that its undisturbed repetitions have shown."""
 

@@ -93,7 +93,7 @@ public class Senders implements TransactionListener {
                 insist("ship", id);
                 sql(db, "update payment set state = 'PAID' where id = 2");
             }
-            case "outbox-after-failure" -> {
+            case "outbox-after-failure", "outbox-late-deletes" -> {
                 place(db, id);
                 if (!trySend("ship", id)) {
                     enqueue(db, id);
@@ -203,7 +203,8 @@ public class Senders implements TransactionListener {
     }
 
     void enqueue(Connection db, String id) throws SQLException {
-        sql(db, "insert into daifa values (?, ?, 'NEW', 0, 0)", id, name);
+        long due = name.equals("outbox-late-deletes") ? System.currentTimeMillis() / 1000 + 5 : 0;
+        sql(db, "insert into daifa values (?, ?, 'NEW', ?, 0)", id, name, due);
     }
 
     void reconcile() {

@@ -150,6 +150,20 @@ class Purchase:
             self.charge()
             sql("INSERT INTO outbox VALUES (:uuid)")
 
+    def retries_itself(self, retry: Callable[[], None] | None = None) -> None:
+        """After an error, both the broker and a job try again."""
+
+        def job() -> None:
+            (retry or self.atomic)()
+            sql("DELETE FROM inbox WHERE id = :id", id=self.account)
+
+        try:
+            self.atomic()
+        except sa.exc.OperationalError:
+            sql("INSERT INTO inbox VALUES (:id, 'failed')", id=self.account)
+            threading.Timer(5, job).start()
+            raise
+
     def cached(self) -> None:
         if self.account not in remembered:
             self.atomic()
@@ -282,6 +296,9 @@ class Purchase:
                 self.charge()
                 self.set_status("paid")
 
+    def job_unlocks_before_commit(self) -> None:
+        threading.Timer(0.5, self.unlocks_before_commit).start()
+
     def one_thread(self) -> None:
         self.check_then_act()
 
@@ -301,6 +318,14 @@ class Purchase:
     def swallowing(self) -> None:
         with suppress(sa.exc.OperationalError):
             self.atomic()
+
+    def swallowing_beside_a_job(self) -> None:
+        time.sleep(1)
+        with suppress(sa.exc.OperationalError):
+            self.check_then_act()
+
+    def retries_without_check(self) -> None:
+        self.retries_itself(self.charge)
 
     def swallowing_when_warm(self) -> None:
         """Act like a call to another service, which takes too long for its first error."""
@@ -380,6 +405,9 @@ class Purchase:
     def job_sends_first(self) -> None:
         self.job_marks_last()
 
+    def job_backs_off(self) -> None:
+        self.job_marks_last()
+
     def marks_in_a_file(self) -> None:
         with closing(sqlite3.connect("marks.db", timeout=2)) as marks, marks:
             if marks.execute("INSERT OR IGNORE INTO marks VALUES (?)", [self.account]).rowcount:
@@ -407,7 +435,7 @@ class Purchase:
 
 
 def relay() -> None:
-    if "beside_a_job" in GROUPS:
+    if any(group.endswith("beside_a_job") for group in GROUPS):
         sql("DELETE FROM account WHERE id = 'expired'")
     for account in sql("SELECT id FROM inbox WHERE status = 'new'"):
         with transaction():
@@ -418,7 +446,10 @@ def relay() -> None:
     for account in sql("SELECT id FROM inbox WHERE status = 'queued'"):
         if account == "job_sends_first":
             send(account=account)
-        Purchase(account).charge()
+        with transaction():
+            if account == "job_backs_off":  # a slow job would release this claim, and the charge would be repeated
+                sql("UPDATE inbox SET status = 'claimed' WHERE id = :id", id=account)
+            Purchase(account).charge()
         end = "DELETE FROM inbox" if account == "job_deletes_last" else "UPDATE inbox SET status = 'done'"
         sql(f"{end} WHERE id = :id", id=account)
     for event in sql("SELECT id FROM outbox"):

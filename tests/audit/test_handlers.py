@@ -175,7 +175,10 @@ def test_a_race_happens_or_is_a_gap(check: Check, mysql: Account) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["mysql", "postgresql"])
 def test_an_unlock_before_the_commit_is_a_gap(check: Check, request: pytest.FixtureRequest, kind: str) -> None:
-    expected = {"unlocks_before_commit": "not tested early-unlock", "waits_for_lock": "survived", "atomic": "survived"}
+    expected = {
+        **dict.fromkeys(("unlocks_before_commit", "job_unlocks_before_commit"), "not tested early-unlock"),
+        **dict.fromkeys(("waits_for_lock", "atomic"), "survived"),
+    }
     check(request.getfixturevalue(kind), expected, experiment=("early-unlock",))
 
 
@@ -195,6 +198,23 @@ def test_a_duplicate_that_times_out_at_a_lock_is_a_gap(check: Check, postgresql:
 def test_a_waiting_job_is_not_taken_for_the_duplicate(check: Check, mysql: Account) -> None:
     expected = {"beside_a_job": "FAILED deliver-concurrently", "atomic": "survived"}
     check(mysql, expected, experiment=("deliver-concurrently",))
+
+
+@pytest.mark.long
+def test_a_polling_job_does_not_take_the_error_of_a_slow_handler(check: Check, mysql: Account) -> None:
+    check(mysql, {"swallowing_beside_a_job": "FAILED failed-write"}, experiment=("failed-write",))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("outbox", [(), ("inbox",)], ids=["undeclared", "declared"])
+def test_a_job_gets_time_to_retry_a_failed_delivery(check: Check, mysql: Account, outbox: tuple[str, ...]) -> None:
+    expected = {"retries_itself": "survived", "retries_without_check": "FAILED failed-write"}
+    check(mysql, expected, experiment=("failed-write",), outbox=outbox)
+
+
+@pytest.mark.long
+def test_a_row_that_stays_unfinished_in_a_declared_inbox_is_a_gap(check: Check, mysql: Account) -> None:
+    check(mysql, {"job_backs_off": "not tested failed-write"}, experiment=("failed-write",), outbox=("inbox",))
 
 
 @pytest.mark.long

@@ -175,6 +175,11 @@ def test_a_slow_job_gets_the_repair_time(
 
 
 @pytest.mark.long
+def test_a_job_gets_time_to_remove_the_row_of_a_failed_send(audit: Audit) -> None:
+    assert audit("outbox-late-deletes", experiments=("lost-ack",), repair_time_s=None) == {"outbox-late-deletes": []}
+
+
+@pytest.mark.long
 def test_a_rollback_must_not_be_reported_as_a_success(audit: Audit) -> None:
     found = audit("tx-ignores-rollback", "tx", experiments=("failed-write",))
     assert found == {"tx-ignores-rollback": ["FAILED failed-write"], "tx": []}

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Self
 
-from rmqkit.audit.edits import Effect
-from rmqkit.audit.effects import BaselineEffect
+from rmqkit.audit.edits import Action, Effect
+from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
@@ -89,6 +89,14 @@ class Experiment(ABC):
     @abstractmethod
     def judge(self, observations: Sequence[Observation]) -> Result:
         """Judge one or two runs whose disturbance reached the service. Only what all of them show counts. No I/O."""
+
+    def left_to_job(self, effect: Effect) -> set[str]:
+        """Return the places that a job may still act on: unusual new rows, and what the disturbed write left undone."""
+        differences = self.baseline.compare(effect).with_outbox
+        extra = [each.edit for each in differences if each.kind is Kind.OTHER and not each.column]
+        rows = {edit.name for edit in extra if edit.action is Action.INSERT and not edit.is_send}
+        undone = {each.name for each in differences} & self.write.unfinished
+        return undone | (rows - {edit.name for edit in self.baseline.work})
 
     def conduct(self, lab: Lab) -> Result:
         """Run and judge the experiment. A failure needs a second run that shows the same."""

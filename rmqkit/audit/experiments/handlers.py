@@ -274,8 +274,8 @@ class Disturbance(HandlerExperiment):
     """An experiment that begins before the first delivery. Its ``run`` ends with ``observe``."""
 
     start: State = field(default_factory=State)
-    has_missed_work: bool = False
-    """Whether work was missing in an earlier run."""
+    was_incomplete: bool = False
+    """Whether an earlier run ended while a job could still have completed it."""
     has_ended_lease: bool = False
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
@@ -293,28 +293,36 @@ class Disturbance(HandlerExperiment):
             is_acked = self._retry_without_lease(lab, copies[0].id)
 
         def is_complete(state: State) -> bool:
-            return not is_acked or self.baseline.is_complete(lab.effect(self.start, state))
+            effect = lab.effect(self.start, state)
+            return (not is_acked or self.baseline.is_complete(effect)) and not self.left_to_job(effect)
 
-        self.write.wait_for_retry(lab, self.step, self.baseline, self.start)
+        def is_lost(effect: Effect) -> bool:
+            return is_acked and bool(self.baseline.compare(effect).of(Kind.MISSING))
+
         effect = lab.effect(self.start, lab.settle(self.step, is_complete))
-        comparison = self.baseline.compare(effect)
-        if not is_acked or missed or not comparison.of(Kind.MISSING):
+        if missed or not (is_lost(effect) or self.left_to_job(effect)):
             return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
 
-        # The message is acknowledged, but work is missing. A thread or a job may still do it.
-        has_backlog = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
-        if has_backlog or self.has_missed_work:
-            time_s = waits.JOB_S if has_backlog else waits.CLIENT_TIMEOUT_S
-            lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=time_s)
-            effect = lab.effect(self.start, lab.state(thorough=True))
-        if self.suspicion and lab.plan.repair_time_s:
-            end = lab.wait_quiet(waits.QUIET_S, expect=is_complete, expect_within_s=lab.plan.repair_time_s)
-            if is_complete(end):
-                return Observation(effect=lab.effect(self.start, end), had_last_chance=True)
-        if self.has_missed_work and not self._still_works(lab, copies[0].id):
+        lab.wait_quiet(waits.REACTION_S, expect=is_complete, expect_within_s=self._time_for_jobs_s(lab, effect))
+        effect = lab.effect(self.start, lab.state(thorough=True))
+        places = self.left_to_job(effect)
+        if places and not self.compare([effect]).differences:
+            remedy = f"{IF_REPAIRED} If no job will touch that row again, accept this gap."
+            raise UntestableError(f"a job may still act on {listed(sorted(places))}", hint=remedy)
+        if self.was_incomplete and is_lost(effect) and not self._still_works(lab, copies[0].id):
             return Observation(effect=effect, missed=_NOT_REPEATABLE)
-        self.has_missed_work = True
-        return Observation(effect=effect)
+        had_repair_time = self.was_incomplete and bool(lab.plan.repair_time_s)
+        self.was_incomplete |= bool(places) or is_lost(effect)
+        return Observation(effect=effect, is_unfinished=not is_acked, had_last_chance=had_repair_time)
+
+    def _time_for_jobs_s(self, lab: Lab, effect: Effect) -> float:
+        """A difference leads to a second run, and only that one gets ``--repair-time``."""
+        comparison = self.compare([effect])
+        has_traces = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
+        time_s = waits.JOB_S if has_traces or self.left_to_job(effect) else 0.0
+        if self.was_incomplete or not comparison.differences:
+            return max(time_s, waits.CLIENT_TIMEOUT_S) + (lab.plan.repair_time_s or 0)
+        return time_s
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Ignore resends of the incoming message, which a job of the sender may make until the work is done."""
@@ -421,16 +429,20 @@ class EarlyUnlock(Disturbance):
         deadline = Deadline.after(lab.limit_s)
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
-            while not (copy.has_ended or deadline.passed):
+            while not copy.has_ended or (copy.is_acked and self._lacks_writes(lab)):
+                if deadline.passed:
+                    reason = "it did not finish while its writes to Redis were watched"
+                    raise UntestableError(reason, hint=Experiment.if_missed)
                 if lab.until(block.waiters, waits.POLL_S):
                     is_nested = lab.databases.has_open_transaction()
                     held = self._new_keys(lab)
                     block.advance()
                     if is_nested and held - self._new_keys(lab):
                         missed = "it releases a lock in Redis before its commit, and a duplicate can get in between"
-            if not copy.has_ended:
-                raise UntestableError("it did not finish while its writes to Redis were watched")
         return self.observe(lab, copy, missed=missed)
+
+    def _lacks_writes(self, lab: Lab) -> bool:
+        return any(not each.edit.is_send for each in self.baseline.compare(lab.effect(self.start)).of(Kind.MISSING))
 
     def _new_keys(self, lab: Lab) -> set[str]:
         edits = [edit for edit in edits_of(lab.effect(self.start)) if lab.roles.of(edit) is not DataRole.CACHE]

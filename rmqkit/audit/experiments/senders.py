@@ -76,6 +76,9 @@ _ADVICE: Final = {
     Flaw.DIFFERENT: "After a failure, the data must be as after a success, or as before.",
 }
 
+Unsettled = tuple[Ruling | None, set[str]]
+"""What a job may still change: a flaw, and places in the data."""
+
 
 class Repetition:
     """One run of a request or a delivery from its checkpoint. Creating it restores the data."""
@@ -194,8 +197,8 @@ class Target:
     number: int
     at_send: Effect = field(init=False)
     """What the step has stored by then."""
-    unrepaired: list[Ruling | None] = field(default_factory=list)
-    """The flaws that have outlasted --repair-time. They do not get that time again."""
+    unrepaired: list[Unsettled] = field(default_factory=list)
+    """What has outlasted --repair-time. It does not get that time again."""
     if_refused: SenderOutcome | None = None
 
     def shares_route(self, message: Message) -> bool:
@@ -265,26 +268,27 @@ class SenderExperiment(Experiment):
     def observe(self, lab: Lab, answer: Answer, *, missed: str = "", limit_s: float = math.inf) -> SendObservation:
         """Wait for check-backs, and for a job to finish or undo the work. Then let the handlers work."""
 
-        def outcome_in(state: State) -> SenderOutcome:
-            return self.outcome(self.repetition.before_handlers(answer, state))
+        def unsettled(state: State) -> Unsettled | None:
+            run = self.repetition.before_handlers(answer, state)
+            outcome, places = self.outcome(run), self.left_to_job(run.own)
+            return (outcome.ruling(), places) if places or not outcome.is_final() else None
 
         def wait(time_s: float) -> State:
-            return lab.wait_quiet(
-                waits.REACTION_S, expect=lambda now: outcome_in(now).is_final(), expect_within_s=time_s
-            )
+            return lab.wait_quiet(waits.REACTION_S, expect=lambda now: not unsettled(now), expect_within_s=time_s)
 
         state = wait(waits.MIN_WAIT_S + waits.with_margin(self.step.late_s))
         for transaction in lab.gate.transactions():
             missed = _check_back(lab, transaction) or missed
             state = lab.state()
         repair_time_s = lab.plan.repair_time_s or waits.LONG_WAIT_S
-        outcome = outcome_in(state)
-        if limit_s and not (missed or outcome.is_final() or outcome.ruling() in self.target.unrepaired):
+        rest = unsettled(state)
+        is_known = rest in self.target.unrepaired and not self.write.unfinished  # a job may retry only some writes
+        if limit_s and rest and not (missed or is_known):
             limit_s = min(limit_s, repair_time_s)
             logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", limit_s)
             state = wait(limit_s)
-            if not outcome_in(state).is_final():
-                self.target.unrepaired.append(outcome_in(state).ruling())
+            if rest := unsettled(state):
+                self.target.unrepaired.append(rest)
         alone = self.repetition.before_handlers(answer, state)
         run = None if self.repetition.delivered else self.sender.predict(alone)
         run = run or self.repetition.with_handlers(alone, state)
@@ -476,7 +480,6 @@ class FailedWrite(SenderExperiment):
 
     def run(self, lab: Lab) -> Observation:
         missed = self.fail_writes(lab)
-        self.write.wait_for_retry(lab, self.step, self.baseline, self.repetition.start)
         return self.observe(lab, self.repetition.finish(), missed=missed)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
@@ -676,7 +679,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
             "its request goes to another machine, and is never repeated", hint="Send it to a loopback address."
         )
     baseline = _baseline_of(lab, step)
-    targets = list(_targets(lab, step, baseline))
+    targets = _choose_targets(lab, step, baseline)
     unrelayed = {edit.name for edit in possible_messages(baseline.own)} - _revised(baseline.last_run.handled)
     for target in targets:
         cut = target.cut(lab, Repetition(lab, step))
@@ -694,16 +697,19 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
     return [variant for experiment in experiments for variant in experiment.variants(lab)]
 
 
-def _targets(lab: Lab, step: AnyStep, baseline: SenderBaseline) -> Iterator[Target]:
+def _choose_targets(lab: Lab, step: AnyStep, baseline: SenderBaseline) -> list[Target]:
+    """Return the sends to disturb, and add a gap for the others to the step's results."""
+    targets = []
     for route in baseline.routes:
         messages = [message for message in baseline.last_run.sent if Route.of(message) == route]
         party = _party(step, messages[0])
         if lab.plan.selects(party):
             *first, last = (Target(message, number) for number, message in enumerate(messages))
-            yield from [*first[: _MAX_SENDS - 1], last]
+            targets += [*first[: _MAX_SENDS - 1], last]
             if len(messages) > _MAX_SENDS:
                 reason = f"only {_MAX_SENDS} of its {len(messages)} messages to {route.topic} were tested one by one"
                 step.results.append(gap("many-sends", reason, "Let it send fewer.", party=party, subject=step.subject))
+    return targets
 
 
 def _revised(effect: Effect) -> set[str]:

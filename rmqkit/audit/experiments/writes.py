@@ -6,17 +6,17 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
 from rmqkit.audit import waits
 from rmqkit.audit.databases import Database
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
-from rmqkit.audit.edits import Action, edits_of
+from rmqkit.audit.edits import Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect
 from rmqkit.audit.lab import Lab, has_ended
 from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import DataRole
-from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, RequestStep
 from rmqkit.errors import LockBusyError
 
@@ -39,6 +39,10 @@ class Write:
 
     table: str = ""
     number: int = 0
+    unfinished: frozenset[str] = frozenset()
+    """If it may be a job's write: the places in its table that do not have their final values yet."""
+    is_polled: bool = False
+    """Whether a write to this table changed nothing, as that of a polling job does."""
 
     def __str__(self) -> str:
         return f"its {_ORDINALS[self.number]}write to {self.table}"
@@ -54,26 +58,20 @@ class Write:
     def reach(self, lab: Lab, step: AnyStep, block: Database) -> bool:
         """Let the earlier writes of a running step through a block, and return whether this one waits there."""
         for _ in range(self.number):
-            if not _wait_for_write(lab, step, block.waiters):
+            if not _wait_for_write(lab, step, block.waiters, is_polled=self.is_polled):
                 return False
             block.advance()
-        return _wait_for_write(lab, step, block.waiters)
-
-    def wait_for_retry(self, lab: Lab, step: AnyStep, baseline: BaselineEffect, start: State) -> None:
-        """If this may be a job's write, give the job time to take up its unfinished row again."""
-        if self.number and step.late_s:
-            time_s = lab.plan.repair_time_s or waits.JOB_S
-            lab.until(lambda: not baseline.awaits_write(lab.effect(start), self.table), time_s)
+        return _wait_for_write(lab, step, block.waiters, is_polled=self.is_polled)
 
 
-def _wait_for_write(lab: Lab, step: AnyStep, condition: Callable[[], object]) -> bool:
-    """First give the step time to reach the lock, because an earlier waiter may be a polling job."""
-    time.sleep(min(waits.with_margin(step.took_s), waits.REACTION_S))
+def _wait_for_write(lab: Lab, step: AnyStep, condition: Callable[[], object], *, is_polled: bool = False) -> bool:
+    """First give the step time to reach the lock, because an earlier waiter may be a job."""
+    time.sleep(min(waits.with_margin(step.took_s), step.catch_up_s if is_polled else waits.REACTION_S))
     return lab.until(condition, step.arrival_s + (waits.JOB_S if step.late_s else 0))
 
 
 def find_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, tables: Sequence[str]) -> list[Write]:
-    """Return a step's writes to these tables, and add their gaps to its results. Each table is counted once."""
+    """Return a step's writes to these tables, and to any that counting reveals. Add their gaps to its results."""
     must_not_nest = {table for table in tables if lab.databases.of(table).has_tables}
     if isinstance(step, RequestStep):  # CrashAfterWrite tests a handler's writes to Redis
         must_not_nest |= {edit.table for edit in baseline.work}
@@ -82,17 +80,22 @@ def find_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, tables: Seque
         for table in sorted(must_not_nest):
             step.results += step.gaps("nested-write", _MAY_BE_NESTED, _IF_NESTED, table)
 
-    counts = step.write_counts
-    for table in lab.databases.one_per_lock(tables):
-        counts.setdefault(table, 0)
-    while table := next((each for each in counts if not counts[each]), ""):  # counting can show more tables
+    writes: list[Write] = []
+    queue = lab.databases.one_per_lock(tables)
+    for table in queue:  # counting can add tables
         database = lab.databases.of(table)
-        if database.can_fail:
-            may_nest = not database.has_tables and table not in must_not_nest
-            counts[table] = _count_writes(lab, step, baseline, table, may_nest=may_nest)
-        else:
-            counts[table] = _count_commits(lab, step, database)
-    return [Write(table, number) for table, count in counts.items() for number in range(count)]
+        if not database.can_fail:
+            writes += [Write(table, number) for number in range(_count_commits(lab, step, database))]
+            continue
+        may_nest = not database.has_tables and table not in must_not_nest
+        effects = _effects_before_writes(lab, step, baseline, table, may_nest=may_nest)
+        queue += sorted(_with_new_rows(lab, effects).difference(queue))
+        is_polled = any(one.changes == other.changes for one, other in pairwise(effects))
+        writes.append(Write(table, is_polled=is_polled))
+        for number, effect in enumerate(effects[1:], 1):
+            unfinished = _unfinished(baseline, effect, table) if step.late_s else frozenset()
+            writes.append(Write(table, number, unfinished, is_polled))
+    return writes
 
 
 def _count_commits(lab: Lab, step: AnyStep, database: Database) -> int:
@@ -108,45 +111,45 @@ def _count_commits(lab: Lab, step: AnyStep, database: Database) -> int:
     return 2
 
 
-def _count_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str, *, may_nest: bool) -> int:
-    """Return at least 1. There is a gap unless one run has shown all writes, and nothing wrong with them."""
+def _effects_before_writes(
+    lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str, *, may_nest: bool
+) -> list[Effect]:
+    """Let the writes to a table through one by one. There is a gap unless a run shows all, and no wrong nesting."""
+    effects: list[Effect] = []
+
+    def is_complete() -> bool:
+        if effects and has_ended(running) and not _unfinished(baseline, lab.effect(start), table):
+            return True
+        return len(effects) > _MAX_WRITES
+
     for _ in range(_MAX_RUNS):
-        nested, is_complete = _watch_writes(lab, step, baseline, table)
-        if is_complete and (may_nest or not any(nested)):
-            return len(nested)
-    if is_complete:
+        start = lab.rewind(step)
+        effects.clear()
+        is_nested = was_complete = False
+        with suppress(LockBusyError), lab.databases.block(table) as block:
+            running = lab.begin(step)
+            while _wait_for_write(lab, step, lambda: is_complete() or block.waiters()) and not is_complete():
+                is_nested |= lab.databases.has_open_transaction()
+                effects.append(lab.effect(start))
+                block.advance()
+            was_complete = is_complete()
+        lab.recover()
+        lab.settle_undisturbed(step)
+        if was_complete and (may_nest or not is_nested):
+            return effects
+    if was_complete:
         step.results += step.gaps("nested-write", _NESTED, _IF_NESTED, table)
     else:
         step.results += step.gaps("uncounted-write", _UNCOUNTED, _IF_UNCOUNTED, table)
-    return max(len(nested), 1)
+    return effects
 
 
-def _watch_writes(lab: Lab, step: AnyStep, baseline: BaselineEffect, table: str) -> tuple[list[bool], bool]:
-    """Let the writes to a table through one by one. Return which were nested, and whether the count is complete."""
-    start = lab.rewind(step)
-    nested: list[bool] = []
-
-    def is_complete() -> bool:
-        if nested and has_ended(running) and not baseline.awaits_write(lab.effect(start), table):
-            return True
-        return len(nested) > _MAX_WRITES
-
-    was_complete = False
-    with suppress(LockBusyError), lab.databases.block(table) as block:
-        running = lab.begin(step)
-        while _wait_for_write(lab, step, lambda: is_complete() or block.waiters()) and not is_complete():
-            nested.append(lab.databases.has_open_transaction())
-            _note_new_rows(lab, step, start)
-            block.advance()
-        was_complete = is_complete()
-    lab.recover()
-    lab.settle_undisturbed(step)
-    return nested, was_complete
+def _unfinished(baseline: BaselineEffect, effect: Effect, table: str) -> frozenset[str]:
+    return frozenset(each.name for each in baseline.compare(effect).with_outbox if each.edit.table == table)
 
 
-def _note_new_rows(lab: Lab, step: AnyStep, start: State) -> None:
-    """Note the tables in which a held step has new rows. The baseline lacks an inbox whose job deletes its rows."""
-    for edit in edits_of(lab.effect(start)):
-        is_on_sql_server = not edit.is_send and not edit.is_redis and lab.databases.of(edit.table).can_fail
-        if is_on_sql_server and lab.roles.of(edit) in (None, DataRole.OUTBOX) and edit.action is Action.INSERT:
-            step.write_counts.setdefault(edit.table, 0)
+def _with_new_rows(lab: Lab, effects: Sequence[Effect]) -> set[str]:
+    """Return the tables on SQL servers that have new rows. The baseline lacks an inbox whose job deletes its rows."""
+    rows = [edit for effect in effects for edit in edits_of(effect) if not edit.is_send and not edit.is_redis]
+    new = [edit for edit in rows if edit.action is Action.INSERT and lab.roles.of(edit) in (None, DataRole.OUTBOX)]
+    return {edit.table for edit in new if lab.databases.of(edit.table).can_fail}

@@ -105,7 +105,7 @@ def test_a_run_counts_only_if_the_disturbance_reached_the_handler(
 ) -> None:
     step = DeliveryStep(before=State(), handler=Handler("billing", "orders"), message=Message("orders", b""))
     baseline = BaselineEffect([Effect([Change("send:paid", (1,), None, {"body": "1"})], 0, 0)], Roles())
-    lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=State)
+    lab = MagicMock(until=lambda condition, _timeout_s: bool(condition()), state=lambda **_: State())
     lab.effect.return_value = GOOD.effect
     lab.deliver.side_effect = [Copy("billing", step.message, "id", state=state) for state in states]
     lab.databases.of.return_value.can_fail = False

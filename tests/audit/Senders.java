@@ -154,6 +154,17 @@ public class Senders implements TransactionListener {
                     sql(db, "update daifa set state = 'SENT' where id = ?", id);
                 }
             }
+            case "prompt-at-first" -> {
+                db.setAutoCommit(false);
+                place(db, id);
+                enqueue(db, id);
+                db.commit();
+                if (remembered.add("served")) { // as if its job happened to run just then
+                    relay();
+                } else {
+                    CompletableFuture.delayedExecutor(700, TimeUnit.MILLISECONDS).execute(this::relay);
+                }
+            }
             case "optional-timeout" -> {
                 place(db, id);
                 trySend("timeout", id);

@@ -159,8 +159,9 @@ def test_each_mistake_is_one_finding_and_nothing_correct_fails(audit: Audit, fir
 
 
 @pytest.mark.long
-def test_correct_senders_may_race_for_the_stock(audit: Audit) -> None:
-    assert audit("outbox", "tx", experiments=("pair",)) == {"tx": []}
+@pytest.mark.parametrize("name", ["outbox", "prompt-at-first"])
+def test_correct_senders_may_race_for_the_stock(audit: Audit, name: str) -> None:
+    assert audit(name, "tx", experiments=("pair",)) == {"tx": []}
 
 
 @pytest.mark.long

@@ -60,9 +60,7 @@ class SerialRuns:
         start = self.rewind()
         failed = []
         for step in order:
-            running = lab.begin(step)
-            lab.wait_for(running)
-            lab.settle(step)
+            running = self._run_step(step)
             if isinstance(running, Copy) and not running.is_acked:
                 failed.append((step, running))
             elif not isinstance(running, Copy) and step is order[0]:
@@ -73,6 +71,15 @@ class SerialRuns:
         if follow:
             self.follow()
         return lab.effect(start)
+
+    def _run_step(self, step: AnyStep) -> Running:
+        """Also wait for its messages: a relay's measured delay is too short if it happened to run at once."""
+        lab = self._lab
+        count = len(lab.sent()) + len(step.sent)
+        running = lab.begin(step)
+        lab.wait_for(running)
+        lab.settle(step, lambda _: len(lab.sent()) >= count)
+        return running
 
     def follow(self) -> None:
         """Deliver the messages that were sent without a delay, and those that they lead to."""

@@ -54,6 +54,7 @@ def record(lab: Lab, messages: Sequence[Message], *, check: Callable[[Recorder],
         if not recorder.unexplained or recorder.is_patient or recorder.has_remote_request or recorder.failure:
             break
         logger.info("recording again, to find out what changed %s", listed(sorted(recorder.unexplained)))
+        lab.kill()  # a job may still send for a repeated step
         again = Recorder(lab)
         lab.restart(start)
         again.is_patient = is_last or not watch_idle(lab, waits.JOB_S)

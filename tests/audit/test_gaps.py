@@ -8,11 +8,13 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
 from rmqkit import Cluster
 from rmqkit.audit.judgement import OUTSIDE_CALLS
+from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.results import AuditSummary
 from rmqkit.audit.runner import Auditor
@@ -120,6 +122,21 @@ def test_late_work_belongs_to_its_handler_and_not_to_the_next(audit: Audit) -> N
     summary = audit("late_reward charge", messages, experiment=("redeliver",))
     assert failures(summary) == {"late_reward": "redeliver"}
     assert len(summary.assessment.findings) == 1
+
+
+@pytest.mark.long
+def test_the_last_send_of_the_old_process_is_no_part_of_a_second_recording(
+    audit: Audit, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kill = Lab.kill
+
+    def send_before_first_kill(lab: Lab) -> None:
+        monkeypatch.setattr(Lab, "kill", kill)
+        urlopen(f"http://127.0.0.1:{port}/buy", data=b"", timeout=10).close()
+        kill(lab)
+
+    monkeypatch.setattr(Lab, "kill", send_before_first_kill)
+    assert not gaps(audit("late_reward", [("late_reward", {"order": 1})], experiment=("redeliver",)))
 
 
 @pytest.mark.long

@@ -150,7 +150,7 @@ class Purchase:
             self.charge()
             sql("INSERT INTO outbox VALUES (:uuid)")
 
-    def retries_itself(self, retry: Callable[[], None] | None = None) -> None:
+    def retries_itself(self, retry: Callable[[], None] | None = None, *, after_s: float = 5) -> None:
         """After an error, both the broker and a job try again."""
 
         def job() -> None:
@@ -161,7 +161,7 @@ class Purchase:
             self.atomic()
         except sa.exc.OperationalError:
             sql("INSERT INTO inbox VALUES (:id, 'failed')", id=self.account)
-            threading.Timer(5, job).start()
+            threading.Timer(after_s, job).start()
             raise
 
     def cached(self) -> None:
@@ -327,6 +327,22 @@ class Purchase:
     def retries_without_check(self) -> None:
         self.retries_itself(self.charge)
 
+    def retries_late_and_keeps_row(self) -> None:
+        def retry() -> None:
+            self.charge()
+            raise LaterError
+
+        self.retries_itself(retry, after_s=20)
+
+    def doubles_at_first_error(self) -> None:
+        try:
+            self.retries_itself(after_s=20)
+        except sa.exc.OperationalError:
+            if self.account not in remembered:
+                remembered.add(self.account)
+                self.charge()
+            raise
+
     def swallowing_when_warm(self) -> None:
         """Act like a call to another service, which takes too long for its first error."""
         try:
@@ -405,6 +421,9 @@ class Purchase:
     def job_sends_first(self) -> None:
         self.job_marks_last()
 
+    def relay_backs_off(self) -> None:
+        self.outbox()
+
     def job_backs_off(self) -> None:
         self.job_marks_last()
 
@@ -453,6 +472,9 @@ def relay() -> None:
         end = "DELETE FROM inbox" if account == "job_deletes_last" else "UPDATE inbox SET status = 'done'"
         sql(f"{end} WHERE id = :id", id=account)
     for event in sql("SELECT id FROM outbox"):
+        if "relay_backs_off" in GROUPS and event in remembered:  # a later try might send it with a new id
+            continue
+        remembered.add(event)
         send(eventId=event)
         sql("DELETE FROM outbox WHERE id = :id", id=event)
 

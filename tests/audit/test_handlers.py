@@ -213,8 +213,22 @@ def test_a_job_gets_time_to_retry_a_failed_delivery(check: Check, mysql: Account
 
 
 @pytest.mark.long
-def test_a_row_that_stays_unfinished_in_a_declared_inbox_is_a_gap(check: Check, mysql: Account) -> None:
-    check(mysql, {"job_backs_off": "not tested failed-write"}, experiment=("failed-write",), outbox=("inbox",))
+@pytest.mark.parametrize(
+    ("name", "outcome"), [("retries_late_and_keeps_row", "FAILED"), ("doubles_at_first_error", "review")]
+)
+def test_the_repair_time_hides_no_doubling(check: Check, mysql: Account, name: str, outcome: str) -> None:
+    check(mysql, {name: f"{outcome} failed-write"}, experiment=("failed-write",), repair_time_s=15)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("name", "table"), [("job_backs_off", "inbox"), ("relay_backs_off", "outbox")])
+def test_a_row_that_stays_in_a_declared_outbox_is_a_gap(check: Check, mysql: Account, name: str, table: str) -> None:
+    check(mysql, {name: "not tested failed-write"}, experiment=("failed-write",), outbox=(table,))
+
+
+@pytest.mark.long
+def test_a_relay_that_repeats_its_failed_write_leaves_no_gap(check: Check, mysql: Account) -> None:
+    check(mysql, {"outbox": "survived"}, experiment=("failed-write",), outbox=("outbox",))
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ from rmqkit.audit.steps import AnyStep, Site
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
+from rmqkit.services.findings import listed
 
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
 NO_SEND: Final = "it sent nothing this time"
@@ -97,6 +98,12 @@ class Experiment(ABC):
         rows = {edit.name for edit in extra if edit.action is Action.INSERT and not edit.is_send}
         undone = {each.name for each in differences} & self.write.unfinished
         return undone | (rows - {edit.name for edit in self.baseline.work})
+
+    def check_nothing_left(self, effect: Effect) -> None:
+        """Raise UntestableError if a job could still double the work of a run that looks right."""
+        if places := self.left_to_job(effect):
+            remedy = f"{IF_REPAIRED} If no job will touch that row again, accept this gap."
+            raise UntestableError(f"a job may still act on {listed(sorted(places))}", hint=remedy)
 
     def conduct(self, lab: Lab) -> Result:
         """Run and judge the experiment. A failure needs a second run that shows the same."""

@@ -274,8 +274,8 @@ class Disturbance(HandlerExperiment):
     """An experiment that begins before the first delivery. Its ``run`` ends with ``observe``."""
 
     start: State = field(default_factory=State)
-    was_incomplete: bool = False
-    """Whether an earlier run ended while a job could still have completed it."""
+    was_lost: bool = False
+    """Whether an earlier run ended with missing work."""
     has_ended_lease: bool = False
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
@@ -303,26 +303,24 @@ class Disturbance(HandlerExperiment):
         if missed or not (is_lost(effect) or self.left_to_job(effect)):
             return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
 
+        gets_more_time = self.was_lost and bool(lab.plan.repair_time_s) and not self.left_to_job(effect)
         lab.wait_quiet(waits.REACTION_S, expect=is_complete, expect_within_s=self._time_for_jobs_s(lab, effect))
         effect = lab.effect(self.start, lab.state(thorough=True))
-        places = self.left_to_job(effect)
-        if places and not self.compare([effect]).differences:
-            remedy = f"{IF_REPAIRED} If no job will touch that row again, accept this gap."
-            raise UntestableError(f"a job may still act on {listed(sorted(places))}", hint=remedy)
-        if self.was_incomplete and is_lost(effect) and not self._still_works(lab, copies[0].id):
+        if not self.compare([effect]).differences:
+            self.check_nothing_left(effect)
+        if self.was_lost and is_lost(effect) and not self._still_works(lab, copies[0].id):
             return Observation(effect=effect, missed=_NOT_REPEATABLE)
-        had_repair_time = self.was_incomplete and bool(lab.plan.repair_time_s)
-        self.was_incomplete |= bool(places) or is_lost(effect)
-        return Observation(effect=effect, is_unfinished=not is_acked, had_last_chance=had_repair_time)
+        self.was_lost |= is_lost(effect)
+        return Observation(effect=effect, is_unfinished=not is_acked, had_last_chance=gets_more_time)
 
     def _time_for_jobs_s(self, lab: Lab, effect: Effect) -> float:
-        """A difference leads to a second run, and only that one gets ``--repair-time``."""
-        comparison = self.compare([effect])
-        has_traces = any(trace.reason is not IgnoreReason.LEASE for trace in comparison.traces)
-        time_s = waits.JOB_S if has_traces or self.left_to_job(effect) else 0.0
-        if self.was_incomplete or not comparison.differences:
-            return max(time_s, waits.CLIENT_TIMEOUT_S) + (lab.plan.repair_time_s or 0)
-        return time_s
+        """A row that awaits a job gets ``--repair-time`` in each run. Other missing work gets it only in the second."""
+        repair_time_s = lab.plan.repair_time_s or 0
+        if self.left_to_job(effect):
+            return waits.JOB_S + repair_time_s
+        has_traces = any(trace.reason is not IgnoreReason.LEASE for trace in self.compare([effect]).traces)
+        time_s = waits.JOB_S if has_traces else 0.0
+        return max(time_s, waits.CLIENT_TIMEOUT_S) + repair_time_s if self.was_lost else time_s
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Ignore resends of the incoming message, which a job of the sender may make until the work is done."""

@@ -284,14 +284,17 @@ class SenderExperiment(Experiment):
         rest = unsettled(state)
         is_known = rest in self.target.unrepaired and not self.write.unfinished  # a job may retry only some writes
         if limit_s and rest and not (missed or is_known):
-            limit_s = min(limit_s, repair_time_s)
-            logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", limit_s)
-            state = wait(limit_s)
+            time_s = min(limit_s, repair_time_s)
+            logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", time_s)
+            state = wait(time_s)
             if rest := unsettled(state):
                 self.target.unrepaired.append(rest)
         alone = self.repetition.before_handlers(answer, state)
         run = None if self.repetition.delivered else self.sender.predict(alone)
         run = run or self.repetition.with_handlers(alone, state)
+        had_full_time = limit_s >= repair_time_s and not missed
+        if isinstance(self.step, DeliveryStep) and had_full_time and not self.outcome(run).ruling():
+            self.check_nothing_left(run.own)
         return SendObservation(effect=run.whole, missed=missed, run=run, repair_time_s=repair_time_s)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -56,7 +56,6 @@ class Coverage:
     def _is_testable(self, step: AnyStep) -> bool:
         """Return whether experiments can disturb a step, and report what they cannot show."""
         if isinstance(step, RequestStep):
-            self._check_sends(step)
             return bool(step.sent)
         # The same message may have done more at another time.
         twins = [each for each in self._steps if isinstance(each, DeliveryStep) and each.is_twin_of(step)]
@@ -76,27 +75,31 @@ class Coverage:
         for name in exhausted_amounts(BaselineEffect([step.effect], self._roles)):
             reason = f"{name} was too low to fall a second time, which alone may stop a duplicate"
             self.results += step.gaps("too-low", reason, "Raise it in the test data.")
-        self._check_sends(step)
         return self._does_work(step)
 
     def _does_work(self, step: DeliveryStep) -> bool:
         return not step.failed and bool(BaselineEffect([step.effect], self._roles).work)
 
-    def _check_sends(self, step: AnyStep) -> None:
-        """Report the rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere."""
+
+def missing_sends(steps: Sequence[AnyStep], roles: Roles) -> Iterator[Result]:
+    """Yield gaps for rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere.
+
+    Call this after the experiments. The recording alone misses a job that happened to run before the acknowledgement.
+    """
+    for position, step in enumerate(steps):
         if step.sent:  # plan_sender finds out which rows its sends serve
-            return
-        baseline = BaselineEffect([step.effect], self._roles)
+            continue
+        baseline = BaselineEffect([step.effect], roles)
         waiting = possible_messages(baseline)
         if isinstance(step, RequestStep):
-            later = [each for each in self._steps[self._steps.index(step) :] if each.parties]
+            later = [each for each in steps[position:] if each.parties]
             taken_up = {(edit.table, edit.key) for each in later for edit in edits_of(each.effect)}
             lasting = [edit for edit in baseline.work if edit.lifetime_s is None]
-            waiting = [edit for edit in waiting if self._roles.of(edit)]
+            waiting = [edit for edit in waiting if roles.of(edit)]
             waiting += [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
         elif step.late_s:  # a job has done its part, as behind an inbox
-            return
-        self.results += unsent_rows(step, {edit.name for edit in waiting})
+            continue
+        yield from unsent_rows(step, {edit.name for edit in waiting})
 
 
 def possible_messages(baseline: BaselineEffect) -> list[Edit]:

@@ -144,6 +144,13 @@ class Purchase:
         job.start()
         job.join(0.2)
 
+    def inbox_prompt_at_first(self) -> None:
+        """As if the job happened to run before the first acknowledgement."""
+        self.inbox()
+        if self.account not in remembered:
+            remembered.add(self.account)
+            relay()
+
     def outbox(self) -> None:
         with transaction():
             self.mark()

@@ -227,6 +227,11 @@ def test_a_row_that_stays_in_a_declared_outbox_is_a_gap(check: Check, mysql: Acc
 
 
 @pytest.mark.long
+def test_an_inbox_whose_job_ran_at_once_is_not_taken_for_an_unsent_message(check: Check, mysql: Account) -> None:
+    check(mysql, {"inbox_prompt_at_first": "survived"}, experiment=("failed-write",), outbox=("inbox",))
+
+
+@pytest.mark.long
 def test_a_relay_that_repeats_its_failed_write_leaves_no_gap(check: Check, mysql: Account) -> None:
     check(mysql, {"outbox": "survived"}, experiment=("failed-write",), outbox=("outbox",))
 

@@ -26,6 +26,10 @@ _END_SOONER: Final = (
     f"Let background work end within {waits.JOB_PERIOD_S:.0f} s, and turn off slower schedulers. "
     "If this data does not matter, declare it with --ignore."
 )
+_IF_NO_EFFECT: Final = (
+    "Check that --db names all its databases, and that the test data leaves it something to do. "
+    "If it only makes outside calls, accept this."
+)
 _FASTER_JOB: Final = (
     f"If a job sends these rows, let it run at least every {waits.JOB_PERIOD_S:.0f} s. If not, accept this."
 )
@@ -36,7 +40,7 @@ class Coverage:
 
     def __init__(self, steps: Sequence[AnyStep], roles: Roles) -> None:
         self.chosen: list[AnyStep] = []
-        self.results: list[Result] = []
+        self.results = list(_missing_sends(steps, roles))
         self._steps = steps
         self._roles = roles
         kinds: dict[Hashable, set[Hashable]] = defaultdict(set)
@@ -70,8 +74,7 @@ class Coverage:
             self.results.append(fails_without_fault(step))
         elif not any(map(self._does_work, twins)):
             reason = "a message changed nothing that rmqkit checks"
-            remedy = "Check that --db names all its databases, and that the test data leaves it something to do."
-            self.results += step.gaps("no-effect", reason, remedy)
+            self.results += step.gaps("no-effect", reason, _IF_NO_EFFECT)
         for name in exhausted_amounts(BaselineEffect([step.effect], self._roles)):
             reason = f"{name} was too low to fall a second time, which alone may stop a duplicate"
             self.results += step.gaps("too-low", reason, "Raise it in the test data.")
@@ -81,11 +84,8 @@ class Coverage:
         return not step.failed and bool(BaselineEffect([step.effect], self._roles).work)
 
 
-def missing_sends(steps: Sequence[AnyStep], roles: Roles) -> Iterator[Result]:
-    """Yield gaps for rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere.
-
-    Call this after the experiments. The recording alone misses a job that happened to run before the acknowledgement.
-    """
+def _missing_sends(steps: Sequence[AnyStep], roles: Roles) -> Iterator[Result]:
+    """Yield gaps for rows that may await a slow relay: of an outbox, with JSON, or of a request that led nowhere."""
     for position, step in enumerate(steps):
         if step.sent:  # plan_sender finds out which rows its sends serve
             continue
@@ -97,8 +97,6 @@ def missing_sends(steps: Sequence[AnyStep], roles: Roles) -> Iterator[Result]:
             lasting = [edit for edit in baseline.work if edit.lifetime_s is None]
             waiting = [edit for edit in waiting if roles.of(edit)]
             waiting += [edit for edit in lasting if (edit.table, edit.key) not in taken_up]
-        elif step.late_s:  # a job has done its part, as behind an inbox
-            continue
         yield from unsent_rows(step, {edit.name for edit in waiting})
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from rmqkit.audit import waits
-from rmqkit.audit.coverage import Coverage, endless_writes, idle_handlers, missing_sends, unexplained_writes
+from rmqkit.audit.coverage import Coverage, endless_writes, idle_handlers, unexplained_writes
 from rmqkit.audit.databases import OwnedDatabases
 from rmqkit.audit.edits import SENDS
 from rmqkit.audit.experiments.experiment import RESTART, Experiment
@@ -176,7 +176,6 @@ class Auditor:
             try:
                 pairing = Pairing(lab, recorder.timeline)
                 self._examine(lab, self._choose(lab, recorder.steps))
-                self._report(each for each in missing_sends(recorder.steps, lab.roles) if each.party or not plan.only)
                 if any(plan.includes(kind.name) for kind in PAIR_EXPERIMENTS):
                     self._examine_pairs(lab, pairing)
                 self._report(idle_handlers(recorder.late_handlers(), reached=()))
@@ -235,7 +234,7 @@ class Auditor:
     def _choose(self, lab: Lab, steps: Sequence[AnyStep]) -> list[AnyStep]:
         identify(steps)
         coverage = Coverage(steps, lab.roles)
-        self._report(coverage.results)
+        self._report(each for each in coverage.results if each.party or not self.plan.only)
         for step in steps:
             if step.is_lookalike and any(map(self.plan.selects, step.parties)):
                 self.notes.append(f"{step} came again with other numbers or ids; only the first got all experiments")

@@ -144,13 +144,6 @@ class Purchase:
         job.start()
         job.join(0.2)
 
-    def inbox_prompt_at_first(self) -> None:
-        """As if the job happened to run before the first acknowledgement."""
-        self.inbox()
-        if self.account not in remembered:
-            remembered.add(self.account)
-            relay()
-
     def outbox(self) -> None:
         with transaction():
             self.mark()
@@ -349,6 +342,22 @@ class Purchase:
                 remembered.add(self.account)
                 self.charge()
             raise
+
+    def doubles_and_loses_at_first_error(self) -> None:
+        try:
+            self.atomic()
+        except sa.exc.OperationalError:
+            if self.account in remembered:
+                threading.Timer(5, self.atomic).start()
+            else:
+                remembered.add(self.account)
+                self.charge()
+                self.charge()
+
+    def stores_event_and_charges_later(self) -> None:
+        """Nothing sends the event."""
+        sql("INSERT INTO caozuo_jilu VALUES (:id, :raw, NULL)", id=self.account, raw=json.dumps({"paid": 30}))
+        threading.Timer(0.5, self.atomic).start()
 
     def swallowing_when_warm(self) -> None:
         """Act like a call to another service, which takes too long for its first error."""

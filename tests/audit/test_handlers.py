@@ -19,6 +19,7 @@ from rmqkit.audit.runner import Auditor
 from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options_file import read_options_file
 from rmqkit.report.assessment import terminal_lines
+from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import open_sandbox
 
@@ -223,12 +224,14 @@ def test_the_repair_time_hides_no_doubling(check: Check, mysql: Account, name: s
 @pytest.mark.long
 @pytest.mark.parametrize(("name", "table"), [("job_backs_off", "inbox"), ("relay_backs_off", "outbox")])
 def test_a_row_that_stays_in_a_declared_outbox_is_a_gap(check: Check, mysql: Account, name: str, table: str) -> None:
+    Path(ACCEPTED_FILE).write_text("audit:no-send job_backs_off purchases (not tested)")
     check(mysql, {name: "not tested failed-write"}, experiment=("failed-write",), outbox=(table,))
 
 
 @pytest.mark.long
-def test_an_inbox_whose_job_ran_at_once_is_not_taken_for_an_unsent_message(check: Check, mysql: Account) -> None:
-    check(mysql, {"inbox_prompt_at_first": "survived"}, experiment=("failed-write",), outbox=("inbox",))
+def test_a_late_write_hides_no_unsent_message(audit: Audit, mysql: Account) -> None:
+    assessment = audit(mysql, ["stores_event_and_charges_later"], experiment=("batch",))
+    assert "audit:no-send stores_event_and_charges_later purchases (not tested)" in str(assessment.answers)
 
 
 @pytest.mark.long
@@ -269,7 +272,7 @@ def test_writes_that_cannot_be_counted_are_a_gap(audit: Audit, postgresql: Accou
 def test_the_writes_of_the_job_behind_an_inbox_fail_too(audit: Audit, mysql: Account, outbox: tuple[str, ...]) -> None:
     wrong = ["job_marks_last", "job_sends_first", "job_deletes_last"]
     seen = outcomes(audit(mysql, [*wrong, "inbox"], experiment=("failed-write",), outbox=outbox))
-    assert seen.pop("inbox") == "survived"
+    assert seen.pop("inbox") == ("not tested" if outbox else "survived")  # nothing sends its rows
     assert {name: found.split(", ")[0] for name, found in seen.items()} == dict.fromkeys(wrong, "FAILED failed-write")
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rmqkit.audit.coverage import Coverage, missing_sends
+from rmqkit.audit.coverage import Coverage
 from rmqkit.audit.edits import Effect
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Change, State
@@ -46,11 +46,11 @@ CASES = {
 def test_each_branch_is_tested_or_reported(steps: list[DeliveryStep], tested: int, reported: set[str]) -> None:
     coverage = Coverage(steps, Roles())
     assert sum(not step.is_lookalike for step in coverage.chosen) == tested
-    assert {result.experiment for result in (*coverage.results, *missing_sends(steps, Roles()))} == reported
+    assert {result.experiment for result in coverage.results} == reported
 
 
 def test_a_declared_outbox_does_not_excuse_a_message_that_is_never_sent() -> None:
-    (result,) = missing_sends([delivery(CHARGE, NEW_ROW)], Roles(outbox=("letters",)))
+    (result,) = Coverage([delivery(CHARGE, NEW_ROW)], Roles(outbox=("letters",))).results
     assert result.text == "it wrote to letters, but no message followed"
 
 

@@ -133,6 +133,15 @@ class Lab:
         """Deliver a copy of the step's message, by default with a new id."""
         return self.gate.deliver(step.handler.group, step.message, id=message_id or new_id(), lane=lane)
 
+    def repeat(self, step: AnyStep, message_id: str | None = None) -> tuple[Running, Effect]:
+        """Run a step undisturbed from its checkpoint, and update its times: the service was cold at first."""
+        start = self.rewind(step)
+        began = time.monotonic()
+        running = self.begin(step, message_id)
+        self.finish(running)
+        step.took_s = time.monotonic() - began
+        return running, self.effect(start, self.settle_undisturbed(step))
+
     def finish(self, *running: Running) -> bool:
         """Wait for all, retry failed deliveries as a broker would, and return whether each was acknowledged."""
         self.wait_for(*running)
@@ -253,6 +262,7 @@ class Lab:
     def settle_undisturbed(self, step: Step) -> State:
         """Wait for the recorded work of a step that was just repeated, and note how late it came."""
         ended_at = time.monotonic()
+        step.timed_runs += 1
         recorded = BaselineEffect([step.effect], self.roles)
 
         def is_complete(state: State) -> bool:

@@ -160,6 +160,9 @@ class Pairing:
 
     def _try(self, first: AnyStep, second: AnyStep, causes: Sequence[AnyStep]) -> Pair | None:
         """Run the second step ahead of the first. Its causes run again, to show that they do not need the first."""
+        for step in (first, *causes, second):
+            while (step.late_s or step.sent) and step.timed_runs < 2:  # the second run has just missed the job
+                self._lab.repeat(step)
         checkpoint = first.before
         sent: list[Message] = []
         for step in (*causes, second):
@@ -193,7 +196,7 @@ class Pairing:
         step = replace(recorded, before=checkpoint)
         if isinstance(step, DeliveryStep):
             step.late_s = max(step.late_s, lab.slowest_deliveries[step.handler].late_s)
-        if step.late_s:  # the recording may have caught a job just before its run
+        if step.late_s:  # a job's next run can be further away than any that was measured
             step.late_s = max(step.late_s, waits.FAST_JOB_S / 2)
         start = lab.rewind(step)
         lab.wait_for(lab.begin(step))

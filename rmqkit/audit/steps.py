@@ -49,6 +49,8 @@ class Step(ABC):
     """The time until the answer or the commit."""
     late_s: float = 0.0
     """How long the work goes on after that."""
+    timed_runs: int = 0
+    """How many repetitions have measured that. The recording may have caught a job just before its run."""
     trigger: str = ""
     """Which request or message of the traffic it is. This is safe to show."""
     kind_number: int = 0

@@ -162,8 +162,14 @@ public class Senders implements TransactionListener {
                 if (remembered.add("served")) { // as if its job happened to run just then
                     relay();
                 } else {
-                    CompletableFuture.delayedExecutor(700, TimeUnit.MILLISECONDS).execute(this::relay);
+                    CompletableFuture.delayedExecutor(3, TimeUnit.SECONDS).execute(this::relay);
                 }
+            }
+            case "outbox-leftover-handler" -> { // its relay would send a leftover row in an hour, with another id
+                String event = UUID.randomUUID().toString();
+                sql(db, "insert into daifa values (?, ?, 'NEW', unix_timestamp() + 3600, 0)", event, name);
+                send("ship", id);
+                sql(db, "delete from daifa where id = ?", event);
             }
             case "optional-timeout" -> {
                 place(db, id);

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final, Self, cast
@@ -608,14 +607,9 @@ def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:
-    """Repeat a delivery from its checkpoint, and update the step's times: the service was cold at first."""
-    start = lab.rewind(step)
-    began = time.monotonic()
-    first = lab.deliver(step, message_id)
-    lab.finish(first)
-    step.needs_retry = first.state is CopyState.RETRY and step.needs_retry is not False
-    step.took_s = time.monotonic() - began
-    return lab.effect(start, lab.settle_undisturbed(step))
+    first, effect = lab.repeat(step, message_id)
+    step.needs_retry = cast("Copy", first).state is CopyState.RETRY and step.needs_retry is not False
+    return effect
 
 
 def _baseline_of(lab: Lab, step: DeliveryStep) -> BaselineEffect:

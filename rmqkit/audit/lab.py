@@ -8,9 +8,10 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 
 from rmqkit.audit import waits
-from rmqkit.audit.databases import Database, Databases
+from rmqkit.audit.databases import Databases
 from rmqkit.audit.edits import SENDS, Effect, text_of, without_jobs
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.plan import AuditPlan
@@ -33,6 +34,13 @@ Running = Copy | Future[Answer]
 
 def has_ended(running: Running) -> bool:
     return running.has_ended if isinstance(running, Copy) else running.done()
+
+
+def has_failed(ended: Running) -> bool:
+    """Return whether a delivery was not acknowledged, or a request met an error of the server."""
+    if isinstance(ended, Copy):
+        return not ended.is_acked
+    return not 0 < ended.result().status < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def _sends(state: State) -> dict[str, dict[Key, Row]]:
@@ -181,12 +189,6 @@ class Lab:
     def begin(self, step: AnyStep, message_id: str | None = None, lane: int = 0) -> Running:
         return self.deliver(step, message_id, lane) if isinstance(step, DeliveryStep) else self.start(step.request)
 
-    def fail_writes(self, block: Database, *, until: Callable[[], bool], timeout_s: float) -> None:
-        """Fail each write that reaches a block, until the condition is true or the time is over."""
-        deadline = Deadline.after(timeout_s)
-        while not deadline.passed and not until():
-            self.until(lambda: until() or block.fail(), deadline.left_s)
-
     def kill(self) -> None:
         """End the services without a warning. A traffic command that is between two requests goes on."""
         is_waiting = not all(answer.done() for answer in self._answers)
@@ -214,15 +216,14 @@ class Lab:
         changes = self.effect(self._restored).changes
         self._resets_data = any((change.table, change.key) in self.written_rows for change in changes)
 
-    def resume_from(self, crashed: State, *, with_restart: bool) -> None:
-        """Go on from half-done data, as another instance would, or with a start that may repair it."""
-        if with_restart:
-            if self._resets_data is None:
-                self.restart_after_traffic()
-            if self.services.kill_problem:
-                raise UntestableError(self.services.kill_problem)
-            self.restart(crashed)
-        if not with_restart or self._resets_data:
+    def restart_from_crash(self, crashed: State) -> None:
+        """Restart the services with half-done data. If their start resets the data, restore it again."""
+        if self._resets_data is None:
+            self.restart_after_traffic()
+        if self.services.kill_problem:
+            raise UntestableError(self.services.kill_problem)
+        self.restart(crashed)
+        if self._resets_data:
             self.restore(crashed)
 
     def recover(self) -> None:

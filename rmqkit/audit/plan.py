@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 from typing import Annotated
 from urllib.parse import urlsplit
 
+from rmqkit.audit.waits import LONG_WAIT_S
 from rmqkit.checks import Party
 from rmqkit.errors import UsageError
 from rmqkit.runs.options import Option, check_duration, check_namesrv_env
@@ -62,10 +63,12 @@ class AuditPlan:
     namesrv_env: Annotated[
         tuple[str, ...], Option("also set this variable to the NameServer's address; repeatable", metavar="NAME")
     ] = ()
-    time_limit_s: Annotated[float, Option("longest wait for the service's start, the command, or one handler")] = 180.0
+    time_limit_s: Annotated[
+        float, Option("longest wait for the service's start, the command, or one handler (default 3m)")
+    ] = 180.0
     repair_time_s: Annotated[
-        float | None, Option("how long a job of yours may need to repair half-done work (default: 30s for senders)")
-    ] = None
+        float, Option("how long a job of yours may need to repair half-done work (default 30s)")
+    ] = LONG_WAIT_S
     accepted: Annotated[
         str | None, Option(f"file of accepted findings (default {ACCEPTED_FILE})", metavar="FILE", in_file=False)
     ] = None
@@ -73,8 +76,7 @@ class AuditPlan:
 
     def __post_init__(self) -> None:
         check_duration("--time-limit", self.time_limit_s)
-        if self.repair_time_s is not None:
-            check_duration("--repair-time", self.repair_time_s)
+        check_duration("--repair-time", self.repair_time_s)
         check_namesrv_env(self.namesrv_env)
         for address in self.ready:
             if not _is_port_or_url(address):

@@ -48,6 +48,8 @@ class Result:
     """The data on which a failure rests, if declaring all of it would end the failure."""
     is_essential: bool = False
     """Whether the places are its messages or all of its work, so that no hint offers to ignore them."""
+    is_doubled: bool = False
+    """Whether it shows work that was done twice."""
     declarations: Sequence[Declaration] = ()
     """The roles that would explain it."""
     repair_time_s: float | None = None

@@ -63,6 +63,8 @@ class Step(ABC):
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
     results: list[Result] = field(default_factory=list)
     """The gaps and findings that its undisturbed repetitions have shown."""
+    unrepaired: list[object] = field(default_factory=list, init=False)
+    """What its experiments have left behind that no job repaired in time."""
 
     @property
     @abstractmethod

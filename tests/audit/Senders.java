@@ -179,6 +179,10 @@ public class Senders implements TransactionListener {
                 sql(db, "insert ignore into orders values (?, 'PLACED')", id);
                 send("ship", id);
             }
+            case "sends-first-handler" -> {
+                send("ship", id);
+                sql(db, "insert ignore into orders values (?, 'PLACED')", id);
+            }
             case "reconciles" -> {
                 sql(db, "insert into booking values (?, unix_timestamp())", id);
                 trySend("ship", id);

@@ -141,6 +141,8 @@ def consume(shop: str) -> object:
 class Desk(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         is_done = attempt(*self.path.split("/")[1:])
+        if not is_done and "late" in self.path:  # it refuses, and then books another amount
+            threading.Timer(1, attempt, ["late_try_lock", "deposit", "10"]).start()
         self.send_response(200 if is_done or "quiet" in self.path else 409)
         self.end_headers()
         self.wfile.write(f'{{"jieguo": {is_done:d}, "trace": "{uuid.uuid4()}"}}'.encode())

@@ -39,6 +39,7 @@ def audit(rmq_cluster: Cluster, port: int, tmp_path: Path, monkeypatch: pytest.M
         lines = [json.dumps({"topic": topic, "body": body}) for topic, body in messages]
         Path("messages.jsonl").write_text("\n".join(lines))
         service = shlex.join([sys.executable, str(SERVICE), str(port), *names.split()])
+        options.setdefault("repair_time_s", 4)
         plan = AuditPlan(service=(service,), db=("sqlite:///shop.db",), messages="messages.jsonl", **options)
         urls = [f"127.0.0.1:{port}{path}" for path in paths.split()]
         auditor = Auditor(plan=plan, argv=["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
@@ -142,8 +143,7 @@ def test_the_last_send_of_the_old_process_is_no_part_of_a_second_recording(
 @pytest.mark.long
 def test_jobs_hide_no_sender_and_no_write(audit: Audit) -> None:
     messages = [("charge", {"order": 1}), ("reward", {"order": 2})]
-    options = {"experiment": ("busy", "redeliver"), "repair_time_s": 4}
-    summary = audit("heartbeat relay interest charge reward", messages, "/buy /book", **options)
+    summary = audit("heartbeat relay interest charge reward", messages, "/buy /book", experiment=("busy", "redeliver"))
     assert failures(summary) == {"to_events": "busy"}
     assert gaps(summary) == {"audit:no-request to_events events", "audit:shared-with-job account"}
     (booked,) = [row for row in summary.assessment.rows if row.party.group == "to_booked"]

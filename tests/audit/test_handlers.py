@@ -75,6 +75,7 @@ def audit(rmq_cluster: Cluster, redis_db: Account, tmp_path: Path, monkeypatch: 
         urls = (database.url, redis_db.url)
         service = shlex.join([sys.executable, str(script), *urls, *handlers])
         options.setdefault("db", () if database.port else (database.url,))
+        options.setdefault("repair_time_s", 3)
         servers = tuple(each.admin_url for each in (database, redis_db) if each.port)
         plan = AuditPlan(service=(service,), disposable_db=servers, messages="messages.jsonl", **options)
         auditor = Auditor(plan=plan, folder=tmp_path)
@@ -210,15 +211,20 @@ def test_a_polling_job_does_not_take_the_error_of_a_slow_handler(check: Check, m
 @pytest.mark.parametrize("outbox", [(), ("inbox",)], ids=["undeclared", "declared"])
 def test_a_job_gets_time_to_retry_a_failed_delivery(check: Check, mysql: Account, outbox: tuple[str, ...]) -> None:
     expected = {"retries_itself": "survived", "retries_without_check": "FAILED failed-write"}
-    check(mysql, expected, experiment=("failed-write",), outbox=outbox)
+    check(mysql, expected, experiment=("failed-write",), outbox=outbox, repair_time_s=10)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("name", "outcome"), [("retries_late_and_keeps_row", "FAILED"), ("doubles_at_first_error", "review")]
+    ("name", "outcome"),
+    [
+        ("retries_late_and_keeps_row", "FAILED"),
+        ("doubles_at_first_error", "review"),
+        ("doubles_and_loses_at_first_error", "review"),
+    ],
 )
 def test_the_repair_time_hides_no_doubling(check: Check, mysql: Account, name: str, outcome: str) -> None:
-    check(mysql, {name: f"{outcome} failed-write"}, experiment=("failed-write",), repair_time_s=15)
+    check(mysql, {name: f"{outcome} failed-write"}, experiment=("failed-write",), repair_time_s=25)
 
 
 @pytest.mark.long

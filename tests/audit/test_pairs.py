@@ -58,6 +58,7 @@ def audit(rmq_cluster: Cluster, port: int, tmp_path: Path, monkeypatch: pytest.M
             ready=(str(port),),
             messages="messages.jsonl" if lines else None,
             experiment=("pair", "reorder"),
+            repair_time_s=1,
         )
         auditor = Auditor(plan=plan, argv=["curl", "-fsS", "-X", "POST", *urls] if urls else [], folder=tmp_path)
         auditor.run(open_sandbox(rmq_cluster))
@@ -122,6 +123,12 @@ def test_a_refusal_without_an_error_status_is_a_question(audit: Audit, mysql: Ac
     assessment = audit(mysql, {"quiet_try_lock": "/deposit/5 deposit/7"})
     assert column(assessment, "pair") == {"quiet_try_lock": "review"}
     assert "may lose a request" in assessment.findings[0].title
+
+
+@pytest.mark.long
+def test_the_late_work_of_a_refused_request_counts(audit: Audit, mysql: Account) -> None:
+    assessment = audit(mysql, {"late_try_lock": "/deposit/5 deposit/7"})
+    assert column(assessment, "pair") == {"late_try_lock": "FAILED"}
 
 
 @pytest.mark.long

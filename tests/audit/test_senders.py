@@ -15,6 +15,7 @@ from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
+from rmqkit.audit.waits import LONG_WAIT_S
 from rmqkit.services.sandbox import open_sandbox
 from rmqkit.settings import SERVICE_VERSION
 
@@ -103,7 +104,7 @@ def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_
         *names: str,
         experiments: tuple[str, ...] = (),
         curl: Iterable[str] = (),
-        repair_time_s: float | None = 3,
+        repair_time_s: float = 3,
         outbox: tuple[str, ...] = (),
     ) -> dict[str, list[str]]:
         service = shlex.join([*java, *names])
@@ -167,17 +168,15 @@ def test_correct_senders_may_race_for_the_stock(audit: Audit, name: str) -> None
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "repair_time_s", "expected"),
-    [("reconciles", None, []), ("reconciles", 3, ["FAILED busy"]), ("outbox-backs-off", 300, [])],
+    [("reconciles", LONG_WAIT_S, []), ("reconciles", 3, ["FAILED busy"]), ("outbox-backs-off", 300, [])],
 )
-def test_a_slow_job_gets_the_repair_time(
-    audit: Audit, name: str, repair_time_s: float | None, expected: list[str]
-) -> None:
+def test_a_slow_job_gets_the_repair_time(audit: Audit, name: str, repair_time_s: float, expected: list[str]) -> None:
     assert audit(name, experiments=("busy",), repair_time_s=repair_time_s) == {name: expected}
 
 
 @pytest.mark.long
 def test_a_job_gets_time_to_remove_the_row_of_a_failed_send(audit: Audit) -> None:
-    assert audit("outbox-late-deletes", experiments=("lost-ack",), repair_time_s=None) == {"outbox-late-deletes": []}
+    assert audit("outbox-late-deletes", experiments=("lost-ack",), repair_time_s=15) == {"outbox-late-deletes": []}
 
 
 @pytest.mark.long
@@ -202,6 +201,17 @@ def test_each_write_and_send_is_disturbed_or_a_gap(audit: Audit, shown_code: dic
 def test_a_sent_message_may_stay_unmarked_in_a_declared_outbox(audit: Audit) -> None:
     expected = {"outbox-claims-until-start": [], "outbox-claims": ["review crash"]}
     assert audit(*expected, experiments=("failed-write", "crash"), outbox=("daifa.state",)) == expected
+
+
+@pytest.mark.long
+def test_a_handler_may_send_before_its_commit(audit: Audit) -> None:
+    assert audit("sends-first-handler", experiments=("slow-ack",)) == {"sends-first-handler": []}
+
+
+@pytest.mark.long
+def test_a_row_that_a_crash_leaves_in_a_handlers_outbox_is_a_gap(audit: Audit) -> None:
+    expected = {"outbox-leftover-handler": ["not tested crash"]}
+    assert audit(*expected, experiments=("crash",), outbox=("daifa",), repair_time_s=12) == expected
 
 
 @pytest.mark.long

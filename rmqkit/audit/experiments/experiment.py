@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Self
 
+from rmqkit.audit import waits
 from rmqkit.audit.edits import Action, Effect
 from rmqkit.audit.effects import BaselineEffect, Kind
 from rmqkit.audit.experiments.writes import Write
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
+from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, Site
 from rmqkit.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed
 
+logger = logging.getLogger(__name__)
+
 IF_REPAIRED: Final = "If a slow job repairs this, say how long it needs, as in --repair-time 2m."
 NO_SEND: Final = "it sent nothing this time"
-NO_WRITE: Final = "no write waited at rmqkit's lock"
 NOT_FETCHED: Final = "its client did not fetch the second message while the first one waited"
 RUNS_DISAGREE: Final = "its runs disagree"
 RESTART: Final = "restart"
@@ -38,8 +42,10 @@ class Observation:
     """Why the disturbance did not reach the service, if it did not."""
     is_unfinished: bool = False
     """Whether the handler still asks for a retry."""
-    had_last_chance: bool = False
-    """Whether the service got more time than in the first run, or a restart. If that helps, there is no finding."""
+    was_restarted: bool = False
+    """Whether a restart followed its crash. The service may repair its data when it starts."""
+    is_repaired: bool = False
+    """Whether the handlers of its messages have removed all differences afterwards."""
 
 
 @dataclass
@@ -105,10 +111,31 @@ class Experiment(ABC):
             remedy = f"{IF_REPAIRED} If no job will touch that row again, accept this gap."
             raise UntestableError(f"a job may still act on {listed(sorted(places))}", hint=remedy)
 
+    def wait_for_repair(self, lab: Lab, state: State, unsettled: Callable[[State], object]) -> State:
+        """Give a job ``--repair-time`` to leave nothing ``unsettled``. The same leftover gets that time only once."""
+        rest = unsettled(state)
+        if not rest or (self.write, rest) in self.step.unrepaired:
+            return state
+        logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", lab.plan.repair_time_s)
+        lab.wait_quiet(waits.REACTION_S, expect=lambda now: not unsettled(now), expect_within_s=lab.plan.repair_time_s)
+        state = lab.state(thorough=True)
+        self.step.unrepaired.append((self.write, unsettled(state)))
+        return state
+
+    def resume_from(self, lab: Lab, crashed: State) -> bool:
+        """Go on from half-done data, and return whether the services were restarted. A first run avoids that."""
+        if not self.suspicion and not self.step.is_remembered:
+            lab.restore(crashed)
+            return False
+        self.step.unrepaired.clear()
+        lab.restart_from_crash(crashed)
+        return True
+
     def conduct(self, lab: Lab) -> Result:
         """Run and judge the experiment. A failure needs a second run that shows the same."""
         observations: list[Observation] = []
         has_missed = False
+        restart_may_help = True
         for _ in range(_MAX_RUNS):
             try:
                 observation = self._reset_and_run(lab)
@@ -131,7 +158,8 @@ class Experiment(ABC):
                         return confirmed
                 observations.append(observation)
                 self.suspicion = result.outcome
-            elif not observations or observation.had_last_chance:
+                restart_may_help &= not observation.was_restarted and not result.is_doubled
+            elif not observations or (observation.was_restarted and restart_may_help):
                 return result
         return self._give_up(RUNS_DISAGREE, observations)
 

@@ -14,17 +14,9 @@ from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import SENDS, Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, rows_of
 from rmqkit.audit.exactly_once import HandlerOutcome, WorkState, outcome_of, with_stale_cache, written_per_delivery
-from rmqkit.audit.experiments.experiment import (
-    IF_REPAIRED,
-    NO_SEND,
-    NO_WRITE,
-    NOT_FETCHED,
-    RESTART,
-    Experiment,
-    Observation,
-)
+from rmqkit.audit.experiments.experiment import IF_REPAIRED, NO_SEND, NOT_FETCHED, RESTART, Experiment, Observation
 from rmqkit.audit.experiments.racing import Racing, check_can_race
-from rmqkit.audit.experiments.writes import Write, find_writes
+from rmqkit.audit.experiments.writes import NO_WRITE, Write, find_writes
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.roles import DataRole
@@ -124,6 +116,7 @@ class HandlerExperiment(Experiment):
             data=[*comparison.rows(), *stored],
             advice=advice,
             places=outcome.places,
+            is_doubled=outcome.state is WorkState.DOUBLED,
             declarations=outcome.declarations,
         )
 
@@ -273,8 +266,6 @@ class Disturbance(HandlerExperiment):
     """An experiment that begins before the first delivery. Its ``run`` ends with ``observe``."""
 
     start: State = field(default_factory=State)
-    was_lost: bool = False
-    """Whether an earlier run ended with missing work."""
     has_ended_lease: bool = False
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
@@ -295,31 +286,21 @@ class Disturbance(HandlerExperiment):
             effect = lab.effect(self.start, state)
             return (not is_acked or self.baseline.is_complete(effect)) and not self.left_to_job(effect)
 
-        def is_lost(effect: Effect) -> bool:
-            return is_acked and bool(self.baseline.compare(effect).of(Kind.MISSING))
+        def unsettled(state: State) -> set[str]:
+            effect = lab.effect(self.start, state)
+            lost = self.baseline.compare(effect).of(Kind.MISSING) if is_acked else []
+            return {each.name for each in lost} | self.left_to_job(effect)
 
-        effect = lab.effect(self.start, lab.settle(self.step, is_complete))
-        if missed or not (is_lost(effect) or self.left_to_job(effect)):
-            return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
-
-        gets_more_time = self.was_lost and bool(lab.plan.repair_time_s) and not self.left_to_job(effect)
-        lab.wait_quiet(waits.REACTION_S, expect=is_complete, expect_within_s=self._time_for_jobs_s(lab, effect))
-        effect = lab.effect(self.start, lab.state(thorough=True))
-        if not self.compare([effect]).differences:
+        state = lab.settle(self.step, is_complete)
+        if missed:
+            return Observation(effect=lab.effect(self.start, state), missed=missed)
+        effect = lab.effect(self.start, self.wait_for_repair(lab, state, unsettled))
+        comparison = self.compare([effect])
+        if not comparison.differences:
             self.check_nothing_left(effect)
-        if self.was_lost and is_lost(effect) and not self._still_works(lab, copies[0].id):
-            return Observation(effect=effect, missed=_NOT_REPEATABLE)
-        self.was_lost |= is_lost(effect)
-        return Observation(effect=effect, is_unfinished=not is_acked, had_last_chance=gets_more_time)
-
-    def _time_for_jobs_s(self, lab: Lab, effect: Effect) -> float:
-        """A row that awaits a job gets ``--repair-time`` in each run. Other missing work gets it only in the second."""
-        repair_time_s = lab.plan.repair_time_s or 0
-        if self.left_to_job(effect):
-            return waits.JOB_S + repair_time_s
-        has_traces = any(trace.reason is not IgnoreReason.LEASE for trace in self.compare([effect]).traces)
-        time_s = waits.JOB_S if has_traces else 0.0
-        return max(time_s, waits.CLIENT_TIMEOUT_S) + repair_time_s if self.was_lost else time_s
+        if self.suspicion and is_acked and comparison.of(Kind.MISSING) and not self._still_works(lab, copies[0].id):
+            missed = _NOT_REPEATABLE
+        return Observation(effect=effect, missed=missed, is_unfinished=not is_acked)
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
         """Ignore resends of the incoming message, which a job of the sender may make until the work is done."""
@@ -359,14 +340,6 @@ class WriteDisturbance(Disturbance):
     def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
         candidates = [replace(self, write=write) for write in self.writes]
         return [each for each in candidates if each.fits()]
-
-    def reach_write(self, lab: Lab, block: Database, copy: Copy) -> bool:
-        """Wait until the handler is blocked at ``self.write``, and return whether it got there."""
-        if not block.can_fail:  # SQLite does not show who waits
-            was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
-            lab.until(lambda: copy.has_ended, self.step.catch_up_s)
-            return was_fetched
-        return self.write.reach(lab, self.step, block)
 
 
 @dataclass
@@ -499,18 +472,8 @@ class FailedWrite(WriteDisturbance):
         with lab.databases.block(self.write.table) as block:
             prompt = Deadline.after(waits.REACTION_S + waits.with_margin(waits.REACTION_S))
             copy = lab.deliver(self.step)
-            if not block.can_fail:
-                # After an acknowledgement, a background thread may still wait for the lock.
-                lab.until(lambda: copy.has_ended and not copy.is_acked, waits.GIVE_UP_S)
-                missed = "" if copy.has_ended else "SQLite cannot fail a write that keeps waiting for its lock"
-            elif self.reach_write(lab, block, copy) and block.fail():
-                missed = ""
-                if block.has_tables:
-                    lab.until(lambda: not block.waiters(), waits.REACTION_S)
-                else:  # Redis clients repeat a command by themselves
-                    lab.fail_writes(block, until=lambda: copy.has_ended, timeout_s=waits.MIN_WAIT_S)
-            else:
-                missed = NO_WRITE
+            repeat_s = 0 if block.has_tables else waits.MIN_WAIT_S  # Redis clients repeat a command by themselves
+            missed = self.write.fail(lab, self.step, block, copy, repeat_s=repeat_s)
         lab.wait_for(copy)
         self.was_acked = copy.is_acked
         self.may_have_timed_out = block.can_fail and prompt.passed and not copy.is_acked
@@ -521,7 +484,7 @@ class Crash(WriteDisturbance):
     """Note the data while a write waits, and go on from there, as another instance would after a crash.
 
     This finds a commit or a dedup record before the work, and a duplicate that is dropped for a held lock.
-    A failure is confirmed with a real restart, because a service may repair its data when it starts.
+    A finding is confirmed with a real restart, because a service may repair its data when it starts.
     """
 
     name = "crash"
@@ -535,7 +498,7 @@ class Crash(WriteDisturbance):
     def run(self, lab: Lab) -> Observation:
         with lab.databases.block(self.write.table) as block:
             copy = lab.deliver(self.step)
-            missed = "" if self.reach_write(lab, block, copy) else NO_WRITE
+            missed = "" if self._reach_write(lab, block, copy) else NO_WRITE
             self.was_acked = lab.until(lambda: copy.is_acked, waits.REACTION_S)
             crashed = lab.state()
             if diff(crashed, lab.state()):
@@ -551,10 +514,16 @@ class Crash(WriteDisturbance):
         if observation.missed or not (self.was_acked or stored.changes):
             return observation
 
-        with_restart = self.suspicion is Outcome.FAILED or self.step.is_remembered
-        lab.resume_from(crashed, with_restart=with_restart)
+        was_restarted = self.resume_from(lab, crashed)
         observation = self.observe(lab, copy if self.was_acked else lab.deliver(self.step, copy.id))
-        return replace(observation, had_last_chance=observation.had_last_chance or with_restart)
+        return replace(observation, was_restarted=was_restarted)
+
+    def _reach_write(self, lab: Lab, block: Database, copy: Copy) -> bool:
+        if not block.can_fail:  # SQLite does not show who waits
+            was_fetched = lab.until(lambda: copy.was_fetched, self.step.arrival_s)
+            lab.until(lambda: copy.has_ended, self.step.catch_up_s)
+            return was_fetched
+        return self.write.reach(lab, self.step, block)
 
 
 class CrashAfterWrite(Crash):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 from typing import Any, Final, Self
 
-from rmqkit.audit import waits
 from rmqkit.audit.edits import NULL, Action, Edit, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind
 from rmqkit.audit.exactly_once import leaves_work
@@ -177,9 +176,8 @@ class PairRace(PairExperiment, Racing):
     def reset(self, lab: Lab) -> None:  # noqa: ARG002
         if isinstance(self.step, DeliveryStep) and self.step.parties == self.other.parties:
             check_can_race(self.step)
-        self.allowed = [self.order, self.order[::-1]]
-        self.doubtful = []
-        for order in self.allowed:
+        requests = [step for step in self.order if not isinstance(step, DeliveryStep)]
+        for order in (self.order, self.order[::-1], *self._orders_without(requests)):
             self.serial.baseline(order)
         self.start = self.serial.rewind()
 
@@ -188,22 +186,26 @@ class PairRace(PairExperiment, Racing):
         is_acked = lab.finish(*running)
 
         def is_serial(state: State) -> bool:
-            return self._matches(lab.effect(self.start, state), self.allowed)
+            _, nearest = self._nearest([self.order, self.order[::-1]], [lab.effect(self.start, state)])
+            return not nearest.differences
 
-        effect = lab.effect(self.start, lab.settle(max(self.order, key=lambda step: step.late_s), is_serial))
+        def unsettled(state: State) -> set[str]:
+            _, nearest = self._nearest([*self.allowed, *self.doubtful], [lab.effect(self.start, state)])
+            return {each.name for each in self._wrong(nearest)}
+
+        self._choose_orders(running)
+        state = lab.settle(max(self.order, key=lambda step: step.late_s), is_serial)
+        if not missed:
+            state = self.wait_for_repair(lab, state, unsettled)
         usual_sends = {form_of(message) for step in self.order for message in step.sent}
         is_postponed = any(each.is_delayed and form_of(each) not in usual_sends for each in lab.sent())
+        effect = lab.effect(self.start, state)
         observation = Observation(effect=effect, missed=missed, is_unfinished=is_postponed or not is_acked)
-        if missed or self._matches(effect, self.allowed):
+        if missed or not self.judge([observation]).is_finding or not any(map(lab.gate.handlers_of, lab.sent())):
             return observation
-        if self.suspicion is Outcome.FAILED:
-            lab.wait_quiet(waits.QUIET_S, expect=is_serial, expect_within_s=lab.plan.repair_time_s or waits.JOB_S)
-        follow = bool(self.suspicion) and any(map(lab.gate.handlers_of, lab.sent()))
-        if follow:
-            self.serial.follow()
-        repaired = lab.effect(self.start)
-        self._allow_refusals(running)
-        return replace(observation, had_last_chance=self._matches(repaired, self.allowed, follow=follow))
+        self.serial.follow()
+        _, nearest = self._nearest(self.allowed, [lab.effect(self.start)], follow=True)
+        return replace(observation, is_repaired=not nearest.differences)
 
     def begin(self, lab: Lab) -> Iterator[Running]:
         for step in self.order:
@@ -215,35 +217,32 @@ class PairRace(PairExperiment, Racing):
         rows = {edit.key: each.before for each in changes for edit in edits_of(replace(effect, changes=[each]))}
         return rows.get(self.key)
 
-    def _allow_refusals(self, running: Sequence[Running]) -> None:
+    def _choose_orders(self, running: Sequence[Running]) -> None:
         """A request that was refused, as for a lock that is taken, need not have happened."""
         unusual = {
             step: each.result()
             for step, each in zip(self.order, running, strict=True)
             if not isinstance(each, Copy) and not self.serial.is_usual(step, each.result())
         }
-        for order in ((), self.order[:1], self.order[1:]):
-            absent = set(self.order) - set(order)
-            if absent <= unusual.keys():
-                self.serial.baseline(order)  # run it now, because judge must do no I/O
-                if all(unusual[step].is_error for step in absent):
-                    self.allowed.append(order)
-                else:
-                    self.doubtful.append(order)
+        refused = [step for step, answer in unusual.items() if answer.is_error]
+        self.allowed = [self.order, self.order[::-1], *self._orders_without(refused)]
+        self.doubtful = self._orders_without(unusual)
 
-    def _matches(self, effect: Effect, orders: Sequence[Order], *, follow: bool = False) -> bool:
-        baselines = (self.serial.baseline(order, follow=follow) for order in orders)
-        return any(not self.compare(baseline, [effect]).differences for baseline in baselines)
+    def _orders_without(self, steps: Iterable[AnyStep]) -> list[Order]:
+        """Return the orders that lack one or more of these steps, and no other."""
+        needed = set(self.order).difference(steps)
+        return [order for order in ((), self.order[:1], self.order[1:]) if needed.issubset(order)]
+
+    def _nearest(
+        self, orders: Sequence[Order], effects: Sequence[Effect], *, follow: bool = False
+    ) -> tuple[Order, Comparison]:
+        comparisons = {order: self.compare(self.serial.baseline(order, follow=follow), effects) for order in orders}
+        return min(comparisons.items(), key=lambda item: (len(self._wrong(item[1])), len(item[1].differences)))
 
     def judge(self, observations: Sequence[Observation]) -> Result:
-        if observations[-1].had_last_chance:
+        if observations[-1].is_repaired:
             return self.result(Outcome.SURVIVED)
-        effects = [each.effect for each in observations]
-        orders = [*self.allowed, *self.doubtful]
-        comparisons = {order: self.compare(self.serial.baseline(order), effects) for order in orders}
-        order, nearest = min(
-            comparisons.items(), key=lambda item: (len(self._wrong(item[1])), len(item[1].differences))
-        )
+        order, nearest = self._nearest([*self.allowed, *self.doubtful], [each.effect for each in observations])
         if not nearest.differences and order in self.allowed:
             return self.result(Outcome.SURVIVED, ignored=nearest.ignored)
         if not nearest.differences:

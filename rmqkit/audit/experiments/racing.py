@@ -6,12 +6,12 @@ import time
 from abc import abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from typing import ClassVar
 
 from rmqkit.audit import waits
-from rmqkit.audit.experiments.experiment import NO_WRITE, NOT_FETCHED, Experiment
-from rmqkit.audit.lab import Lab, Running, has_ended
+from rmqkit.audit.experiments.experiment import NOT_FETCHED, Experiment
+from rmqkit.audit.experiments.writes import NO_WRITE
+from rmqkit.audit.lab import Lab, Running, has_ended, has_failed
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import Row
 from rmqkit.audit.steps import DeliveryStep, Step
@@ -83,13 +83,13 @@ class Racing(Experiment):
                 time.sleep(waits.QUIET_S + waits.with_margin(behind.late_s))
             # A step may end while its background work still waits, also if that work was too fast to be measured.
             is_waiting = sample_held() > 0
-            has_left = has_ended(first) and (_has_failed(first) or not (is_waiting or ahead.late_s))
+            has_left = has_ended(first) and (has_failed(first) or not (is_waiting or ahead.late_s))
         lab.wait_for(first)
         lag_s = max(self.hold_s, waits.MIN_WAIT_S + waits.with_margin(behind.took_s))
         has_kept_up = lab.until(lambda: has_ended(second), lag_s)
         lab.wait_for(second)
         # A server shows that a waiter has left. In SQLite, any error may come from rmqkit's lock.
-        may_have_given_up = samples != sorted(samples) if is_server else _has_failed(first) or _has_failed(second)
+        may_have_given_up = samples != sorted(samples) if is_server else has_failed(first) or has_failed(second)
         may_have_given_up |= has_left and not self.begins_together
 
         missed = ""
@@ -108,9 +108,3 @@ class Racing(Experiment):
 
 def _has_begun(running: Running) -> bool:
     return not isinstance(running, Copy) or running.was_fetched
-
-
-def _has_failed(running: Running) -> bool:
-    if isinstance(running, Copy):
-        return not running.is_acked
-    return not 0 < running.result().status < HTTPStatus.INTERNAL_SERVER_ERROR

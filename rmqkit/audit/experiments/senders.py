@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -28,7 +26,7 @@ from rmqkit.audit.exactly_once import leaves_work
 from rmqkit.audit.experiments.experiment import IF_REPAIRED, NO_SEND, RESTART, RUNS_DISAGREE, Experiment, Observation
 from rmqkit.audit.experiments.handlers import short_lived, without_keys
 from rmqkit.audit.experiments.writes import find_writes
-from rmqkit.audit.lab import Lab, has_ended
+from rmqkit.audit.lab import Lab, Running, has_ended
 from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Result, UntestableError, gap
 from rmqkit.audit.state import State
@@ -37,8 +35,6 @@ from rmqkit.checks import Party
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Copy, Fate, Handler, Message, Send, Transaction, new_id
 from rmqkit.services.assessment import Outcome
-
-logger = logging.getLogger(__name__)
 
 _ATTEMPTS: Final = 4
 """The most attempts that a client library makes in one call."""
@@ -76,9 +72,6 @@ _ADVICE: Final = {
     Flaw.DIFFERENT: "After a failure, the data must be as after a success, or as before.",
 }
 
-Unsettled = tuple[Ruling | None, set[str]]
-"""What a job may still change: a flaw, and places in the data."""
-
 
 class Repetition:
     """One run of a request or a delivery from its checkpoint. Creating it restores the data."""
@@ -88,12 +81,13 @@ class Repetition:
         self._step = step
         self.start = lab.rewind(step)
         self._message_id = new_id()
-        self.delivered: set[str] = set()
+        self._delivered: set[str] = set()
         self.failed: list[Send] = []
         self.sent_before_crash: Sequence[Message] = ()
 
-    def begin(self) -> None:
+    def begin(self) -> Running:
         self._running = self._lab.begin(self._step, self._message_id)
+        return self._running
 
     def has_returned(self) -> bool:
         return has_ended(self._running)
@@ -133,9 +127,9 @@ class Repetition:
 
     def new_readers(self, message: Message) -> list[Handler]:
         """Return the handlers of a message, but only the first time."""
-        if content_of(message) in self.delivered:
+        if content_of(message) in self._delivered:
             return []
-        self.delivered.add(content_of(message))
+        self._delivered.add(content_of(message))
         return _readers(self._lab, message)
 
     def wait_for(self, handler: Handler) -> None:
@@ -197,8 +191,6 @@ class Target:
     number: int
     at_send: Effect = field(init=False)
     """What the step has stored by then."""
-    unrepaired: list[Unsettled] = field(default_factory=list)
-    """What has outlasted --repair-time. It does not get that time again."""
     if_refused: SenderOutcome | None = None
 
     def shares_route(self, message: Message) -> bool:
@@ -265,37 +257,26 @@ class SenderExperiment(Experiment):
     def outcome(self, *runs: Run) -> SenderOutcome:
         return SenderOutcome(self.sender, self.target.at_send, runs)
 
-    def observe(self, lab: Lab, answer: Answer, *, missed: str = "", limit_s: float = math.inf) -> SendObservation:
+    def observe(self, lab: Lab, answer: Answer, *, missed: str = "") -> SendObservation:
         """Wait for check-backs, and for a job to finish or undo the work. Then let the handlers work."""
 
-        def unsettled(state: State) -> Unsettled | None:
+        def unsettled(state: State) -> tuple[Target, Ruling | None, set[str]] | None:
             run = self.repetition.before_handlers(answer, state)
             outcome, places = self.outcome(run), self.left_to_job(run.own)
-            return (outcome.ruling(), places) if places or not outcome.is_final() else None
+            return (self.target, outcome.ruling(), places) if places or not outcome.is_final() else None
 
-        def wait(time_s: float) -> State:
-            return lab.wait_quiet(waits.REACTION_S, expect=lambda now: not unsettled(now), expect_within_s=time_s)
-
-        state = wait(waits.MIN_WAIT_S + waits.with_margin(self.step.late_s))
+        time_s = waits.MIN_WAIT_S + waits.with_margin(self.step.late_s)
+        state = lab.wait_quiet(waits.REACTION_S, expect=lambda now: not unsettled(now), expect_within_s=time_s)
         for transaction in lab.gate.transactions():
             missed = _check_back(lab, transaction) or missed
             state = lab.state()
-        repair_time_s = lab.plan.repair_time_s or waits.LONG_WAIT_S
-        rest = unsettled(state)
-        is_known = rest in self.target.unrepaired and not self.write.unfinished  # a job may retry only some writes
-        if limit_s and rest and not (missed or is_known):
-            time_s = min(limit_s, repair_time_s)
-            logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", time_s)
-            state = wait(time_s)
-            if rest := unsettled(state):
-                self.target.unrepaired.append(rest)
+        if not missed:
+            state = self.wait_for_repair(lab, state, unsettled)
         alone = self.repetition.before_handlers(answer, state)
-        run = None if self.repetition.delivered else self.sender.predict(alone)
-        run = run or self.repetition.with_handlers(alone, state)
-        had_full_time = limit_s >= repair_time_s and not missed
-        if isinstance(self.step, DeliveryStep) and had_full_time and not self.outcome(run).ruling():
+        run = self.sender.predict(alone) or self.repetition.with_handlers(alone, state)
+        if isinstance(self.step, DeliveryStep) and not missed and not self.outcome(run).ruling():
             self.check_nothing_left(run.own)
-        return SendObservation(effect=run.whole, missed=missed, run=run, repair_time_s=repair_time_s)
+        return SendObservation(effect=run.whole, missed=missed, run=run, repair_time_s=lab.plan.repair_time_s)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         return outcome.ruling()
@@ -330,6 +311,7 @@ class SenderExperiment(Experiment):
             places=ruling.places,
             is_essential=(outcome.is_success and bool(outcome.unsent))
             or not leaves_work(self.sender.own, ruling.places),
+            is_doubled=ruling.flaw is Flaw.DOUBLED,
             declarations=ruling.declarations,
             repair_time_s=waits.SLOW_RETRY_S if needs_time else None,
         )
@@ -453,8 +435,10 @@ class EarlyDelivery(SenderExperiment):
         lab.finish(*copies)
         for handler in handlers:
             repetition.wait_for(handler)
+        state = lab.settle(self.step, lambda _: len(repetition.sent()) >= len(usual.sent))
+        run = repetition.with_handlers(repetition.before_handlers(answer, state), state)
         missed = "" if self.sender.is_success(answer) else "it failed while its send was held"
-        return self.observe(lab, answer, missed=missed if held else NO_SEND, limit_s=0)
+        return SendObservation(effect=run.whole, missed=missed if held else NO_SEND, run=run)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         """A handler may send first, because a retry makes up for its commit. But the next one must not miss work."""
@@ -499,18 +483,10 @@ class FailedWrite(SenderExperiment):
         return "Make all writes, also to an outbox, in one transaction on one connection. If it fails, send nothing."
 
     def fail_writes(self, lab: Lab) -> str:
-        repetition = self.repetition
+        # A client may repeat its first write. After a later one, the next may undo the work, and must get through.
+        repeat_s = 0 if self.write.number else waits.CLIENT_TIMEOUT_S
         with lab.databases.block(self.write.table) as block:
-            repetition.begin()
-            if block.can_fail:
-                has_failed = self.write.reach(lab, self.step, block) and block.fail() > 0
-                if self.write.number:  # the next write may undo the earlier ones, and must get through
-                    lab.until(lambda: not block.waiters(), waits.REACTION_S)
-                else:  # the client may try again
-                    lab.fail_writes(block, until=repetition.has_returned, timeout_s=waits.CLIENT_TIMEOUT_S)
-            else:
-                has_failed = lab.until(repetition.has_returned, waits.GIVE_UP_S)
-        return "" if has_failed else "no write failed at rmqkit's lock"
+            return self.write.fail(lab, self.step, block, self.repetition.begin(), repeat_s=repeat_s)
 
 
 class Crash(SenderExperiment):
@@ -535,21 +511,16 @@ class Crash(SenderExperiment):
         cut = self.target.cut(lab, self.repetition)
         if cut is None or not cut.is_steady:
             return Observation(effect=self.step.effect, missed="its work went on during its send" if cut else NO_SEND)
-        with_restart = self.suspicion is not None
         is_redelivered = isinstance(self.step, DeliveryStep) and not cut.run.answer.status
         # A broker retries for hours, so the handler's leases expire.
         crashed = without_keys(cut.state, short_lived(cut.run.own)) if is_redelivered else cut.state
-        lab.resume_from(crashed, with_restart=with_restart)
+        was_restarted = self.resume_from(lab, crashed)
         self.repetition.sent_before_crash = cut.run.sent
         answer = cut.run.answer
         if is_redelivered:
             self.repetition.begin()
             answer = self.repetition.finish()
-        if with_restart:
-            self.target.unrepaired.clear()
-        return replace(
-            self.observe(lab, answer, limit_s=math.inf if with_restart else waits.JOB_S), had_last_chance=with_restart
-        )
+        return replace(self.observe(lab, answer), was_restarted=was_restarted)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         ruling = outcome.ruling()
@@ -582,7 +553,7 @@ class LostRollback(FailedWrite):
                 elif transaction.decision is TransactionEnd.ROLLBACK and not is_saved:
                     reason = "it rolls its message back after a database error, but a commit can succeed despite one"
                     raise UntestableError(reason, hint=_UNKNOWN_COMMIT)
-        return self.observe(lab, self.repetition.finish(), missed=missed, limit_s=math.inf if self.write.number else 0)
+        return self.observe(lab, self.repetition.finish(), missed=missed)
 
     def rule(self, outcome: SenderOutcome) -> Ruling | None:
         """Judge only the check-back. Any other mistake also shows without the loss."""

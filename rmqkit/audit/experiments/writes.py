@@ -14,11 +14,12 @@ from rmqkit.audit.databases import Database
 from rmqkit.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.audit.edits import Action, Effect, edits_of
 from rmqkit.audit.effects import BaselineEffect
-from rmqkit.audit.lab import Lab, has_ended
+from rmqkit.audit.lab import Lab, Running, has_ended, has_failed
 from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.steps import AnyStep, RequestStep
 from rmqkit.errors import LockBusyError
+from rmqkit.waiting import Deadline
 
 _ORDINALS: Final = ("", "second ", "third ", *(f"{number}th " for number in range(4, 13)))
 _MAX_WRITES: Final = len(_ORDINALS)
@@ -26,6 +27,7 @@ _MAX_WRITES: Final = len(_ORDINALS)
 _MAX_RUNS: Final = 3
 """A run with a nested or a missing write is repeated, because it may have met a job."""
 
+NO_WRITE: Final = "no write waited at rmqkit's lock"
 _NESTED: Final = "this write would stay if the transaction around it failed to commit"
 _MAY_BE_NESTED: Final = "it writes to SQLite and to another database, so this write may outlive a failed commit"
 _IF_NESTED: Final = "Store it in that transaction. If it is harmless after a rollback and a retry, accept this gap."
@@ -62,6 +64,19 @@ class Write:
                 return False
             block.advance()
         return _wait_for_write(lab, step, block.waiters, is_polled=self.is_polled)
+
+    def fail(self, lab: Lab, step: AnyStep, block: Database, running: Running, *, repeat_s: float) -> str:
+        """Fail this write, and any retry within ``repeat_s``. Return why that was impossible, else ""."""
+        if not block.can_fail:  # after a success, a background thread may still wait for the lock
+            lab.until(lambda: has_ended(running) and has_failed(running), waits.GIVE_UP_S)
+            return "" if has_ended(running) else "SQLite cannot fail a write that keeps waiting for its lock"
+        if not self.reach(lab, step, block) or not block.fail():
+            return NO_WRITE
+        deadline = Deadline.after(repeat_s)
+        while not deadline.passed and not has_ended(running):
+            lab.until(lambda: has_ended(running) or block.fail(), deadline.left_s)
+        lab.until(lambda: not block.waiters(), waits.REACTION_S)
+        return ""
 
 
 def _wait_for_write(lab: Lab, step: AnyStep, condition: Callable[[], object], *, is_polled: bool = False) -> bool:

@@ -39,6 +39,9 @@ GOOD = Observation(effect=Effect((), 0, 0))
 BAD = Observation(effect=GOOD.effect, is_unfinished=True)
 ODD = Observation(effect=Effect((), 1, 1))
 EXIT = Observation(effect=Effect((), 2, 2))
+RESTARTED = Observation(effect=GOOD.effect, was_restarted=True)
+BAD_RESTARTED = Observation(effect=GOOD.effect, is_unfinished=True, was_restarted=True)
+DOUBLED = Observation(effect=Effect((), 3, 3), is_unfinished=True)
 MISSED = Observation(effect=GOOD.effect, missed="nothing waited")
 
 
@@ -46,7 +49,9 @@ MISSED = Observation(effect=GOOD.effect, missed="nothing waited")
     ("runs", "outcome"),
     [
         ([GOOD], Outcome.SURVIVED),
-        ([BAD, Observation(effect=GOOD.effect, had_last_chance=True)], Outcome.SURVIVED),
+        ([BAD, RESTARTED], Outcome.SURVIVED),
+        ([DOUBLED, RESTARTED, RESTARTED], Outcome.REVIEW),
+        ([BAD_RESTARTED, RESTARTED, RESTARTED], Outcome.REVIEW),
         ([BAD, BAD], Outcome.FAILED),
         ([BAD, GOOD, BAD], Outcome.FAILED),
         ([MISSED, BAD, BAD], Outcome.FAILED),
@@ -77,7 +82,9 @@ def test_a_failure_needs_two_runs_that_show_it(runs: list[Observation], outcome:
         def judge(self, observations: Sequence[Observation]) -> Result:
             if ODD in observations:
                 return self.result(Outcome.REVIEW)
-            return self.result(Outcome.FAILED if BAD in observations else Outcome.SURVIVED)
+            if observations[-1].is_unfinished:
+                return self.result(Outcome.FAILED, is_doubled=DOUBLED in observations)
+            return self.result(Outcome.SURVIVED)
 
     result = Scripted(Mock(effect=GOOD.effect), Mock()).conduct(Mock())
     assert result.outcome is outcome

@@ -64,7 +64,7 @@ class Step(ABC):
     results: list[Result] = field(default_factory=list)
     """The gaps and findings that its undisturbed repetitions have shown."""
     unrepaired: list[object] = field(default_factory=list, init=False)
-    """What its experiments have left behind that no job repaired in time."""
+    """The leftovers of its experiments that no job touched within ``--repair-time``."""
 
     @property
     @abstractmethod

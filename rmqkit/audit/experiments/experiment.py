@@ -112,15 +112,16 @@ class Experiment(ABC):
             raise UntestableError(f"a job may still act on {listed(sorted(places))}", hint=remedy)
 
     def wait_for_repair(self, lab: Lab, state: State, unsettled: Callable[[State], object]) -> State:
-        """Give a job ``--repair-time`` to leave nothing ``unsettled``. The same leftover gets that time only once."""
+        """Give a job ``--repair-time`` to leave nothing ``unsettled``. A wait that was in vain is not repeated."""
         rest = unsettled(state)
         if not rest or (self.write, rest) in self.step.unrepaired:
             return state
         logger.info("waiting up to %.0f s for a job to repair the data (--repair-time)", lab.plan.repair_time_s)
         lab.wait_quiet(waits.REACTION_S, expect=lambda now: not unsettled(now), expect_within_s=lab.plan.repair_time_s)
-        state = lab.state(thorough=True)
-        self.step.unrepaired.append((self.write, unsettled(state)))
-        return state
+        later = lab.state(thorough=True)
+        if not lab.effect(state, later).changes:
+            self.step.unrepaired.append((self.write, rest))
+        return later
 
     def resume_from(self, lab: Lab, crashed: State) -> bool:
         """Go on from half-done data, and return whether the services were restarted. A first run avoids that."""

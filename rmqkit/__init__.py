@@ -25,7 +25,7 @@ _EXPORTS = {
     "cluster.ports": ["PortBlock"],
     "services.sandbox": ["Sandbox", "open_sandbox"],
     "cluster.start": ["attach_cluster", "start_cluster"],
-    "fixtures.blocks": ["FaultBlock"],
+    "faults.injection": ["FaultBlock"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "fixtures.service": ["RmqService"],
     "history": ["History", "load_history", "query", "record_history"],

@@ -6,7 +6,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, Self
 
@@ -26,7 +26,7 @@ from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
-from rmqkit.faults import Injection, kill_leader
+from rmqkit.faults import FaultBlock, kill_leader
 from rmqkit.replication import DLEDGER
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
@@ -271,7 +271,7 @@ class DLedgerCluster:
         """Create the topic ``NAME[:TYPE]``, by default with 8 queues, and wait until every broker has it."""
         topics.create_topic(self.cluster, topic, queues=queues)
 
-    def kill_leader(self, *, group: str | None = None, wait: bool = True) -> AbstractContextManager[Injection]:
+    def kill_leader(self, *, group: str | None = None, wait: bool = True) -> FaultBlock:
         """Kill the leader for the duration of a ``with`` block, which starts when a new leader accepts messages.
 
         The killed broker is restarted at the end. With ``wait=False``, the block does not wait until it has caught up.

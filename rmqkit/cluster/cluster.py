@@ -95,6 +95,10 @@ class Cluster:
         """Whether the cluster exists only for tests. Then a sandbox may create topics and inject message faults."""
         self.excluded_by_faults: list[Sequence[Sequence[Peer]]] = []
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
+        self.unentered_faults: dict[object, str] = {}
+        """The description of each fault whose block has not been entered."""
+        self.failovers = 0
+        """How often a fault has waited for a new leader. The built-in driver then asks for new routes."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._on_restart: Callable[[Peer], object] = lambda _peer: None
@@ -162,6 +166,7 @@ class Cluster:
             backend.check_listeners(name)
             cluster.ready_after_s = time.monotonic() - started_at
             yield cluster
+            cluster.check_faults_entered()
 
     @classmethod
     @contextmanager
@@ -197,7 +202,7 @@ class Cluster:
             layout = Project(discover(pool, nameservers) if find_peers else PeerSet(()), {}, ())
             if backend is not None:
                 layout = find_project(backend.project_containers(project), project, layout.peer_set, nameservers)
-            yield cls(
+            cluster = cls(
                 peer_set=layout.peer_set,
                 nameservers=nameservers,
                 pool=pool,
@@ -208,6 +213,8 @@ class Cluster:
                 unnamed_nameservers=layout.unnamed_nameservers,
                 nameserver_hosts=layout.nameserver_hosts,
             )
+            yield cluster
+            cluster.check_faults_entered()
 
     @classmethod
     @contextmanager
@@ -220,7 +227,11 @@ class Cluster:
         """
         spec, process_ids = backend.find(name)
         with ChannelPool(security=security_for(spec) if security is None else security) as pool:
-            yield cls._from_spec(spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s)
+            cluster = cls._from_spec(
+                spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s
+            )
+            yield cluster
+            cluster.check_faults_entered()
 
     @classmethod
     def _from_spec(cls, spec: ClusterSpec, pool: ChannelPool, **options: Any) -> Cluster:
@@ -580,6 +591,15 @@ class Cluster:
             yield
         finally:
             self._on_exit = None
+
+    def check_faults_entered(self) -> None:
+        """Raise UsageError, once, if the block of a fault was created but never entered."""
+        if faults := ", ".join(self.unentered_faults.values()):
+            self.unentered_faults.clear()
+            raise UsageError(
+                f"a fault was never injected, because its block was not entered: {faults}",
+                hint="put the call into a `with` statement, as in `with rmq_kill_leader():`",
+            )
 
     def check_alive(self) -> None:
         """Raise BrokerExitedError with the last log lines if a process has exited unexpectedly.

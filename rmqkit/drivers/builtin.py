@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
@@ -27,16 +28,26 @@ class BuiltInProducer(Closing):
 
     def __init__(self, target: Target, *, producer_group: str) -> None:
         self._pool = ChannelPool(security=target.security)
-        self._producer = Producer(self._pool, target.nameservers, producer_group=producer_group)
+        self._cluster = target.cluster
+        self._new_producer = partial(Producer, self._pool, target.nameservers, producer_group=producer_group)
+        self._producer = self._new_producer()
+        self._failovers = 0
+
+    def _current_producer(self) -> Producer:
+        """Return a producer without routes from before the last failover that rmqkit has waited for."""
+        if self._cluster is not None and self._cluster.failovers != self._failovers:
+            self._producer = self._new_producer()
+            self._failovers = self._cluster.failovers
+        return self._producer
 
     def close(self) -> None:
         self._pool.close()
 
     def send(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        return self._producer.send_message(message, timeout_s=timeout_s)
+        return self._current_producer().send_message(message, timeout_s=timeout_s)
 
     def send_oneway(self, message: OutgoingMessage, *, timeout_s: float | None = None) -> SendOutcome:
-        return self._producer.send_oneway(message, timeout_s=timeout_s)
+        return self._current_producer().send_oneway(message, timeout_s=timeout_s)
 
 
 class BuiltInConsumer(Closing):

@@ -11,6 +11,7 @@ from rmqkit.faults.fault import Fault as Fault
 from rmqkit.faults.fault import PeerFault as PeerFault
 from rmqkit.faults.fault import Revert as Revert
 from rmqkit.faults.fault import select as select
+from rmqkit.faults.injection import FaultBlock as FaultBlock
 from rmqkit.faults.injection import Injection as Injection
 from rmqkit.faults.injection import inject as inject
 from rmqkit.faults.injection import kill_leader as kill_leader

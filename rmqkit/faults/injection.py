@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -332,7 +334,41 @@ class Injection:
         return f"<{self.fault.kind} of {self.target}{f' -> {self.elected[-1]}' if self.elected else ''}>"
 
 
-@contextmanager
+class FaultBlock:
+    """A fault that lasts for a ``with`` or ``async with`` block.
+
+    ``async with`` does not block the event loop, unless its task is cancelled while the fault is injected or undone.
+    A block that is never entered injects nothing. That is an error at the end of the test or of the cluster.
+    """
+
+    def __init__(self, cluster: Cluster, fault: Fault | str, manager: AbstractContextManager[Injection]) -> None:
+        self._manager = manager
+        self._unentered = cluster.unentered_faults
+        self._unentered[self] = str(fault)
+
+    def __enter__(self) -> Injection:
+        self._unentered.pop(self, None)
+        return self._manager.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        self._manager.__exit__(*error)
+
+    async def __aenter__(self) -> Injection:
+        with ExitStack() as stack:  # undoes the fault if the task is cancelled meanwhile
+            injection = await _finish_in_thread(lambda: stack.enter_context(self))
+            stack.pop_all()
+        return injection
+
+    async def __aexit__(self, *error: Any) -> None:
+        await _finish_in_thread(lambda: self.__exit__(*error))
+
+
+async def _finish_in_thread(function: Callable[[], T]) -> T:
+    """Like ``asyncio.to_thread``, but a cancelled task waits for the function, so that no fault outlasts its test."""
+    with ThreadPoolExecutor(1, thread_name_prefix="rmqkit-fault") as pool:
+        return await asyncio.shield(asyncio.wrap_future(pool.submit(function)))
+
+
 def inject(
     cluster: Cluster,
     fault: Fault,
@@ -345,7 +381,7 @@ def inject(
     watch: bool = False,
     failover: bool = False,
     wait: bool = True,
-) -> Iterator[Injection]:
+) -> FaultBlock:
     """Inject a fault into a healthy cluster, revert it at the end of the block, and wait for the recovery.
 
     A message fault hits the clients of ``interceptor``, which ``Sandbox.inject`` passes. ``spares`` gets a client's
@@ -363,34 +399,41 @@ def inject(
     cluster does not recover.
     """
     history = history or History()
-    if not history.peers:
-        record_peers(history, cluster.peers)
-    with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
-        targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
-    groups = [leader.group for leader in leaders]
-    target = fault.target_text(cluster, targets)
-    injection = Injection(fault, targets, target, cluster.peer_set, history)
-    with sigterm_as_exception(), ExitStack() as stack:
-        stack.enter_context(cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, _name(cluster, peer))))
-        stack.enter_context(_out_of_service(cluster, fault, targets))
-        watched = leaders if watch or failover else []
-        watchers = [ElectionWatcher(cluster, leader=leader, on_event=injection.record) for leader in watched]
-        for watcher in watchers:
-            stack.enter_context(watcher)
-        with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
-            injection.apply(cluster, interceptor, spares)
-            if failover:
-                # A host may have no leader at all. Other faults of followers can cause an election.
-                hit = [leader.group for leader in leaders if leader in targets]
-                if hit or not getattr(fault, "target", "").startswith(HOST):
-                    _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s)
-            yield injection
-            injection.wait_before_revert(cluster)
-        if wait:
-            for group in groups:
-                cluster.wait_caught_up(group, timeout_s=timeout_s)
-    if wait and groups:
-        injection.record(CAUGHT_UP)
+
+    @contextmanager
+    def injected() -> Iterator[Injection]:
+        if not history.peers:
+            record_peers(history, cluster.peers)
+        with recording_restarts(cluster, history):  # the recovery from an earlier fault may need one
+            targets, leaders = _check_injectable(cluster, fault, allow_quorum_loss=allow_quorum_loss, failover=failover)
+        groups = [leader.group for leader in leaders]
+        target = fault.target_text(cluster, targets)
+        injection = Injection(fault, targets, target, cluster.peer_set, history)
+        with sigterm_as_exception(), ExitStack() as stack:
+            stack.enter_context(
+                cluster.reporting_restarts(lambda peer: injection.record(RESTARTED, _name(cluster, peer)))
+            )
+            stack.enter_context(_out_of_service(cluster, fault, targets))
+            watched = leaders if watch or failover else []
+            watchers = [ElectionWatcher(cluster, leader=leader, on_event=injection.record) for leader in watched]
+            for watcher in watchers:
+                stack.enter_context(watcher)
+            with ensure_reverted(lambda: injection.revert(cluster, groups), what=f"bringing {target} back"):
+                injection.apply(cluster, interceptor, spares)
+                if failover:
+                    # A host may have no leader at all. Other faults of followers can cause an election.
+                    hit = [leader.group for leader in leaders if leader in targets]
+                    if hit or not getattr(fault, "target", "").startswith(HOST):
+                        _wait_failover(cluster, injection, watchers, groups=hit, timeout_s=timeout_s)
+                yield injection
+                injection.wait_before_revert(cluster)
+            if wait:
+                for group in groups:
+                    cluster.wait_caught_up(group, timeout_s=timeout_s)
+        if wait and groups:
+            injection.record(CAUGHT_UP)
+
+    return FaultBlock(cluster, fault, injected())
 
 
 def recording_restarts(cluster: Cluster, history: History) -> AbstractContextManager[None]:
@@ -431,7 +474,7 @@ def kill_leader(
     history: History | None = None,
     timeout_s: float | None = None,
     wait: bool = True,
-) -> AbstractContextManager[Injection]:
+) -> FaultBlock:
     """Kill the leader of ``group`` with SIGKILL. The block starts when its successor has acknowledged a message.
 
     At the end the killed peer is started again. See :func:`inject` for the parameters and the errors.
@@ -447,7 +490,7 @@ def stop_leader(
     history: History | None = None,
     timeout_s: float | None = None,
     wait: bool = True,
-) -> AbstractContextManager[Injection]:
+) -> FaultBlock:
     """Stop the leader of ``group`` with SIGTERM; otherwise the same as :func:`kill_leader`."""
     fault = Stop("leader", group=group)
     return inject(cluster, fault, history=history, timeout_s=timeout_s, failover=True, wait=wait)
@@ -508,6 +551,7 @@ def _wait_failover(
             details=[f"reached: {', '.join(_completed_steps(injection))}", f"last seen: {error.last_seen}"],
             hint="`rmqkit status` shows each peer's view; a majority must be running, and rmqkit must reach it",
         ) from error
+    cluster.failovers += 1
 
 
 def _missing_step(injection: Injection, successors: Iterable[Peer]) -> str:

@@ -28,4 +28,4 @@ def gather(
 
 
 def send_all(producer: RmqProducer, topic: str, bodies: Sequence[bytes], *, tags: str = "") -> list[Acknowledged]:
-    return [producer.send_acked(topic, body, tags=tags, retries=3) for body in bodies]
+    return [producer.send_acked(topic, body, tags=tags) for body in bodies]

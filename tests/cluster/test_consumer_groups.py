@@ -227,7 +227,7 @@ def test_arrives(rmq_topic, rmq_producer, rmq_consumer):
 def test_hides_queues(rmq_admin, rmq_topic, rmq_producer, rmq_make_consumer):
     sent = rmq_producer.send_many(rmq_topic, 8)
     rmq_admin.create_topic(rmq_topic, queues=4, force=True)
-    rmq_make_consumer().assert_received([*sent.ids, "LOST"], timeout_s=1)
+    rmq_make_consumer().assert_received([*sent, "LOST"], timeout_s=1)
 """
 
 

@@ -193,6 +193,9 @@ def test_a_group_of_a_prebuilt_image_keeps_its_messages_when_its_leader_is_kille
             assert mq.cluster.leader() != old_leader
             send(mq.get_namesrv_address(), b"after")
             assert received(mq.get_namesrv_address()) == {b"before", b"after"}
+        mq.kill_leader()
+        with pytest.raises(UsageError, match="its block was not entered: kill"):
+            mq.stop()
     assert mq.cluster.name not in str(resources_of(os.getpid()))
 
 

@@ -75,7 +75,7 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     consumers = [rmq_make_consumer(driver=driver, topic=copied_topic) for driver in drivers_of(healthy_cluster)]
-    before = [rmq_producer.send_acked(copied_topic, b"before", retries=2) for _ in range(8)]
+    before = [rmq_producer.send_acked(copied_topic, b"before") for _ in range(8)]
     for consumer in consumers:
         consumer.assert_received(before, timeout_s=40)
     with (
@@ -83,7 +83,7 @@ def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
         kill_leader(healthy_cluster, history=traffic[0].history) as failover,
     ):
         traffic[0].wait_acknowledged(20, timeout_s=60)
-        after = [rmq_producer.send_acked(copied_topic, b"after", retries=3) for _ in range(8)]
+        after = [rmq_producer.send_acked(copied_topic, b"after") for _ in range(8)]
     for consumer in consumers:
         consumer.assert_received(after, timeout_s=75)
     seen = audit(healthy_cluster, traffic)

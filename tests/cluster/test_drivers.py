@@ -75,20 +75,20 @@ def test_a_consumer_receives_everything_and_resumes_at_its_groups_offset(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make, rmq_driver: str
 ) -> None:
     producer, group = rmq_make_producer(driver=BUILT_IN), f"goes-on-{rmq_driver}"
-    first = producer.send_many(rmq_topic, 20)
+    first = {receipt.message_id for receipt in producer.send_many(rmq_topic, 20)}
     with RmqConsumer(
         healthy_cluster.nameservers, topic=rmq_topic, consumer_group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
-        assert {message.message_id for message in consumer.drain()} == set(first.ids)
+        assert {message.message_id for message in consumer.drain()} == first
     second = producer.send_many(rmq_topic, 10)
     with RmqConsumer(
         healthy_cluster.nameservers, topic=rmq_topic, consumer_group=group, driver=rmq_driver, cluster=healthy_cluster
     ) as consumer:
         # The library's pull times out after 30 s, so a lost response delays its queue by that long.
         consumer.assert_received(second, timeout_s=75)
-        again = {message.message_id for message in consumer.poll()} & set(first.ids)
+        again = {message.message_id for message in consumer.poll()} & first
     # The native client commits shortly after its callback returns and may exit first. Delivery is at least once.
-    assert len(again) < len(first.ids) if rmq_driver == NATIVE else not again
+    assert len(again) < len(first) if rmq_driver == NATIVE else not again
 
 
 def test_native_bodies_of_every_kind_are_stored_intact(
@@ -98,9 +98,8 @@ def test_native_bodies_of_every_kind_are_stored_intact(
     producer = rmq_make_producer(driver=NATIVE, max_body_bytes=4 << 20)
     bodies = [b"a\0b\0", b"Test " * 4000, os.urandom(1 << 20)]
     sent = producer.send_many(rmq_topic, bodies)
-    assert len(sent.acknowledged) == 3, [*sent]
     stored = on_the_leader(healthy_cluster, rmq_topic)
-    assert [stored[message_id].body for message_id in sent.ids] == bodies
+    assert [stored[receipt.message_id].body for receipt in sent] == bodies
 
 
 def test_native_rejects_oversized_messages_locally(
@@ -254,7 +253,7 @@ def until_it_fails(act: Callable[[], object]) -> None:
 def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
     healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make
 ) -> None:
-    sent = set(rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 5).ids)
+    sent = {receipt.message_id for receipt in rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 5)}
     with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, consumer_group="killed") as consumer:
         wait_until(lambda: bool(consumer.poll(1)) or Pending("nothing"), label="a message", timeout_s=30)
         os.kill(consumer.pid, signal.SIGKILL)
@@ -273,7 +272,7 @@ def test_unacknowledged_messages_of_a_killed_native_consumer_are_redelivered(
 
 @pytest.mark.long
 def test_native_later_redelivers_a_message(healthy_cluster: Cluster, rmq_topic: str, rmq_make_producer: Make) -> None:
-    (message_id,) = rmq_make_producer(driver=BUILT_IN).send_many(rmq_topic, 1).ids
+    message_id = rmq_make_producer(driver=BUILT_IN).send_acked(rmq_topic, b"message 0").message_id
     with NativeConsumer(Target.of(healthy_cluster), topic=rmq_topic, consumer_group="later") as consumer:
         times: list[int] = []
 
@@ -302,35 +301,6 @@ def lines_of(result: pytest.RunResult, start: str) -> Sequence[str]:
     return [
         line.removeprefix("E").strip() for line in result.outlines if line.removeprefix("E").strip().startswith(start)
     ]
-
-
-@pytest.mark.one_version
-def test_a_missing_message_is_reported_with_where_it_was_last_seen(
-    suite: pytest.Pytester, healthy_cluster: Cluster
-) -> None:
-    suite.makepyfile(
-        """
-        def test_it(rmq_topic, rmq_admin, rmq_producer, rmq_make_consumer):
-            rmq_admin.wait_topic_everywhere(rmq_topic)
-            sent = rmq_producer.send_many(rmq_topic, 3)
-            one = rmq_make_consumer(consumer_group="g1")
-            assert len(one.drain()) == 3
-            other = rmq_make_consumer(consumer_group="g1")
-            other.assert_received([sent.ids[0], "NEVER-SENT"], timeout_s=1)
-        """
-    )
-    result = suite.runpytest_subprocess("--rmq-namesrv", healthy_cluster.namesrv_addr, timeout=120)
-    result.assert_outcomes(failed=1)
-    (head,) = lines_of(result, "AssertionError: 2 of 2 messages did not arrive within 1.0 s")
-    assert head.endswith(", group g1)")
-    three = r"\S+, \S+, \S+"  # by name, or as broker/id if a peer had not registered yet
-    result.stdout.re_match_lines(
-        [
-            rf"E +[0-9A-F]{{32}}: acknowledged at queue \d offset 0 on 127\.0\.0\.1:\d+; on {three}; .*",
-            rf"E +NEVER-SENT: not sent by rmq_producer; not on {three}",
-        ]
-    )
-    result.stdout.fnmatch_lines(["*; the group is at offset 1: already consumed"])
 
 
 @pytest.mark.one_version

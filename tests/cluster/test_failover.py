@@ -48,7 +48,8 @@ def test_a_successor_serves_topics_and_consumers_and_the_old_leader_catches_up(
         assert copied_topic in rmq_admin.topics()
         route = healthy_cluster.nameserver().topic_route(copied_topic)
         assert {queue.write_queues for queue in route.queues} == {queues}
-        written = [rmq_producer.send_acked(copied_topic, b"after", retries=2) for _ in range(20)]
+        written = [rmq_producer.send_acked(copied_topic, b"after", timeout_s=0)]  # its first attempt succeeds
+        written += rmq_producer.send_many(copied_topic, 19)
         rmq_consumer.assert_received(written, timeout_s=30)
     steps = [event.step for event in sorted(failover.events, key=lambda event: event.at_ns)]
     assert (steps[0], steps[-3:]) == ("injected", ["probe-acked", "undone", "caught-up"])

@@ -181,7 +181,7 @@ def test_leadership_is_transferred_without_a_kill_if_supported(
         assert traffic.wait_all_served(timeout_s=60), "a client stays with the former leader"
         traffic.wait_acknowledged(100, timeout_s=60)
     # Its connection stays open, so it only learns about the new leader from a response.
-    assert rmq_producer.send_acked(copied_topic, b"to the next leader", retries=1).address == successor.address
+    assert rmq_producer.send_acked(copied_topic, b"to the next leader").address == successor.address
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert term_of(healthy_cluster, successor) > term
     assert all(healthy_cluster.state(peer).running for peer in healthy_cluster.peers)

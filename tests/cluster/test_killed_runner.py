@@ -58,7 +58,7 @@ def rmq_spec(rmq_spec):
 
 
 def test_it(rmq_cluster, rmq_topic, rmq_producer):
-    rmq_producer.send_acked(rmq_topic, b"before", retries=3)
+    rmq_producer.send_acked(rmq_topic, b"before")
     Path("serves").touch()
     for _ in range(20):
         with inject(rmq_cluster, create_fault(os.environ["FAULT"])):

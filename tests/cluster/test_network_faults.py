@@ -268,7 +268,7 @@ def test_latency_delays_sends_until_it_is_reverted(
     healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer, traffic: str
 ) -> None:
     def fastest_send_ms() -> float:
-        return min(rmq_producer.send_acked(copied_topic, b"Test", retries=2).latency_ms for _ in range(10))
+        return min(rmq_producer.send_acked(copied_topic, b"Test").latency_ms for _ in range(10))
 
     assert fastest_send_ms() < 100
     with inject(healthy_cluster, Latency(ms=110, jitter_ms=10, traffic=traffic)) as injection:
@@ -313,7 +313,7 @@ def test_clients_cut_off_from_the_leader_time_out_while_it_keeps_leading(
         assert healthy_cluster.status().groups[0].reported_leader == leader
     assert rules_of(healthy_cluster) == []
     assert healthy_cluster.leader() == leader
-    rmq_producer.send_acked(copied_topic, b"after", retries=3)
+    rmq_producer.send_acked(copied_topic, b"after")
 
 
 @pytest.mark.long
@@ -329,7 +329,7 @@ def test_a_slow_network_is_slow(healthy_cluster: Cluster, copied_topic: str, rmq
         shown = in_the_network(healthy_cluster, "tc qdisc show dev lo")
         assert any("htb" in line for line in shown)
     assert not any("htb" in line for line in in_the_network(healthy_cluster, "tc qdisc show dev lo"))
-    rmq_producer.send_acked(copied_topic, body, retries=3)
+    rmq_producer.send_acked(copied_topic, body)
 
 
 @pytest.mark.long

@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # these tests read DLed
 
 def sent(producer: RmqProducer, topic: str, history: History, count: int = 5) -> list[str]:
     """Send messages, and record their acknowledgements in the history."""
-    receipts = [producer.send_acked(topic, b"where am I?", retries=3) for _ in range(count)]
+    receipts = [producer.send_acked(topic, b"where am I?") for _ in range(count)]
     for receipt in receipts:
         place = (receipt.queue_id, receipt.queue_offset, receipt.address, "")
         history.add_send(SendRecord(receipt.message_id, topic, 0, 1, Outcome.ACKNOWLEDGED, *place))

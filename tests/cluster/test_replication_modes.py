@@ -31,7 +31,7 @@ def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_versi
             assert cluster.leader() == master
             admin = RmqAdmin(cluster)
             admin.create_topic("T")
-            sent = {producer.send_acked("T", b"x", retries=3).message_id for _ in range(20)}
+            sent = {producer.send_acked("T", b"x").message_id for _ in range(20)}
             cluster.wait_caught_up()
             history = History()
             assert read_back(cluster.pool, replica_addresses((slave,)), topic="T", history=history) == {}

@@ -103,7 +103,7 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
         wait_shared(of_java, of_ours, lambda: child.assigned, timeout_s=60)
         places = {}
         for number in range(200):
-            receipt = rmq_producer.send_acked(rmq_topic, f"{number}".encode(), retries=3)
+            receipt = rmq_producer.send_acked(rmq_topic, f"{number}".encode())
             places[receipt.message_id] = receipt.queue_id
         owners = {"java": of_java(), "ours": of_ours(), "child": child.assigned}
         received: dict[str, list[str]] = {"java": [], "ours": [], "child": child.received}
@@ -126,7 +126,7 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
         process.kill()
         wait_shared(of_ours, timeout_s=60)
 
-        late = [rmq_producer.send_acked(rmq_topic, b"late", retries=3).message_id for _ in range(50)]
+        late = [rmq_producer.send_acked(rmq_topic, b"late").message_id for _ in range(50)]
         inheritors: list[str] = []
 
         def inherited() -> bool | Pending:

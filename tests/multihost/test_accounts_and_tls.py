@@ -73,9 +73,9 @@ def test_no_secret_appears_in_the_status_or_in_rendered_files(runner: DocRunner)
 def test_a_restore_replaces_the_stores_and_keeps_the_old_ones(runner: DocRunner, cluster: Cluster) -> None:
     shell = SHELL + RENDERED_NAMES
     with RmqProducer(cluster.nameservers, security=cluster.security) as producer:
-        producer.send_acked("orders", b"before", retries=3)
+        producer.send_acked("orders", b"before")
         runner.check_output(shell + BACK_UP)
-        producer.send_acked("orders", b"after", retries=3)
+        producer.send_acked("orders", b"after")
     runner.check_output(shell + RESTORE)
     with runner.attach() as restored:
         for peer in restored.peers:

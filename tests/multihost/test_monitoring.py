@@ -154,7 +154,7 @@ def test_alerts_fire_for_dead_hosts_and_end_after_the_repair(monitor: Monitor, t
 
     with RmqProducer(cluster.nameservers) as producer:
         for _ in range(3):
-            producer.send_acked("orders", b"unread", retries=3)
+            producer.send_acked("orders", b"unread")
     with GroupConsumer(cluster.nameservers, "shop", topics={"orders": "*"}, auto_commit=False) as member:
         member.send_back(member.poll(60)[0], delay_level=-1)
         monitor.wait_for_alerts("RocketMQDeadLetters")

@@ -111,7 +111,7 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
     create_topic(cluster, "two_lost", queues=8, group=GROUP)
     with RmqProducer(cluster.nameservers) as producer:
         for number in range(50):
-            producer.send_acked("two_lost", f"{number}".encode(), retries=3)
+            producer.send_acked("two_lost", f"{number}".encode())
     cluster.wait_caught_up(GROUP)
     wait_topic_everywhere(cluster, "two_lost", group=GROUP)
     for number, host in enumerate(doc_runner.hosts[:2]):
@@ -152,7 +152,7 @@ def test_a_host_changes_its_address_and_keeps_its_messages(doc_runner: DocRunner
     create_topic(cluster, "moved", queues=8, group=GROUP)
     wait_topic_everywhere(cluster, "moved", group=GROUP)
     with RmqProducer(cluster.nameservers) as producer:
-        producer.send_acked("moved", b"before", retries=3)
+        producer.send_acked("moved", b"before")
     other = f"{host.address}2"
     for old, new in ((host.address, other), (other, host.address)):
         doc_runner.check_output(STOP)

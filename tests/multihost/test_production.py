@@ -35,7 +35,7 @@ pytestmark = pytest.mark.cluster
 
 TEST = """
 def test_an_order_survives_a_dead_leader(rmq_topic, rmq_producer, rmq_consumer, rmq_kill_leader):
-    order = rmq_producer.send_acked(rmq_topic, b"order 1", retries=3)
+    order = rmq_producer.send_acked(rmq_topic, b"order 1")
     with rmq_kill_leader(group="RaftNode00"):
         rmq_consumer.assert_received([order], timeout_s=60)
 """

@@ -146,7 +146,7 @@ def test_a_backup_under_traffic_is_restored_into_empty_hosts(runner: DocRunner, 
     create_topic(cluster, "saved", queues=1, wait=False)
     with RmqProducer(cluster.nameservers, security=cluster.security) as producer:
         for number in range(50):
-            producer.send_acked("saved", f"{number}".encode(), retries=3)
+            producer.send_acked("saved", f"{number}".encode())
     cluster.broker(cluster.leader()).update_consumer_offset("saved", 0, 17, consumer_group="billing")
 
     def copied() -> bool | Pending:
@@ -180,7 +180,7 @@ def test_a_second_group_serves_a_topic_and_leaves_the_first_running(runner: DocR
         runner.check_output(SHELL + add)
     assert before < runner.containers()
     with RmqProducer(cluster.nameservers, security=cluster.security) as producer:
-        receipts = [producer.send_acked("orders", b"order", retries=3) for _ in range(16)]
+        receipts = [producer.send_acked("orders", b"order") for _ in range(16)]
     assert len({receipt.address for receipt in receipts}) == 2
     config = runner.check_output(SHELL + select + 'in_store 0 "cat conf/broker.conf"')
     assert {"brokerName=RaftNode01", "aclEnable=true"} <= set(config.splitlines())

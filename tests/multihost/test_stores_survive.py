@@ -68,7 +68,7 @@ def test_messages_survive_another_version(compose: list[str], three_hosts: tuple
     up("store_with_dledger")
     with Cluster.attach(namesrv) as cluster, RmqProducer([namesrv]) as producer:
         create_topic(cluster, "orders")
-        sent = [producer.send_acked("orders", b"kept", retries=3) for _ in range(10)]
+        sent = [producer.send_acked("orders", b"kept") for _ in range(10)]
     up(VERSION)
     with RmqConsumer([namesrv], topic="orders") as consumer:
         consumer.assert_received(sent)

@@ -73,7 +73,7 @@ def test_one_of_three_nameservers_is_enough_for_existing_and_new_clients(
                 host.docker("kill", name)
             load.note("nameservers-kill", "injected", "two of three")
             with RmqProducer(cluster.nameservers) as newcomer:
-                newcomer.send_acked(load.groups[0].topic, b"found by the third", retries=3)
+                newcomer.send_acked(load.groups[0].topic, b"found by the third")
             load.wait_acknowledged(300)
             for host, name in dead:
                 host.docker("start", name)

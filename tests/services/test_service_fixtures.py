@@ -205,7 +205,7 @@ def test_careless(desk, rmq_topic):
 @pytest.fixture
 def sent_in_a_fixture(rmq_sandbox, rmq_topic):
     with RmqProducer([rmq_sandbox.namesrv_addr]) as producer:
-        producer.send_acked(rmq_topic, b"tea", retries=3)
+        producer.send_acked(rmq_topic, b"tea")
 
 def test_careful(sent_in_a_fixture): ...
 

@@ -124,6 +124,8 @@ class MemoryReplicas:
         ]
         self.committed: dict[int, int] = {}
         self.pool.on(NAMESERVER, RequestCode.GET_ROUTEINTO_BY_TOPIC, self._route)
+        role = b"brokerRole=SYNC_MASTER\nbrokerId=0"
+        self.pool.on(self.addresses[0], RequestCode.GET_BROKER_CONFIG, lambda asked: Command.answer(asked, body=role))
         self.pool.on(self.addresses[0], RequestCode.GET_ALL_CONSUMER_OFFSET, self._offsets)
         self.pool.on(self.addresses[0], RequestCode.QUERY_CONSUMER_OFFSET, self._offset)
 

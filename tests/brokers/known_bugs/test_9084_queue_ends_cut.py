@@ -117,7 +117,7 @@ def kill_a_follower_with_a_new_queue(cluster: Cluster) -> BugFinding:
     with RmqProducer(cluster.nameservers) as producer:
 
         def aimed() -> bool | Pending:
-            producer.send_acked(new, b"Test", retries=2)
+            producer.send_acked(new, b"Test")
             return wrong_end_is_in_a_header(cluster, topics) or Pending("it lies in a message")
 
         wait_until(aimed, label="the wrong end lies in a header", timeout_s=120)

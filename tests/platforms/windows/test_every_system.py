@@ -130,8 +130,8 @@ def test_a_cache_with_a_chinese_name_works_or_is_refused_clearly(tmp_path, monke
 @pytest.mark.cluster
 def test_messages_survive_a_killed_leader(rmq_admin, rmq_topic, rmq_producer, rmq_consumer, rmq_kill_leader) -> None:
     rmq_admin.wait_topic_everywhere(rmq_topic)
-    before = rmq_producer.send_acked(rmq_topic, b"before", retries=5)
+    before = rmq_producer.send_acked(rmq_topic, b"before")
     with rmq_kill_leader() as failover:
         assert failover.successor != failover.victim
-        after = rmq_producer.send_acked(rmq_topic, b"after", retries=5)
+        after = rmq_producer.send_acked(rmq_topic, b"after")
         rmq_consumer.assert_received([before, after], timeout_s=90)

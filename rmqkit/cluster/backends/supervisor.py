@@ -683,6 +683,7 @@ def forward_ports(host: str, listeners: Sequence[str]) -> None:
     for descriptor, port in (listener.split(":") for listener in listeners):
         listener = socket.socket(fileno=int(descriptor))
         threading.Thread(target=accept, args=(listener, host, int(port), free)).start()
+    threading.Event().wait()  # Python 3.12.0 to 3.12.2 start no thread once the main one has ended (CPython #113964)
 
 
 def accept(listener: socket.socket, host: str, port: int, free: threading.Semaphore) -> None:
@@ -696,7 +697,8 @@ def accept(listener: socket.socket, host: str, port: int, free: threading.Semaph
             continue
         try:
             threading.Thread(target=forward, args=(client, host, port, free), daemon=True).start()
-        except RuntimeError:  # there are too many threads: refuse this client, but not later ones
+        except RuntimeError as error:  # there are too many threads: refuse this client, but not later ones
+            print(f"refused a client of port {port}: {error}", file=sys.stderr)  # noqa: T201
             client.close()
             free.release()
 

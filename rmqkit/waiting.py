@@ -82,30 +82,23 @@ def wait_until(
     An exception of a type in ``tolerate`` counts as :class:`Pending`. Raises :class:`~rmqkit.errors.WaitTimeoutError`
     after ``timeout_s`` seconds. ``hint`` and ``details`` may be functions; they are called only on a timeout.
     """
-    import tenacity  # noqa: PLC0415 - this import takes a tenth of the time of `rmqkit status`, which never waits
-
     started = time.monotonic()
-
-    def attempt() -> T | Pending:
+    while True:
         try:
-            return probe()
+            value = probe()
         except tolerate as error:
-            return Pending(f"{type(error).__name__}: {error_summary(error)}")
-
-    retrying = tenacity.Retrying(
-        stop=tenacity.stop_after_delay(timeout_s),
-        wait=tenacity.wait_fixed(interval_s),
-        retry=tenacity.retry_if_result(lambda value: isinstance(value, Pending)),
-        retry_error_callback=lambda state: state.outcome and state.outcome.result(),
-    )
-    value = retrying(attempt)
-    reject_async(value)
-    if isinstance(value, Pending):
-        raise WaitTimeoutError(
-            label,
-            waited_s=time.monotonic() - started,
-            last_seen=value.seen,
-            hint=hint() if callable(hint) else hint,
-            details=(*value.details, *(details() if details else ())),
-        )
-    return value
+            value = Pending(f"{type(error).__name__}: {error_summary(error)}")
+        reject_async(value)
+        if not isinstance(value, Pending):
+            return value
+        if time.monotonic() - started >= timeout_s:
+            raise WaitTimeoutError(
+                label,
+                waited_s=time.monotonic() - started,
+                last_seen=value.seen,
+                hint=hint() if callable(hint) else hint,
+                details=(*value.details, *(details() if details else ())),
+            )
+        time.sleep(interval_s)
+        if time.monotonic() == started:
+            raise UsageError(f"cannot wait until {label}: time.monotonic is frozen", hint="see docs/fixtures.md")

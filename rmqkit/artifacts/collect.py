@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
+from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.status import fetch_status
@@ -133,7 +134,10 @@ class StatusSamples(Sampler):
 
 def status_line(status: Mapping[str, object]) -> str:
     """Return a sample with the current time as a line of JSON."""
-    at = {"at_ns": time.monotonic_ns(), "at": datetime.now(tz=UTC).isoformat(timespec="milliseconds")}
+    at = {
+        "at_ns": time.monotonic_ns(),
+        "at": datetime.fromtimestamp(unix_s(), tz=UTC).isoformat(timespec="milliseconds"),
+    }
     return json.dumps({**at, **status}) + "\n"
 
 

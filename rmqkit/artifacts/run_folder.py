@@ -7,7 +7,6 @@ import json
 import os
 import platform
 import shutil
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -19,6 +18,7 @@ from rmqkit import __version__
 from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
+from rmqkit.clock import unix_s
 from rmqkit.errors import FieldError, MachineError, RmqkitError, UsageError, printable
 from rmqkit.fields import read_fields
 from rmqkit.history import History, load_history, save_history
@@ -202,7 +202,7 @@ def build_saved_run(
         recorded=str(verdict.status) if verdict is not None else None,
         title=title or ", ".join([data["command"], *fault_kinds]),
         command=tuple(map(hide_secrets, command)),
-        written_at=datetime.fromtimestamp(int(time.time()), tz=UTC).isoformat(),
+        written_at=datetime.fromtimestamp(int(unix_s()), tz=UTC).isoformat(),
         environment=environment(),
     )
 

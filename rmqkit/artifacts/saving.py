@@ -6,7 +6,6 @@ import logging
 import shutil
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -15,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 from rmqkit.artifacts.collect import LOGS
 from rmqkit.artifacts.saved_runs import RunFolder, write_artifacts
+from rmqkit.clock import unix_s
 from rmqkit.errors import RmqkitError
 
 logger = logging.getLogger(__name__)
@@ -109,4 +109,4 @@ def create_folder(folder: Path, *, reuse_empty: bool = False) -> Path:
 
 def timestamped_name(name: str, began: float | None = None) -> str:
     """Return ``name`` with the time ``began`` (seconds since the epoch, by default now) as a prefix."""
-    return f"{datetime.fromtimestamp(began or time.time(), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"
+    return f"{datetime.fromtimestamp(began or unix_s(), tz=UTC):%Y%m%dT%H%M%SZ}-{name}"

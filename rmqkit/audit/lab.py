@@ -21,6 +21,7 @@ from rmqkit.audit.results import UntestableError
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import Key, Row, State, diff
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Step, form_of
+from rmqkit.clock import unix_s
 from rmqkit.errors import ServiceError
 from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler, Message, new_id
 from rmqkit.system.signals import signals_deferred
@@ -111,7 +112,7 @@ class Lab:
         """Return the changes from ``before`` to ``after``, or until now."""
         if after is None:
             after = self.state()
-        effect = Effect(diff(before, after), before.taken_at, time.time(), self.gate.ids(), self.background)
+        effect = Effect(diff(before, after), before.taken_at, unix_s(), self.gate.ids(), self.background)
         return without_jobs(effect) if self.background else effect
 
     def work_in(self, effect: Effect) -> set[str]:

@@ -21,6 +21,7 @@ from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole
 from rmqkit.audit.state import Key, State, diff
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, form_of, party_of, sender_of
+from rmqkit.clock import unix_s
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.interceptor.gate import Handler, Message
 from rmqkit.services.findings import listed
@@ -428,7 +429,7 @@ class Recorder:
         """Return the changed work that effects leave out, because it also changes without traffic."""
         background = self._lab.background
         changes = [each for each in diff(before, after) if background and background & places_of([each])]
-        return self._lab.work_in(Effect(changes, before.taken_at, time.time()))
+        return self._lab.work_in(Effect(changes, before.taken_at, unix_s()))
 
     def _has_new_sends(self) -> bool:
         return any(map(self._lab.is_caused, self._lab.gate.messages()[self._collected :]))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from rmqkit.client.request import ServerClient, header_int, refusal_error
+from rmqkit.clock import unix_s
 from rmqkit.errors import NotSupportedError, RemoteError, RequestTimeoutError, TransportError, UsageError, WireError
 from rmqkit.protocol import bodies
 from rmqkit.protocol.bodies import ConsumerConnections, QueueRange, TopicConfig
@@ -70,7 +70,7 @@ class RuntimeInfo:
         number that is not a time, because it reads the wrong bytes (DefaultMessageStore.getEarliestMessageTime).
         """
         value = int(self.number("earliestMessageTimeStamp"))
-        return value if _YEAR_2001_MS < value < (time.time() + _MAX_CLOCK_SKEW_S) * 1000 else None
+        return value if _YEAR_2001_MS < value < (unix_s() + _MAX_CLOCK_SKEW_S) * 1000 else None
 
     @property
     def disk_ratio(self) -> float | None:

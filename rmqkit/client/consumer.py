@@ -42,6 +42,7 @@ from rmqkit.client.pull import (
     pull_command,
 )
 from rmqkit.client.request import CREATE_GROUP_HINT, request_all
+from rmqkit.clock import unix_ns
 from rmqkit.errors import (
     ClusterError,
     DamagedMessageError,
@@ -298,7 +299,7 @@ class GroupConsumer:
             raise UsageError(f"out of range: {', '.join(invalid)}", hint="sizes and times must be positive")
         self.consumer_group = consumer_group
         self.client_id = new_client_id()
-        self._started_ms = time.time_ns() // 1_000_000
+        self._started_ms = unix_ns() // 1_000_000
         self._subscriptions = {item.topic: item for item in subscriptions}
         self._heartbeat = heartbeat_command(self.client_id, consumer_group=consumer_group, subscriptions=subscriptions)
         self._begin = begin

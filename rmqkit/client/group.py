@@ -10,13 +10,13 @@ import json
 import os
 import re
 import socket
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, check_topic, java_order, retry_topic
+from rmqkit.clock import unix_ns
 from rmqkit.errors import OtherSubscriptionError, RemoteError, TransportError, UsageError, WireError, plural
 from rmqkit.protocol.bodies import SQL92, SUBSCRIBE_ALL, ConsumerConnections, Subscription, TopicRoute
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -45,7 +45,7 @@ def new_client_id() -> str:
 
     Java's clients sort the ids of a group's members to divide its queues.
     """
-    return f"{socket.gethostname()}@{os.getpid()}#{time.time_ns()}#{next(_numbers)}"
+    return f"{socket.gethostname()}@{os.getpid()}#{unix_ns()}#{next(_numbers)}"
 
 
 _CLUSTERING = "CLUSTERING"
@@ -124,7 +124,7 @@ def parse_subscription(topic: str, expression: str | Sql92) -> Subscription:
     Raises :class:`UsageError` for an invalid topic, and for likely mistakes: an empty tag, or a single
     ``|`` (Java would read ``A | B`` as one tag).
     """
-    version = time.time_ns() // 1_000_000  # as in Java's clients
+    version = unix_ns() // 1_000_000  # as in Java's clients
     check_topic(topic)
     if topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
         raise UsageError(

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from types import MappingProxyType
 
+from rmqkit.clock import unix_ns
 from rmqkit.errors import UsageError
 from rmqkit.protocol.frames import MAX_FRAME_BYTES
 from rmqkit.protocol.messages import FLAG_COMPRESSED, KEYS, MAX_PROPERTIES_BYTES, TAGS, UNIQUE_KEY, encode_properties
@@ -26,7 +27,7 @@ def new_message_id() -> str:
     time in bytes 11 to 14. Java's tools search from one second before that time (MQAdminImpl.queryMessageByUniqKey).
     Nothing reads the other parts: here they are random.
     """
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = unix_ns() // 1_000_000
     rest = os.urandom(12).hex().upper()
     return f"{rest[:20]}{now_ms - _month_start_ms(now_ms // 900_000):08X}{rest[20:]}"
 

@@ -13,6 +13,7 @@ from rmqkit.client.message import RETRY_PREFIX, MessageQueue, retry_topic
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.pull import MAX_MESSAGES
 from rmqkit.client.request import request_all
+from rmqkit.clock import unix_ns
 from rmqkit.errors import NoLeaderError, RemoteError, RmqkitError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.frames import Command
@@ -92,7 +93,7 @@ class PopConsumer(GroupProgress):
             "maxMsgNums": MAX_MESSAGES,
             "invisibleTime": INVISIBLE_S * 1000,
             "pollTime": int(timeout_s * 1000),
-            "bornTime": time.time_ns() // 1_000_000,
+            "bornTime": unix_ns() // 1_000_000,
             "initMode": 0,  # ConsumeInitMode.MIN
         }
         pops = {name: (to, Command.request(RequestCode.POP_MESSAGE, ext=ext)) for name, to in self._masters.items()}

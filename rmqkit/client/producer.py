@@ -26,6 +26,7 @@ from rmqkit.client.outcomes import (
     refuse_not_in_sync,
     with_remark,
 )
+from rmqkit.clock import unix_ns
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Cause, Outcome
 from rmqkit.protocol.bodies import TopicRoute
@@ -101,7 +102,7 @@ def build_request(
     """Return the request that sends ``message``."""
     body, sys_flag = pack_body(message.body, over=compress_over)
     properties = message.encoded_properties + extra_properties
-    return SendRequest(target.header, properties, body, sys_flag | flags, born_ms=time.time_ns() // 1_000_000)
+    return SendRequest(target.header, properties, body, sys_flag | flags, born_ms=unix_ns() // 1_000_000)
 
 
 Answer = Command | RmqkitError | None
@@ -323,7 +324,7 @@ def send_batch_to(
     header = SendHeader.of(
         producer_group, topic=messages[0].topic, queue_id=target.queue_id, broker_name=target.broker_name, batch=True
     )
-    request = SendRequest(header, properties="", body=body, sys_flag=0, born_ms=time.time_ns() // 1_000_000)
+    request = SendRequest(header, properties="", body=body, sys_flag=0, born_ms=unix_ns() // 1_000_000)
     answer, latency_ms = exchange(pool, target.address, request, timeout_s=timeout_s)
     message_ids = [message.message_id for message in messages]
     return classify_outcomes(target, message_ids, answer, latency_ms, RequestKind.BATCH)

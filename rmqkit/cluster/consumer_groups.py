@@ -16,6 +16,7 @@ from rmqkit.client.message import DLQ_PREFIX, PRODUCER_GROUP, RETRY_PREFIX, retr
 from rmqkit.client.nameserver import fetch_cluster_infos
 from rmqkit.client.pull import pull_once
 from rmqkit.client.request import CREATE_GROUP_HINT, header_int, request_all
+from rmqkit.clock import unix_s
 from rmqkit.cluster.topics import creates_consumer_groups, name_queues, queue_ranges
 from rmqkit.errors import RequestTimeoutError, RmqkitError, error_summary, plural
 from rmqkit.protocol.bodies import (
@@ -507,7 +508,7 @@ class Inspector:
             place["offset"] = queue.end - (queue.lag or 0)
             try:
                 for message in pull_once(self._pool, brokers[queue.group].address, max_messages=1, **place).messages:
-                    ages[queue] = time.time() - message.store_ms / 1000
+                    ages[queue] = unix_s() - message.store_ms / 1000
                     ids[queue] = message.unique_key
             except RmqkitError as error:
                 unreadable[queue] = error_summary(error)

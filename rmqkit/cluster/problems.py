@@ -15,6 +15,7 @@ from typing import Final
 
 from rmqkit.client.broker import BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.clock import unix_s
 from rmqkit.cluster.peers import explain_unusable
 from rmqkit.cluster.status import BrokerProblem, ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare
 from rmqkit.errors import RmqkitError, error_summary, plural
@@ -366,7 +367,7 @@ def _check_settings(master: PeerStatus) -> Findings:
         remedy = f"unless the group is being retired, run {update.format('brokerPermission', 6)}"
         yield BrokerProblem(name, "broker-permission", peer, cause, remedy, blocks)
     key = "startAcceptSendRequestTimeStamp"
-    wait_s = _setting(master, key, 0) / 1000 - time.time()
+    wait_s = _setting(master, key, 0) / 1000 - unix_s()
     if wait_s > 0:
         cause = f"{peer} refuses sends for another {wait_s:,.0f} s, because of its {key}"
         yield BrokerProblem(name, "not-accepting-yet", peer, cause, f"wait, or run {update.format(key, 0)}", SEND)

@@ -75,7 +75,7 @@ CREATE TABLE client_events (
   is_half BOOLEAN, is_oneway BOOLEAN, decision VARCHAR, subscription VARCHAR, topics VARCHAR, is_broadcast BOOLEAN,
   is_duplicate BOOLEAN, is_pop BOOLEAN, as_new_message BOOLEAN, language VARCHAR,
   sharding_key VARCHAR, queue_count BIGINT, delay VARCHAR, delay_level BIGINT, timer_ms BIGINT, answers_check BOOLEAN,
-  is_orderly BOOLEAN, is_concurrent BOOLEAN, invisible_ms BIGINT, is_outdated BOOLEAN, tags VARCHAR, born_ms BIGINT,
+  is_orderly BOOLEAN, is_concurrent BOOLEAN, invisible_ms BIGINT, is_outdated BOOLEAN, tags VARCHAR, sent_ms BIGINT,
   label AS (coalesce(nullif(nullif(keys, ''), message_id), nullif(body[:60], ''), message_id)));
 CREATE TABLE ranges (
   replica names, topic names, queue BIGINT, first_offset BIGINT, end_offset BIGINT, at_ns BIGINT, log_start BIGINT,

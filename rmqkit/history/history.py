@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any
 
+from rmqkit.clock import unix_s
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history.table import Storage, Table, connect, reading_files
 
@@ -305,8 +306,8 @@ class ClientEvent:
     # Of a delivery. Both flags are false if the traffic does not show how the group handles its messages.
     is_orderly: bool = False
     is_concurrent: bool = False
-    born_ms: int = 0
-    """When the message was sent, by its producer's clock; 0 if that is unknown."""
+    sent_ms: int = 0
+    """When the message was sent, by its producer's clock or its broker's, whichever is later; 0 if that is unknown."""
     # Of a delivery through the proxy, or an extension:
     invisible_ms: int = 0
     # Of an acknowledgement:
@@ -430,7 +431,7 @@ class History:
     """Everything that was recorded of one run. Any number of threads may record and read at the same time."""
 
     def __init__(self) -> None:
-        self.wall_start = time.time()
+        self.wall_start = unix_s()
         self.start_ns = time.monotonic_ns()
         self.fault_events: list[Event] = []
         self.parent: History | None = None

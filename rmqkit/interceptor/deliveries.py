@@ -228,7 +228,7 @@ class Delivery(Exchange):
             fault=fault,
             is_duplicate=record.hit is not None,
             is_pop=self.is_pop,
-            born_ms=record.message.born_ms,
+            sent_ms=max(record.message.born_ms, record.message.store_ms),
             **handling,
             **record.fields,
         )

@@ -19,6 +19,7 @@ from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.pop import INVISIBLE_S, PopConsumer
 from rmqkit.client.pull import read_queue
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.clock import unix_s
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, JAVA, NATIVE
 from rmqkit.errors import NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.history import Cause, History, Outcome, SendRecord, WorkloadRecord
@@ -544,7 +545,7 @@ class Workloads:
         """
         if len(groups) < 2:
             return
-        since_ms = time.time() * 1000
+        since_ms = unix_s() * 1000
         missing = {(item.topic, group) for item in self.workloads for group in groups}
 
         def has_new_message(topic: str, group: str) -> bool:

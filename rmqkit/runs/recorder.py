@@ -19,6 +19,7 @@ from rmqkit.artifacts.run_folder import HISTORY, check_target, ignore_in_git
 from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.artifacts.saving import save_run, timestamped_name, write_with_fallback
 from rmqkit.checks import VerdictStatus
+from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import MachineError, error_summary
 from rmqkit.history import History, record_history, save_history
@@ -70,7 +71,7 @@ class RunRecorder:
 
     def run(self, opening: AbstractContextManager[Cluster]) -> RunResult:
         """Open a cluster, inject the faults under traffic, judge the run, close the cluster, and save the run."""
-        began = time.time()
+        began = unix_s()
         began_s = time.monotonic()
         watching = self.watch(self) if self.watch else nullcontext()
         with sigterm_as_exception(), watching as on_result, artifact_folder() as collector:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -18,6 +17,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.request import send_request
+from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import wait_leaders
 from rmqkit.errors import NotSupportedError, WireError
@@ -59,9 +59,9 @@ class DelayedMessages:
                 matching = (pair for pair in self._read(master) if _matches(pair[1], topic, key))
                 for due_s, message in sorted(matching, key=lambda pair: pair[0]):
                     position = (leader.group, message.physical_offset)
-                    is_waiting = due_s > time.time() and position not in self._done
+                    is_waiting = due_s > unix_s() and position not in self._done
                     if is_waiting and message.store_ms >= since_ms:
-                        if due_s > time.time() + _MARGIN_S:
+                        if due_s > unix_s() + _MARGIN_S:
                             self._store(message, master, leader.group)
                         self._done.add(position)
                         count += 1

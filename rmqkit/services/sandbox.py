@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -12,6 +11,7 @@ from typing import Annotated, Any, Final, Self
 from rmqkit.client.group import check_client_group
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.clock import unix_ns
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import check_fixed_ports, intercept
 from rmqkit.cluster.start import start_cluster
@@ -84,7 +84,7 @@ class Sandbox:
 
     def begin_test(self, history: History | None = None) -> None:
         """Let ``history``, or a new one, be that of the present test. It begins with the members of consumer groups."""
-        self._test_began_ms = time.time_ns() // 1_000_000
+        self._test_began_ms = unix_ns() // 1_000_000
         self.direct_sends = 0
         history = history or History()
         history.parent = self.whole_history

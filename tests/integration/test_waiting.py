@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from rmqkit.errors import ConnectFailedError, WaitTimeoutError
+from rmqkit.errors import ConnectFailedError, UsageError, WaitTimeoutError
 from rmqkit.waiting import Pending, wait_until
 
 
@@ -80,3 +80,9 @@ def test_any_other_error_ends_the_wait_at_once() -> None:
     probe = in_turn(Pending("no"), ZeroDivisionError("a bug"))
     with pytest.raises(ZeroDivisionError, match="a bug"):
         wait_until(probe, label="x", timeout_s=60, interval_s=0.001, tolerate=(ConnectFailedError,))
+
+
+def test_a_wait_ends_if_the_clock_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 7.0)
+    with pytest.raises(UsageError, match="is frozen"):
+        wait_until(in_turn(Pending("nothing"), "something"), label="something", timeout_s=1, interval_s=0)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pkgutil
 import re
-import time
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -13,6 +12,7 @@ from typing import ClassVar, Final, NamedTuple, Self
 from rmqkit.audit import waits
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.state import Row, State, Table
+from rmqkit.clock import unix_s
 from rmqkit.errors import DatabaseError, MachineError, error_summary
 from rmqkit.resources import Closing, install_extra_command
 
@@ -150,7 +150,7 @@ class ServerDatabase(Database):
 
     def copy_from(self, original: Self) -> None:
         """Fill this empty database."""
-        self.restore(State(original.read(thorough=True), time.time()))
+        self.restore(State(original.read(thorough=True), unix_s()))
 
     @abstractmethod
     def is_administrator(self) -> bool:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
 from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import Database, database_at
 from rmqkit.audit.state import Row, State, Table
+from rmqkit.clock import unix_s
 from rmqkit.errors import DatabaseError
 from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
@@ -70,7 +70,7 @@ class Databases(Closing):
                     name = self._name_of(database, table)
                     self._places[name] = (database, table)
                     tables[name] = rows
-        return State(tables, time.time())
+        return State(tables, unix_s())
 
     def _name_of(self, database: Database, table: str) -> str:
         if not database.has_tables:

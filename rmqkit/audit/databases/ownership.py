@@ -27,6 +27,7 @@ from rmqkit.audit.databases.facade import Databases
 from rmqkit.audit.databases.servers import SERVERS, Server
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.state import State
+from rmqkit.clock import unix_s
 from rmqkit.cluster.locks import try_lock
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.errors import DatabaseError, RmqkitError
@@ -196,7 +197,7 @@ class OwnedDatabases(Closing):
                 self._undo.callback(_empty, database, is_marked=bool(contents))
                 _empty(database, is_marked=bool(contents))
             else:
-                self._undo.callback(_reset, database, State(database.read(thorough=True), time.time()))
+                self._undo.callback(_reset, database, State(database.read(thorough=True), unix_s()))
         for file in self._files[address]:
             with SERVERS[address.kind](address) as programs:
                 programs.load(file, address)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import os
-import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from rmqkit.audit.databases.address import Address
 from rmqkit.audit.databases.database import ServerDatabase, Version
 from rmqkit.audit.edits import text_of
 from rmqkit.audit.state import Key, RedisRow, Row, State, Table
+from rmqkit.clock import unix_s
 from rmqkit.errors import DatabaseError
 
 MAX_KEYS: Final = 100_000
@@ -85,7 +85,7 @@ class Redis(ServerDatabase):
             pipeline = self._client.pipeline(transaction=False)
             for name in batch:
                 pipeline.dump(name).pttl(name)
-            now = time.time()
+            now = unix_s()
             answers = pipeline.execute()
             for name, dump, lifetime_ms in zip(batch, answers[::2], answers[1::2], strict=True):
                 key = (text_of(name),)
@@ -107,7 +107,7 @@ class Redis(ServerDatabase):
             return None
         command, *arguments = _READ_COMMANDS.get(kind, ("DUMP",))
         pipeline = self._client.pipeline().dump(name).pttl(name).execute_command(command, name, *arguments)
-        now = time.time()
+        now = unix_s()
         dump, lifetime_ms, value = pipeline.execute()
         if dump is None:
             return None

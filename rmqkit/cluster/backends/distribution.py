@@ -35,6 +35,7 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree as ET
 
+from rmqkit.clock import unix_s
 from rmqkit.cluster.backends.java import LISTEN_ON, Java, JvmLocale, pick_java, required_java, without_jdk
 from rmqkit.cluster.backends.logback import edit_log_configuration
 from rmqkit.cluster.build import (
@@ -192,7 +193,7 @@ def _build_command(version: str) -> str:
 
 def publish(cache: Cache, version: str, folder: Path) -> Distribution:
     """Make a finished folder the distribution of a version. Remove older ones, unless a cluster runs from them."""
-    now = datetime.now(tz=UTC).strftime("%Y%m%dT%H%M%S%fZ")
+    now = datetime.fromtimestamp(unix_s(), tz=UTC).strftime("%Y%m%dT%H%M%S%fZ")
     cache.distributions.mkdir(parents=True, exist_ok=True)
     folder.rename(cache.distributions / f"{tag_of(version)}@{now}")
     for older in folders_of(cache, version)[:-1]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from rmqkit.clock import unix_ns
 from rmqkit.history import TransactionEnd
 from rmqkit.protocol.messages import KEYS, TAGS
 
@@ -28,7 +28,7 @@ class Message:
     id: str = field(default_factory=new_id)
     is_delayed: bool = False
     flag: int = 0
-    born_ms: int = field(default_factory=lambda: time.time_ns() // 1_000_000)
+    born_ms: int = field(default_factory=lambda: unix_ns() // 1_000_000)
 
     @property
     def tag(self) -> str:

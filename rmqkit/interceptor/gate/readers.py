@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from functools import partial
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
+from rmqkit.clock import unix_ns
 from rmqkit.errors import WireError
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.consumers import HAS_COMMIT, unhandled_messages
@@ -398,6 +398,6 @@ class PopReader(Reader):
 
 def _answer_with_handle(exchange: Exchange, code: int, records: bytes = b"") -> None:
     """Answer with the fields from which the proxy builds receipt handles (MQClientAPIImpl.processPopResponse)."""
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = unix_ns() // 1_000_000
     invisible_ms = exchange.ext["invisibleTime"]
     exchange.answer(code, body=records, popTime=now_ms, invisibleTime=invisible_ms, reviveQid=0, restNum=0)

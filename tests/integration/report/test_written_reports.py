@@ -71,7 +71,7 @@ def test_a_report_contains_artifacts_page_and_figures(written: Path) -> None:
 
 def test_reports_are_reproducible(written: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     at = datetime.fromisoformat(json.loads((written / "report.json").read_text())["written_at"])
-    monkeypatch.setattr(on_disk.time, "time", at.timestamp)
+    monkeypatch.setattr(on_disk, "unix_s", at.timestamp)
     write(tmp_path, command=COMMAND)
     assert contents(tmp_path) == contents(written)
 

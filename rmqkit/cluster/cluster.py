@@ -28,6 +28,7 @@ from rmqkit.errors import (
     NoLeaderError,
     NotFoundError,
     ReadOnlyClusterError,
+    RmqkitError,
     UsageError,
     WaitTimeoutError,
     cannot_here,
@@ -120,6 +121,7 @@ class Cluster:
         keep: bool = False,
         security: ClientSecurity | None = None,
         spec_overrides: Mapping[str, Any] = MappingProxyType({}),
+        on_failure: Callable[[Cluster, RmqkitError], None] | None = None,
     ) -> Iterator[Cluster]:
         """Start a cluster, wait until it is ready, and remove it at the end of the block.
 
@@ -129,7 +131,7 @@ class Cluster:
         ``ClusterSpec.local``. The Compose project always gets a unique name, not ``spec.name``. ``timeout_s`` limits
         each wait. ``backend`` runs the cluster; the default is Docker. ``security`` has the credentials and TLS
         settings, by default from ``spec`` (acl, tls). With ``keep`` the cluster keeps running if the block ends
-        without an error.
+        without an error. If the cluster does not become ready, ``on_failure`` is called before its removal.
 
         Raises ImageError or DistributionError (not built), SpecError (a file of acl or tls), PortInUseError,
         ComposeError, BrokerExitedError (with its last log lines) or NotReadyError (with each peer's view).
@@ -158,12 +160,17 @@ class Cluster:
                 spec, pool, backend=backend, name=name, process_ids=process_ids, timeout_s=timeout_s
             )
             cluster.expected_down.add(PROXY_SERVICE)  # the proxy needs a registered master, so it starts last
-            cluster.wait_ready()
-            verify_access_control(spec, security, timeout_s=timeout_s)
-            if spec.proxy_port is not None:
-                cluster.start_process(PROXY_SERVICE)
+            try:
                 cluster.wait_ready()
-            backend.check_listeners(name)
+                verify_access_control(spec, security, timeout_s=timeout_s)
+                if spec.proxy_port is not None:
+                    cluster.start_process(PROXY_SERVICE)
+                    cluster.wait_ready()
+                backend.check_listeners(name)
+            except RmqkitError as error:
+                if on_failure is not None:
+                    on_failure(cluster, error)
+                raise
             cluster.ready_after_s = time.monotonic() - started_at
             yield cluster
             cluster.check_faults_entered()

@@ -178,7 +178,7 @@ def wait_ready(
         raise NotReadyError(
             f"the cluster was not ready after {error.waited_s:.0f} s: {error.last_seen}",
             details=[*(last[0].lines() if last else ()), *describe()],
-            hint="see `rmqkit logs`; on a busy machine, allow more time (--rmq-timeout, --timeout)",
+            hint="on a busy machine, allow more time (--rmq-timeout, --timeout); if it still runs, see `rmqkit logs`",
         ) from error
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from types import MappingProxyType
@@ -17,7 +17,7 @@ from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing,
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning
-from rmqkit.errors import UsageError
+from rmqkit.errors import RmqkitError, UsageError
 from rmqkit.settings import Settings
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import FAST
@@ -36,6 +36,7 @@ def start_cluster(
     keep: bool = False,
     settings: Settings | None = None,
     if_supported: Mapping[str, Any] = MappingProxyType({}),
+    on_failure: Callable[[Cluster, RmqkitError], None] | None = None,
     **spec_options: Any,
 ) -> Iterator[Cluster]:
     """Start a cluster, wait until it is ready, and remove it at the end of the block. A missing version is built.
@@ -47,6 +48,7 @@ def start_cluster(
 
     ``backend`` is ``docker``, ``process``, ``auto`` (see docs/backends.md) or an open backend.
     ``timeout_s`` limits each wait. With ``keep``, the cluster keeps running if the block ends without an error.
+    If the cluster does not become ready, ``on_failure`` is called before its removal, for example to save its logs.
     Progress goes to the logger ``rmqkit``, and so does a warning if other machines can reach the cluster.
 
     The ``RMQKIT_*`` environment variables set the default version, mode, timing, backend and timeout, and configure
@@ -74,7 +76,12 @@ def start_cluster(
                 options.setdefault(option, value)
         logger.info("starting a cluster of %s", chosen.describe(planned.version))
         with Cluster.start(
-            spec, backend=chosen, timeout_s=settings.timeout_s, keep=keep, spec_overrides={} if spec else options
+            spec,
+            backend=chosen,
+            timeout_s=settings.timeout_s,
+            keep=keep,
+            spec_overrides={} if spec else options,
+            on_failure=on_failure,
         ) as cluster:
             if addresses := chosen.open_addresses(cluster.name):
                 info = cluster.build_info()

@@ -12,6 +12,7 @@ import pytest
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.settings import Settings
 from rmqkit.spec.layout import LABEL_CLUSTER
 from rmqkit.spec.spec import ClusterSpec
 
@@ -143,3 +144,26 @@ def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
     assert [rmq_backend.containers({LABEL_CLUSTER: run}) for run in runs] == [[], []]
     assert (pytester.path / "build").read_text() == rmq_version
     assert rmq_cluster.status(timeout_s=10).healthy
+
+
+def test_a_cluster_that_does_not_start_saves_its_logs(
+    pytester: pytest.Pytester, rmq_version: str, rmq_settings: Settings
+) -> None:
+    pytester.makepyfile(
+        """
+        import pytest
+
+        @pytest.fixture(scope="session")
+        def rmq_spec(rmq_spec):
+            return rmq_spec.replace(config={**rmq_spec.config, "messageStorePlugIn": "no.such.Store"})
+
+        def test_it(rmq_cluster):
+            pass
+        """
+    )
+    options = (f"--rmq-version={rmq_version}", f"--rmq-backend={rmq_settings.backend}", "--rmq-mode=single")
+    result = pytester.runpytest_subprocess(*options, timeout=120)
+    result.assert_outcomes(errors=1)
+    (folder,) = pytester.path.glob("rmqkit-runs/start-of-*")
+    result.stdout.fnmatch_lines([f"logs of the cluster: {folder}"])
+    assert any("no.such.Store" in log.read_text() for log in folder.glob("logs/*/*.log"))

@@ -7,6 +7,8 @@ ARG BUILD_IMAGE=maven:3.9-eclipse-temurin-8-noble
 ARG RUNTIME_IMAGE=eclipse-temurin:8-jre-noble
 # For SOURCE=image: an image that contains RocketMQ, such as apache/rocketmq:5.5.0.
 ARG IMAGE=scratch
+# reused: IMAGE was built from this file. Keep its RocketMQ, and build only the stages driver and runtime again.
+ARG ROCKETMQ=compiled
 FROM ${IMAGE} AS given
 
 # The Maven caches are `private`, so that concurrent builds do not wait for each other.
@@ -56,6 +58,19 @@ RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     --mount=type=tmpfs,target=/run/rmqkit \
     sh /rmqkit/build/compile.sh
 
+# ---- rocketmq: /out/rocketmq is the distribution, and /out/build.env describes it ---------------------------------
+FROM compile AS compiled
+RUN --mount=type=bind,from=fetch,source=/meta,target=/meta cat /meta/source.env >>/out/build.env
+
+FROM ${BUILD_IMAGE} AS reused
+USER root
+# sed reverses build-info.sh.
+RUN --mount=type=bind,from=given,source=/opt/rocketmq,target=/given set -eu; mkdir /out; cp -a /given /out/rocketmq; \
+    sed -En 's/\\(.)/\1/g; s/^  "([^"]*)": "(.*)",?$/\1=\2/p' /given/BUILD-INFO.json >/out/build.env; \
+    rm /out/rocketmq/BUILD-INFO.json
+
+FROM ${ROCKETMQ} AS rocketmq
+
 # ---- driver: /out/driver/driver.jar and launcher.jar -------------------------------------------------------------
 # A separate stage, so that a release is not compiled again when only rmqkit's programs change.
 FROM ${BUILD_IMAGE} AS driver
@@ -63,9 +78,9 @@ USER root
 COPY build/common.sh build/driver.sh /rmqkit/build/
 COPY driver/ /rmqkit/driver/
 COPY launcher/ /rmqkit/launcher/
-RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
+RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
 # The library of RocksDB, which brokers of RocketMQ 5 otherwise unpack at each start.
-RUN --mount=type=bind,from=compile,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
+RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
     library=librocksdbjni-linux$(uname -m | sed 's/^x86_64$/64/; s/^aarch/-aarch/').so; \
     for jar in /out/rocketmq/lib/*rocksdb*.jar; do [ ! -f "$jar" ] || jar xf "$jar" "$library"; done
 COPY ListenOn.java TcpTimeout.java YamlCheck.java /rmqkit/
@@ -90,14 +105,13 @@ RUN --mount=type=secret,id=ca_bundle set -u; export DEBIAN_FRONTEND=noninteracti
     for package in $wanted; do apt-get -qq $ca install -y --no-install-recommends "$package" >/dev/null || \
         echo "[rmqkit] NOTE: $package could not be installed; the faults made with it will not work with this image"; done; \
     rm -rf /var/lib/apt/lists/* /var/cache/apt/*
-COPY --from=compile /out/rocketmq /opt/rocketmq
+COPY --from=rocketmq /out/rocketmq /opt/rocketmq
 # The logs share the store's volume, and RocketMQ lets a broker's grow to 18 GB and more. docs/scaling.md has the new sum.
 RUN find /opt/rocketmq/conf -name '*logback*.xml' -exec \
     sed -i 's/<maxFileSize>[^<]*/<maxFileSize>16MB/; s/<maxIndex>[^<]*/<maxIndex>3/' {} +
 COPY runtime/ /usr/local/lib/rmq/
-COPY --from=fetch /meta/source.env /tmp/rmqkit-info/source.env
 COPY --from=driver /out/driver/ /usr/local/lib/rmq/
-COPY --from=compile /out/build.env /tmp/rmqkit-info/build.env
+COPY --from=rocketmq /out/build.env /tmp/rmqkit-info/build.env
 COPY build/build-info.sh /tmp/rmqkit-info/
 # If this is empty, BUILD-INFO.json names the ref or release that was built.
 ARG VERSION=
@@ -123,7 +137,11 @@ USER 1100:1100
 ENTRYPOINT ["rmq"]
 CMD ["help"]
 HEALTHCHECK --interval=5s --timeout=30s --start-period=10m --retries=3 CMD ["rmq", "health"]
+ARG BUILD_IMAGE
+ARG RUNTIME_IMAGE
 LABEL org.opencontainers.image.title="Apache RocketMQ for rmqkit" \
       org.opencontainers.image.licenses="Apache-2.0" \
       rmqkit.image="rocketmq" \
+      rmqkit.build-image="${BUILD_IMAGE}" \
+      rmqkit.runtime-image="${RUNTIME_IMAGE}" \
       rmqkit.version="${VERSION}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import hashlib
 import json
 import logging
 import os
@@ -12,7 +13,7 @@ import subprocess
 import tempfile
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
@@ -188,6 +189,18 @@ def dockerfile_defaults() -> dict[str, str]:
     """Read the default values of build arguments from the Dockerfile."""
     text = (images_dir() / "rocketmq" / "Dockerfile").read_text(encoding="utf-8")
     return dict(re.findall(r"^ARG (\w+)=(\S*)$", text, re.MULTILINE))
+
+
+def own_files(folder: str = "") -> dict[str, bytes]:
+    """Read the files in ``images/rocketmq``, or in one of its folders, by their relative paths."""
+    root = images_dir() / "rocketmq" / folder
+    files = {path.relative_to(root).as_posix(): path for path in root.rglob("*") if path.is_file()}
+    return {name: path.read_bytes() for name, path in files.items() if not name.startswith(("checkout/", "README"))}
+
+
+def checksum_of(files: Mapping[str, bytes]) -> str:
+    """Return a short checksum of the names and contents of files."""
+    return hashlib.sha256(repr(sorted(files.items())).encode()).hexdigest()[:16]
 
 
 def check_git_ref(request: BuildRequest) -> None:

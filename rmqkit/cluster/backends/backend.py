@@ -180,11 +180,16 @@ class Builder(Backend):
     def is_built(self, version: str) -> bool:
         """Return whether a cluster of ``version`` can be started without a build."""
 
+    def is_outdated(self, version: str) -> bool:
+        """Return whether ``version`` was built with the programs of another rmqkit."""
+        return False
+
     @abc.abstractmethod
     def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
         """Build RocketMQ from source.
 
-        Waits if another process is building the same version. ``only_if_missing`` then uses that build.
+        Waits if another process is building the same version. ``only_if_missing`` keeps the RocketMQ of any
+        existing build, and only updates rmqkit's programs in it.
         """
 
     @abc.abstractmethod

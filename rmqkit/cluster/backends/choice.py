@@ -169,7 +169,12 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     Raises UsageError for a version that does not exist, and the errors of :meth:`Builder.build`.
     """
     version = settings.version
-    if settings.build == BUILD_NEVER or backend.is_built(version):
+    if backend.is_built(version):
+        return
+    outdated = backend.is_outdated(version)
+    if settings.build == BUILD_NEVER:
+        if outdated:
+            logger.warning("another rmqkit built RocketMQ %s; to update it, set RMQKIT_BUILD=missing", version)
         return
     request = BuildRequest(
         version=version,
@@ -179,7 +184,10 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     )
     if not backend.unsupported_reason(features.CONTAINERS):
         request = replace(request, build_image=settings.build_image, runtime_image=settings.runtime_image)
-    logger.warning("RocketMQ %s is not built yet: this takes a few minutes", version)
+    if outdated:
+        logger.warning("updating rmqkit's programs in %s (RMQKIT_BUILD=never skips this)", backend.describe(version))
+    else:
+        logger.warning("RocketMQ %s is not built yet: this takes a few minutes", version)
     started = time.monotonic()
     with sigterm_as_exception():
         info = backend.build(request, only_if_missing=True)

@@ -1,8 +1,8 @@
 """RocketMQ built on this machine for clusters of plain processes: the cache, the build, and the result.
 
-A distribution is a folder with ``rocketmq/`` (``lib`` and ``conf``), ``launcher.jar`` and ``BUILD-INFO.json``. The
-build runs the scripts of the image's build (``images/rocketmq/build``) with this machine's Maven and JDK, so both
-produce the same files. That needs Linux; published jars need only Java.
+A distribution is a folder with ``rocketmq/`` (``lib`` and ``conf``) and ``BUILD-INFO.json``. The build runs the scripts
+of the image's build (``images/rocketmq/build``) with this machine's Maven and JDK, so both produce the same files. That
+needs Linux; published jars need only Java. rmqkit's own Java programs are compiled on first use.
 """
 
 from __future__ import annotations
@@ -48,8 +48,10 @@ from rmqkit.cluster.build import (
     SparseProgress,
     build_failure,
     check_git_ref,
+    checksum_of,
     dockerfile_defaults,
     failure_hint,
+    own_files,
     stage_checkout,
     tag_of,
 )
@@ -153,18 +155,6 @@ class Distribution:
     def home(self) -> Path:
         """RocketMQ's ROCKETMQ_HOME, with ``lib`` and ``conf``."""
         return self.folder / "rocketmq"
-
-    @property
-    def launcher(self) -> Path:
-        """The jar that starts brokers with another heartbeat interval. Raises DistributionError if it is missing."""
-        jar = self.folder / "launcher.jar"
-        if not jar.is_file():
-            raise DistributionError(
-                f"this build of {self.version} cannot use timing profiles",
-                details=[f"launcher: {self.info.facts['launcher']}"],
-                hint=f"build it again: {_build_command(self.version)}; or use RocketMQ's own timers (timing stock)",
-            )
-        return jar
 
 
 def find_distribution(cache: Cache, version: str) -> Distribution:
@@ -305,11 +295,10 @@ def _from_jars(release: str, request: BuildRequest, *, note: str, cache: Cache, 
     home = folder / "rocketmq"
     JvmLocale.for_paths(cache.root, java.home)  # refuse unusable folders before the download
     facts = unpack_jars(release, home, request=request, downloads=cache.downloads)
-    launcher = compile_launcher(home, downloads=cache.downloads, java=java, jar=folder / "launcher.jar")
     for file in (home / "conf").iterdir():
         edit_log_configuration(file)
     notes = "; ".join(filter(None, (note, facts.get("note"))))
-    info = {"version": request.version, **facts, "launcher": launcher, "note": notes}
+    info = {"version": request.version, **facts, "note": notes}
     (folder / INFO_FILE).write_text(json.dumps(info, indent=2), encoding="utf-8")
     return folder
 
@@ -328,22 +317,17 @@ def _run_script(name: str, *arguments: Path, environment: Mapping[str, str]) -> 
 
 
 def _cache_key(request: BuildRequest, arguments: Mapping[str, str], java: Java) -> str:
-    """Return a checksum of the build's inputs: the arguments, the version of Java and the files of rmqkit.
+    """Return a checksum of the build's inputs: the arguments, the version of Java and the build's scripts.
 
     As with Docker's cache, changes in remote repositories are not detected. Returns "" for a local checkout, whose
     files are not checked.
     """
     if request.checkout is not None:
         return ""
-    digest = hashlib.sha256()
-    inputs = {**dockerfile_defaults(), **arguments, "JAVA": java.version}
-    inputs.pop("REFRESH", None)
-    for name, value in sorted(inputs.items()):
-        digest.update(f"{name}={value}\n".encode())
-    for folder in ("build", "jars", "launcher"):
-        for path in sorted((images_dir() / "rocketmq" / folder).iterdir()):
-            digest.update(path.name.encode() + b"\n" + path.read_bytes())
-    return digest.hexdigest()
+    inputs = {**arguments, "JAVA": java.version, "REFRESH": ""}
+    files = own_files("build") | own_files("jars")
+    del files["driver.sh"]  # it compiles rmqkit's programs, not RocketMQ
+    return checksum_of(files | {name: value.encode() for name, value in inputs.items()})
 
 
 def _built_before(cache: Cache, request: BuildRequest, key: str) -> Distribution | None:
@@ -409,9 +393,8 @@ def _from_source(request: BuildRequest, *, cache: Cache, java: Java, maven: str)
             "JAVA_HOME": str(java.home),
             "PATH": os.pathsep.join([f"{root}/bin", str(java.home / "bin"), os.environ.get("PATH", os.defpath)]),
             "RMQKIT_ROOT": str(root),
-            "RMQKIT_PROGRAMS": "launcher",  # the Java driver runs in images
         }
-        for stage in ("fetch", "compile", "driver"):
+        for stage in ("fetch", "compile"):
             if _run_stage(stage, root, log, environment=environment) != 0:
                 if shutil.disk_usage(staging).free < MIN_FREE_BYTES:  # Maven cannot write this to its log
                     log.add("[ERROR] No space left on device")
@@ -432,12 +415,10 @@ def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> 
     folder = staging / "distribution"
     folder.mkdir()
     (out / "rocketmq").rename(folder / "rocketmq")
-    with suppress(FileNotFoundError):  # it may not compile against this version
-        (out / "driver" / "launcher.jar").rename(folder / "launcher.jar")
     own = staging / "meta" / "own.env"
     own.write_text(f"version={version}\n", encoding="utf-8")
-    notes = [staging / "meta" / "source.env", out / "build.env", out / "driver" / "driver.env", own]
-    text = _run_script("build-info.sh", *(note for note in notes if note.is_file()), environment=environment)
+    notes = [staging / "meta" / "source.env", out / "build.env", own]
+    text = _run_script("build-info.sh", *notes, environment=environment)
     (folder / INFO_FILE).write_text(text, encoding="utf-8")
     return folder
 
@@ -694,28 +675,7 @@ def _log_configuration(archive: Path) -> Iterator[tuple[str, bytes]]:
                     yield Path(name).name, packed.read(name)
 
 
-def compile_launcher(home: Path, *, downloads: Path, java: Java, jar: Path) -> str:
-    """Compile the launcher for the jars in ``home/lib``. Returns "yes", or "no: " with the compiler's first error."""
-    sources = sorted((images_dir() / "rocketmq" / "launcher").glob("*.java"))
-    libraries = os.pathsep.join(map(str, sorted((home / "lib").glob("*.jar"))))
-    with tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
-        options = ("-8", "-nowarn", "-encoding", "UTF-8", "-cp", libraries, "-d", folder)
-        result = subprocess.run(
-            [str(java.executable), "-XX:TieredStopAtLevel=1", "-jar", str(downloads / COMPILER[1]), *options, *sources],
-            env=os.environ | JvmLocale.for_paths(home, java.home, images_dir(), folder).environment,
-            capture_output=True,
-            encoding="utf-8",
-            errors="replace",
-            timeout=120,
-            check=False,
-        )
-        if result.returncode != 0:
-            errors = [line for line in result.stderr.splitlines() if "error" in line.lower()]
-            return f"no: {(errors or ['the compiler failed'])[0]}"
-        with zipfile.ZipFile(jar, "w") as packed:
-            for file in sorted(Path(folder).rglob("*.class")):
-                packed.write(file, file.relative_to(folder).as_posix())
-    return "yes"
+# ---- rmqkit's Java programs: each result is named after the checksum of its sources, so none is ever outdated
 
 
 def fetch_compiler(cache: Cache) -> Path:
@@ -744,32 +704,55 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
 
     One class serves all distributions and all Javas.
     """
-    if cache.listen_on.is_dir():
-        return cache.listen_on
+    if not cache.listen_on.is_dir():
+        hint = "select another Java with RMQKIT_JAVA, or use Docker (--backend docker)"
+        files = {f"{LISTEN_ON}.java": _listen_on_source()}
+        with _compiled(LISTEN_ON, files, cache=cache, java=java, hint=hint) as classes, suppress(OSError):
+            classes.rename(cache.listen_on)  # fails if another process was faster
+    return cache.listen_on
+
+
+def compile_program(name: str, distribution: Distribution, *, cache: Cache, java: Java, hint: str = "") -> Path:
+    """Return the jar of the folder ``images/rocketmq/NAME``, which is compiled against a distribution on first use.
+
+    Raises DistributionError with the ``hint``.
+    """
+    files = own_files(name)
+    jar = distribution.folder / f"{name}-{checksum_of(files)}.jar"
+    if not jar.is_file():
+        libraries = os.pathsep.join(map(str, sorted(distribution.home.absolute().glob("lib/*.jar"))))
+        with _compiled(name, files, "-cp", libraries, cache=cache, java=java, hint=hint) as classes:
+            packed = Path(shutil.make_archive(str(classes), "zip", classes))
+            with suppress(FileExistsError):  # another process was faster
+                packed.rename(jar)
+    return jar
+
+
+@contextmanager
+def _compiled(
+    name: str, files: Mapping[str, bytes], *options: str, cache: Cache, java: Java, hint: str
+) -> Iterator[Path]:
+    """Yield a temporary folder in the cache with the ``files`` and their classes."""
     if java.jdk:
-        compiler = [str(java.compiler), "-XDignore.symbol.file"]
+        compiler = [str(java.compiler), "-J-XX:TieredStopAtLevel=1", "-XDignore.symbol.file"]
     else:
-        compiler = [str(java.executable), "-jar", str(fetch_compiler(cache))]
+        compiler = [str(java.executable), "-XX:TieredStopAtLevel=1", "-jar", str(fetch_compiler(cache))]
+    compiler += ["-source", "8", "-target", "8", "-nowarn", "-proc:none", "-encoding", "UTF-8", "-d", "."]
     cache.listen_on.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=cache.listen_on.parent) as folder:
-        source = Path(folder, f"{LISTEN_ON}.java")
         classes = Path(folder, "classes")
-        source.write_bytes(_listen_on_source())
-        classes.mkdir()
+        for path, content in files.items():
+            (classes / path).parent.mkdir(parents=True, exist_ok=True)
+            (classes / path).write_bytes(content)
         result = subprocess.run(
-            [*compiler, "-source", "8", "-target", "8", "-nowarn", "-d", classes.name, source.name],
-            cwd=folder,
+            [*compiler, *options, *(path for path in files if path.endswith(".java"))],
+            cwd=classes,
             env=os.environ | JvmLocale.for_paths(folder, java.home).environment,
             capture_output=True,
             errors="replace",
             check=False,
         )
         if result.returncode != 0:
-            raise DistributionError(
-                f"{java} cannot compile {source.name}, which keeps other machines from reaching the cluster",
-                details=(result.stdout + result.stderr).splitlines()[-10:],
-                hint="select another Java with RMQKIT_JAVA, or use Docker (--backend docker)",
-            )
-        with suppress(OSError):  # another process was faster
-            classes.rename(cache.listen_on)
-    return cache.listen_on
+            lines = (result.stdout + result.stderr).splitlines()
+            raise DistributionError(f"{java} cannot compile rmqkit's {name}", details=lines[:10], hint=hint)
+        yield classes

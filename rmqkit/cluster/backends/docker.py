@@ -62,8 +62,10 @@ from rmqkit.cluster.build import (
     BuildRequest,
     build_failure,
     check_git_ref,
+    checksum_of,
     dockerfile_defaults,
     image_name,
+    own_files,
     stage_checkout,
 )
 from rmqkit.cluster.locks import locked_on_this_machine
@@ -86,6 +88,7 @@ from rmqkit.spec.layout import (
     LABEL_SERVICE,
     LABEL_SPEC,
     LABEL_STARTED_FROM,
+    LABEL_VERSION,
     LOOPBACK,
     PROXY_UID,
     proxy_java_opts,
@@ -107,6 +110,8 @@ _HINT_NAMED = "see why `docker info` fails, or unset DOCKER_HOST; without Docker
 _HINT_SSH = "pip install paramiko (docker-py needs it for ssh://)"
 _ENGINE_ERRORS: Final = (docker.errors.DockerException, requests.exceptions.RequestException)
 _LABEL_SOURCE_IMAGE: Final = "rmqkit.source-image"
+_LABEL_FILES: Final = "rmqkit.files"
+"""The checksum of the files in ``images/rocketmq`` from which an image was built."""
 ROLE_SIDECAR: Final = "sidecar"
 ROLE_DISKS: Final = "disks"
 """The role of the container that holds the disks of brokers with limited stores."""
@@ -604,38 +609,64 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         return image_name(version)
 
     def is_built(self, version: str) -> bool:
-        return self._is_current(image_name(version), version)
+        return self._has_rocketmq(image_name(version), version) and self._has_own_files(image_name(version))
 
-    def _is_current(self, image: str, version: str) -> bool:
+    def is_outdated(self, version: str) -> bool:
+        return self._has_rocketmq(image_name(version), version) and not self._has_own_files(image_name(version))
+
+    def _image_labels(self, image: str) -> Mapping[str, str]:
+        with engine_errors(f"inspect image {image}"):
+            return self.client.images.get(image).labels
+
+    def _has_own_files(self, image: str) -> bool:
+        return self._image_labels(image).get(_LABEL_FILES) == checksum_of(own_files())
+
+    def _has_rocketmq(self, image: str, version: str) -> bool:
         """Return whether ``image`` exists and, for the version ``image:NAME``, was made from what NAME is now."""
         built = self.image_id(image)
         source = self.image_id(version.removeprefix(IMAGE_PREFIX)) if version.startswith(IMAGE_PREFIX) else None
         if built is None or source is None:
             return built is not None
-        with engine_errors(f"inspect image {image}"):
-            return source in (built, self.client.images.get(image).labels.get(_LABEL_SOURCE_IMAGE))
+        return source in (built, self._image_labels(image).get(_LABEL_SOURCE_IMAGE))
 
     def build(self, request: BuildRequest, *, only_if_missing: bool = False) -> BuildInfo:
         """Build an image. Raises ImageError with the lines that explain a failure, and the path of the full log."""
         with locked_on_this_machine(f"build of {request.image}"):
-            if not only_if_missing or not self._is_current(request.image, request.version):
-                if request.from_image:
-                    self._build_from_image(request)
-                else:
-                    self._build(request)
+            if only_if_missing and self._has_rocketmq(request.image, request.version):
+                self._update(request)
+            elif request.from_image:
+                self._build_from_image(request)
+            else:
+                check_git_ref(request)
+                self._build(request, request.arguments())
         return self.build_info(request.version, image=request.image)
 
     def _build_from_image(self, request: BuildRequest) -> None:
-        """Add rmqkit's programs to an image. An image that rmqkit built has them already, and is only tagged."""
+        """Add rmqkit's programs to an image. An image that this rmqkit built has them already, and is only tagged."""
         name = request.from_image
         with engine_errors(f"get image {name}"):
             source = self.client.images.get(name) if self.image_id(name) else self.client.images.pull(name)
             if source.labels.get("rmqkit.image") == "rocketmq":
                 source.tag(request.image)
-                return
-        self._build(request, f"--label={_LABEL_SOURCE_IMAGE}={source.id}")
+                self._update(request)
+            else:
+                self._build(request, request.arguments())
 
-    def _build(self, request: BuildRequest, *more_options: str) -> None:
+    def _update(self, request: BuildRequest) -> None:
+        """If another rmqkit built an image, build it again from its own RocketMQ and on the same base images."""
+        if self._has_own_files(request.image):
+            return
+        labels = self._image_labels(request.image)
+        args = {
+            "ROCKETMQ": "reused",
+            "IMAGE": request.image,
+            "VERSION": labels.get(LABEL_VERSION),
+            "BUILD_IMAGE": request.build_image or labels.get("rmqkit.build-image"),
+            "RUNTIME_IMAGE": request.runtime_image or request.from_image or labels.get("rmqkit.runtime-image"),
+        }
+        self._build(request, {key: value for key, value in args.items() if value})
+
+    def _build(self, request: BuildRequest, args: dict[str, str]) -> None:
         with engine_errors("ask for its version"):
             parts = self.client.version().get("Components") or ()
         if any("Podman" in str(part.get("Name")) for part in parts):
@@ -644,8 +675,6 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
                 "rmqkit cannot build images with Podman",
                 hint=f"build it with Docker, and copy it: docker save {request.image} | podman load",
             )
-        check_git_ref(request)
-        args = request.arguments()
         for key, local in LOCAL_BASES.items():
             if key not in args:
                 hub = with_hub_prefix(dockerfile_defaults()[key])
@@ -661,7 +690,9 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             options = [f"--build-arg={key}={value}" for key, value in args.items()]
             options += [f"--secret=id={name},src={path}" for name, path in files.items() if path]
             options += [f"--network={request.network}"] if request.network else []
-            options += more_options
+            options.append(f"--label={_LABEL_FILES}={checksum_of(own_files())}")
+            if request.from_image:
+                options.append(f"--label={_LABEL_SOURCE_IMAGE}={self.image_id(request.from_image) or ''}")
             command = LOCAL.command("build", "--progress=plain", f"--tag={request.image}", *options, str(context))
             log = undo.enter_context(BuildLog())
             try:

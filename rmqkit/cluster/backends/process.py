@@ -45,6 +45,7 @@ from rmqkit.cluster.backends.distribution import (
     Distribution,
     build_distribution,
     compile_listen_on,
+    compile_program,
     disk_errors,
     find_distribution,
     folders_of,
@@ -332,21 +333,21 @@ def plan_processes(
     *,
     distribution: Distribution,
     java: Java,
-    listen_on: Path,
+    cache: Cache,
     folder: Path,
     public: Path | None = None,
     isolated: bool = False,
 ) -> dict[str, Any]:
     """Create the folders of all processes, and return the plan for the supervisor (``supervisor.py serve``).
 
-    ``listen_on`` is the folder of the class that makes them listen only on loopback. If they advertise another address,
-    they listen on all, because they still reach each other through loopback. With a ``public`` folder, they run as the
-    users in the specification. ``isolated`` processes get a network of their own.
+    They listen only on loopback. If they advertise another address, they listen on all, because they still reach each
+    other through loopback. With a ``public`` folder, they run as the users in the specification. ``isolated`` processes
+    get a network of their own.
     NameServers come first, because brokers register with them when they start.
     """
     folders = service_folders(spec, public or folder)
     locks = [{"path": str(distribution.folder / IN_USE_LOCK), "shared": True, "what": "the distribution"}]
-    programs = _find_programs(spec, distribution, java, listen_on)
+    programs = _find_programs(spec, distribution, java, cache)
     if public is not None:
         programs = _share_programs(public, *programs)
     java, home, listen_on, _ = programs
@@ -402,8 +403,12 @@ def _user_of_process(uid: int, *, can_switch: bool) -> int | None:
     return 0 if is_root() else None
 
 
-def _find_programs(spec: ClusterSpec, distribution: Distribution, java: Java, listen_on: Path) -> _Programs:
-    return java, distribution.home, listen_on, None if spec.heartbeat_ms is None else distribution.launcher
+def _find_programs(spec: ClusterSpec, distribution: Distribution, java: Java, cache: Cache) -> _Programs:
+    launcher = None
+    if spec.heartbeat_ms is not None:
+        hint = "timing profiles need it; use RocketMQ's own timers (timing stock)"
+        launcher = compile_program("launcher", distribution, cache=cache, java=java, hint=hint)
+    return java, distribution.home, compile_listen_on(cache, java), launcher
 
 
 def _conf_file(role: str, data: Path) -> Path:
@@ -800,7 +805,7 @@ class ProcessBackend(Launcher, Sidecars):
                     spec,
                     distribution=distribution,
                     java=java,
-                    listen_on=compile_listen_on(self.cache, java),
+                    cache=self.cache,
                     folder=folder,
                     public=public,
                     isolated=not shared_reason,

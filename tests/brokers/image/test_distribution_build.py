@@ -245,22 +245,19 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine, caplog: pyt
     assert {find_distribution(cache, request.version).version for request in requests} == {"4.9.8", "other"}
 
 
-WRITES_A_CLASS = 'until [ "$1" = -d ]; do shift; done; : >"$2/Launcher.class"'
-
-
 @pytest.mark.parametrize(
-    ("version", "javas", "compiler", "note"),
+    ("version", "javas", "note"),
     [
-        ("4.9.7", {"8": False}, WRITES_A_CLASS, ""),
-        (BRANCH, {"8": False}, "echo '1. ERROR in Launcher.java' >&2; exit 1", "needs Maven and a suitable JDK"),
-        (BRANCH, {"25": True, "21": False}, WRITES_A_CLASS, "needs Maven and a suitable JDK"),
-        (BRANCH, {"21": True}, WRITES_A_CLASS, f"building RocketMQ {BRANCH} failed; the whole log"),
+        ("4.9.7", {"8": False}, ""),
+        (BRANCH, {"8": False}, "needs Maven and a suitable JDK"),
+        (BRANCH, {"25": True, "21": False}, "needs Maven and a suitable JDK"),
+        (BRANCH, {"21": True}, f"building RocketMQ {BRANCH} failed; the whole log"),
     ],
-    ids=["no sources", "no JDK, and the launcher does not compile", "the JDK is too new", "nothing compiles"],
+    ids=["no sources", "no JDK", "the JDK is too new", "nothing compiles"],
 )
 @pytest.mark.usefixtures("machine", "host")
 def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, javas: dict[str, bool], compiler: str, note: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, javas: dict[str, bool], note: str
 ) -> None:
     """All files are in the cache already, so nothing is downloaded."""
     cache, listed = Cache(tmp_path / "cache"), []
@@ -276,7 +273,7 @@ def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
     monkeypatch.setattr(distribution, "jar_list", lambda _release: tmp_path / "list")
     monkeypatch.setattr(distribution, "COMPILER", listed[1])
     monkeypatch.setenv("MVN_FAILS", "COMPILATION ERROR")
-    program = f"#!/bin/sh\n{compiler}\n"
+    program = "#!/bin/sh\n"
     installed = [fake_java(tmp_path / number, number, program=program, jdk=jdk) for number, jdk in javas.items()]
     made = build_distribution(BuildRequest(version=version), cache=cache, javas=installed)
     assert sorted(file.name for file in (made.home / "lib").iterdir()) == ["dledger.jar", "rocketmq-broker.jar"]
@@ -284,12 +281,6 @@ def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
     assert str(made.info).startswith(f"{version}: RocketMQ 4.9.7 from its published jars, DLedger 0.3")
     assert note in made.info.note
     assert made.info.note.startswith("using the published jars of release 4.5.1 instead") is bool(note)
-    if compiler != WRITES_A_CLASS:
-        with pytest.raises(DistributionError, match=r"launcher: no: 1\. ERROR in Launcher\.java"):
-            _ = made.launcher
-    else:
-        with zipfile.ZipFile(made.launcher) as packed:
-            assert packed.namelist() == ["Launcher.class"]
 
 
 # ---- bad input ---------------------------------------------------------------------------------------------------

@@ -44,6 +44,9 @@ class AnyEngine(DockerBackend):
     def image_id(self, image: str) -> str | None:
         return "sha256:1" if image.endswith(":4.9.8") else None
 
+    def _has_own_files(self, _image: str) -> bool:
+        return True
+
     def close(self) -> None:
         pass
 

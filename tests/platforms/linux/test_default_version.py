@@ -27,7 +27,7 @@ def test_a_branch_whose_broker_starts_is_kept(tmp_path: Path, monkeypatch: pytes
     (tmp_path / "mvn").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     info = build_distribution(request, cache=cache, javas=find_javas()).info
-    assert (info.source, info.note, info.facts["launcher"]) == ("git", "", "yes")
+    assert (info.source, info.note) == ("git", "")
 
 
 @pytest.mark.long

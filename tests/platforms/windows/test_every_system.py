@@ -15,7 +15,8 @@ import requests
 from portable_commands import RMQKIT, VERSION, project, run  # noqa: F401 - project is a fixture
 
 from rmqkit import start_cluster
-from rmqkit.cluster.backends.distribution import Cache, find_distribution
+from rmqkit.cluster.backends.distribution import Cache, compile_program, find_distribution
+from rmqkit.cluster.backends.java import find_javas
 from rmqkit.errors import MachineError
 from rmqkit.waiting import Pending, wait_until
 
@@ -123,7 +124,9 @@ def test_a_cache_with_a_chinese_name_works_or_is_refused_clearly(tmp_path, monke
         assert done.returncode == 4
         assert b"RMQKIT_CACHE" in done.stderr
     else:
-        assert find_distribution(Cache(tmp_path / "张三"), VERSION).launcher.is_file()
+        cache = Cache(tmp_path / "张三")
+        built = find_distribution(cache, VERSION)
+        assert compile_program("launcher", built, cache=cache, java=find_javas()[0]).is_file()
 
 
 # This comes last, because its cluster runs until the end of the session.

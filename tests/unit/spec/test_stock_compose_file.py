@@ -173,6 +173,7 @@ def test_build_arguments_and_defaults_match_the_dockerfile() -> None:
     defaults = dockerfile_defaults()
     assert defaults.pop("VERSION") == ""
     assert defaults.pop("IMAGE") == "scratch"  # only `rmqkit build image:NAME` sets it
+    assert defaults.pop("ROCKETMQ") == "compiled"  # only the update of an image sets it
     assert defaults.pop("FALLBACK") == ""  # RMQ_SOURCE=git has the same effect
     assert version == "store_with_dledger"
     assert arguments == defaults

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import os
 import re
@@ -88,6 +89,7 @@ class RocketMQContainer(DockerContainer):
         self.env = {**config, **java, "RMQ_ALLOW_VULNERABLE": "true", **self.env}
         self._grpc_port: int | None = None
         self._proxy = False
+        self._undo = ExitStack()
 
     def with_proxy(self) -> Self:
         """Start a proxy for gRPC clients with the broker (RocketMQ 5). See :meth:`get_grpc_endpoint`."""
@@ -157,11 +159,17 @@ class RocketMQContainer(DockerContainer):
 
     def start(self) -> Self:
         """Start the container, and wait until the broker serves clients. Nothing is left behind if that fails."""
-        with DockerBackend.connect(**self._client_options) as backend:
+        with ExitStack() as undo:
+            backend = undo.enter_context(DockerBackend.connect(**self._client_options))
             build_if_missing(self._settings, backend=backend)
             with suppress(EngineError):
                 backend.remove_stale()
+            undo.enter_context(backend.lifeline(self.image))
             self._start_on(backend)
+            # Otherwise, the garbage collector would remove the lifeline of a container that is never stopped.
+            atexit.register(self.stop)
+            undo.callback(atexit.unregister, self.stop)
+            self._undo = undo.pop_all()
         return self
 
     def _start_on(self, backend: DockerBackend) -> None:
@@ -212,7 +220,7 @@ class RocketMQContainer(DockerContainer):
                 self.with_kwargs(**options)
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:  # noqa: FBT001, FBT002 - inherited
-        with suppress(NotFound):  # a failed start has removed the container already
+        with self._undo, suppress(NotFound):  # a failed start has removed the container already
             super().stop(force, delete_volume)
 
     def _wait_ready(self) -> None:

@@ -97,17 +97,8 @@ def machine_id() -> str:
 
 @dataclass(frozen=True, slots=True)
 class OwnedCluster:
-    """A cluster that was found on the engine. ``ended`` is whether all its containers have exited."""
+    """A cluster that was found on the engine."""
 
     name: str
     owner: Owner
     kept: bool
-    ended: bool = False
-
-    @property
-    def stale(self) -> bool:
-        """Whether the cluster can be removed: its owner is dead, and did not ask to keep it.
-
-        After a reboot, its containers must have exited, too. Running containers belong to a machine of the same name.
-        """
-        return not self.kept and (not self.owner.alive or (self.ended and self.owner.before_reboot))

@@ -69,7 +69,7 @@ from rmqkit.cluster.build import (
     stage_checkout,
 )
 from rmqkit.cluster.locks import locked_on_this_machine
-from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner
+from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
 from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
@@ -112,6 +112,8 @@ _ENGINE_ERRORS: Final = (docker.errors.DockerException, requests.exceptions.Requ
 _LABEL_SOURCE_IMAGE: Final = "rmqkit.source-image"
 _LABEL_FILES: Final = "rmqkit.files"
 """The checksum of the files in ``images/rocketmq`` from which an image was built."""
+LABEL_LIFELINE: Final = "rmqkit.lifeline"
+"""The owner that holds a lifeline, as ``Owner.creator``."""
 ROLE_SIDECAR: Final = "sidecar"
 ROLE_DISKS: Final = "disks"
 """The role of the container that holds the disks of brokers with limited stores."""
@@ -474,17 +476,42 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             text = local_compose_file(spec, labels=labels, publish=publish, disks=disks)
             compose_up(spec.name, text, fill=fill, only=only)
 
-        try:
-            self.publish(up, undo=partial(self.remove_cluster, cluster_name))
-            started = True
-            yield self._services(cluster_name)
-            kept = keep
-        finally:
-            with signals_deferred():
-                if not started:
-                    self.remove_cluster(cluster_name, interrupted=True)
-                elif not kept:
-                    self.remove_cluster(cluster_name)
+        with self.lifeline(spec.image_ref):
+            try:
+                self.publish(up, undo=partial(self.remove_cluster, cluster_name))
+                started = True
+                yield self._services(cluster_name)
+                kept = keep
+            finally:
+                with signals_deferred():
+                    if not started:
+                        self.remove_cluster(cluster_name, interrupted=True)
+                    elif not kept:
+                        self.remove_cluster(cluster_name)
+
+    @contextmanager
+    def lifeline(self, image: str) -> Iterator[None]:
+        """Run a container that exits if this process dies: the engine then closes its input.
+
+        It tells :meth:`remove_stale` in another container, or on another machine, that the owner is gone.
+        """
+        options: dict[str, Any] = {
+            "name": f"rmqkit-lifeline-{os.getpid()}-{secrets.token_hex(3)}",
+            "labels": {LABEL_LIFELINE: Owner.current().creator},
+            "stdin_open": True,
+        }
+        with ExitStack() as connections, ExitStack() as containers:  # the input is closed last
+            with engine_errors("start a lifeline"), signals_deferred():
+                container = self._create(image, ["cat"], host={"tmpfs": {DATA_DIR: ""}}, **options)
+                containers.callback(self._remove_lifeline, container)
+                connection: Any = self.client.api.attach_socket(container, {"stdin": 1, "stream": 1})
+                connections.enter_context(connection._response)  # noqa: SLF001 - it owns the socket
+                self.client.api.start(container)
+            yield
+
+    def _remove_lifeline(self, container: str) -> None:
+        with suppress(EngineError):  # another process is removing it, or a later one will
+            self.remove_sidecar(container)
 
     def _make_disks(self, spec: ClusterSpec, *, cluster_name: str, kept: bool) -> dict[str, str]:
         """Start the container that creates and holds the brokers' disks; return the device of each service."""
@@ -583,23 +610,33 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             containers = self.client.api.containers(all=True, filters=filters)
             networks = self.client.api.networks(filters=filters)
             volumes = self.client.api.volumes(filters=filters)["Volumes"] or []
-        states: dict[str, set[str]] = {}
-        for entry in containers:
-            states.setdefault(entry["Labels"][LABEL_CLUSTER], set()).add(entry["State"])
         clusters = {}
         for entry in (*containers, *networks, *volumes):
             labels = entry["Labels"]
             cluster_name = labels[LABEL_CLUSTER]
             owner = Owner(*(labels.get(name, "") for name in (LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM)))
-            ended = cluster_name in states and states[cluster_name] <= {"exited", "dead"}
-            clusters[cluster_name] = OwnedCluster(cluster_name, owner, labels.get(LABEL_KEPT) == "yes", ended)
+            clusters[cluster_name] = OwnedCluster(cluster_name, owner, labels.get(LABEL_KEPT) == "yes")
         return list(clusters.values())
 
     def remove_stale(self, *, kept: bool = False) -> list[str]:  # noqa: ARG002 - Docker restarts kept clusters
         """Remove the containers, networks, volumes and temporary files of dead owners; return the clusters' names."""
-        stale = [owned.name for owned in self.owned_clusters() if owned.stale]
+        with engine_errors("list lifelines"):
+            entries = self.client.api.containers(all=True, filters={"label": [LABEL_LIFELINE]})
+        lifelines = [(Owner.of_creator(entry["Labels"][LABEL_LIFELINE]), entry) for entry in entries]
+
+        def is_gone(owner: Owner) -> bool:
+            if owner.host == machine_id():
+                return not owner.alive
+            # A lifeline that its owner removes goes from "running" to "removing".
+            states = {entry["State"] for holder, entry in lifelines if holder.creator == owner.creator}
+            return "exited" in states and "running" not in states
+
+        stale = [owned.name for owned in self.owned_clusters() if not owned.kept and is_gone(owned.owner)]
         for cluster_name in stale:
             self.remove_cluster(cluster_name)
+        for holder, entry in lifelines:  # last, so that the next call can finish an interrupted removal
+            if is_gone(holder):
+                self._remove_lifeline(entry["Id"])
         remove_stale_files()
         return stale
 

@@ -5,27 +5,37 @@ from __future__ import annotations
 import os
 import subprocess
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
+from rmqkit.cluster.backends.docker import LABEL_LIFELINE, DockerBackend
+from rmqkit.cluster.ownership import Owner, machine_id
 from rmqkit.resources import TEMP_PREFIX, pid_namespace, start_time, temp_prefix
+
+ELSEWHERE = Owner("1@1", "other-4026531836-12345678")
 
 
 class EngineOfLabels(DockerBackend):
     """A fake engine with labelled containers, which records what is removed."""
 
-    def __init__(self, *labels: Mapping[str, str], state: str = "running") -> None:
+    def __init__(self, *labels: Mapping[str, str], lifelines: Sequence[tuple[Owner, str]] = ()) -> None:
         self.client = self.api = self
         self._labels = labels
-        self._state = state
+        self._lifelines = lifelines
         self.removed: list[str] = []
 
-    def containers(self, **_: object) -> list[dict[str, object]]:
-        return [{"Labels": dict(labels), "State": self._state} for labels in self._labels]
+    def containers(self, *, filters: dict[str, list[str]], **_: object) -> list[dict[str, object]]:
+        if filters["label"] != [LABEL_LIFELINE]:
+            return self.networks()
+        return [
+            {"Id": "lifeline", "Labels": {LABEL_LIFELINE: owner.creator}, "State": state}
+            for owner, state in self._lifelines
+        ]
+
+    def remove_sidecar(self, process_id: str) -> None:
+        self.removed.append(process_id)
 
     def networks(self, **_: object) -> list[dict[str, object]]:
         return [{"Labels": dict(labels)} for labels in self._labels]
@@ -69,13 +79,21 @@ def test_an_owner_on_another_machine_counts_as_alive() -> None:
     assert Owner("1@1", "").alive
 
 
-def test_runs_from_before_a_reboot_are_leftovers() -> None:
-    before = Owner("1@1", machine_id().rpartition("-")[0] + "-deadbeef")
-    assert before.before_reboot
-    assert OwnedCluster("r", before, kept=False, ended=True).stale
-    assert not OwnedCluster("r", before, kept=False, ended=False).stale, "it runs: another machine of this name has it"
-    assert not OwnedCluster("r", before, kept=True, ended=True).stale
-    assert not OwnedCluster("r", Owner.current(), kept=False, ended=True).stale, "its owner may start it again"
+@pytest.mark.parametrize("states", [[], ["created"], ["running"], ["removing"], ["exited", "running"], ["exited"]])
+def test_an_owner_elsewhere_is_gone_only_if_its_lifelines_have_exited(states: list[str]) -> None:
+    engine = EngineOfLabels(
+        ELSEWHERE.labels("left", kept=False),
+        ELSEWHERE.labels("kept", kept=True),
+        Owner("2@2", ELSEWHERE.host).labels("neighbour", kept=False),
+        lifelines=[(ELSEWHERE, state) for state in states],
+    )
+    engine.remove_stale()
+    assert engine.removed == (["left", "lifeline"] if states == ["exited"] else [])
+
+
+def test_a_local_owner_keeps_its_cluster_after_a_lost_connection() -> None:
+    me = Owner.current()
+    assert EngineOfLabels(me.labels("mine", kept=False), lifelines=[(me, "exited")]).remove_stale() == []
 
 
 def test_only_leftovers_of_dead_owners_are_removed() -> None:

@@ -1,4 +1,4 @@
-"""The real time, even in a test that freezes or shifts the clock. Brokers do not travel with the test."""
+"""The real time, even in a test that freezes or shifts the clock. Brokers always use the real time."""
 
 from __future__ import annotations
 

@@ -98,8 +98,8 @@ class Cluster:
         """One entry for each active fault: the alternative sets of running peers that it may cut off."""
         self.unentered_faults: dict[object, str] = {}
         """The description of each fault whose block has not been entered."""
-        self.failovers = 0
-        """How often a fault has waited for a new leader. The built-in driver then asks for new routes."""
+        self.leader_epoch = 0
+        """Grows whenever a fault may have changed a leader. rmqkit's clients then forget what they know about it."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._on_restart: Callable[[Peer], object] = lambda _peer: None

@@ -31,13 +31,13 @@ class BuiltInProducer(Closing):
         self._cluster = target.cluster
         self._new_producer = partial(Producer, self._pool, target.nameservers, producer_group=producer_group)
         self._producer = self._new_producer()
-        self._failovers = 0
+        self._leader_epoch = 0
 
     def _current_producer(self) -> Producer:
-        """Return a producer without routes from before the last failover that rmqkit has waited for."""
-        if self._cluster is not None and self._cluster.failovers != self._failovers:
+        """Return a producer without routes from before the last fault."""
+        if self._cluster is not None and self._cluster.leader_epoch != self._leader_epoch:
             self._producer = self._new_producer()
-            self._failovers = self._cluster.failovers
+            self._leader_epoch = self._cluster.leader_epoch
         return self._producer
 
     def close(self) -> None:

@@ -307,6 +307,8 @@ class Injection:
         ended_ns = time.monotonic_ns()
         effect = self._revert() if self._revert is not None else None
         self.packets = effect if isinstance(effect, int) else None
+        if self.targets:
+            cluster.leader_epoch += 1
         for group in groups:
             cluster.mark_recovering(group)
         needs_check = self._revert is not None and Reaction.SEEN not in (effect, self._reaction)
@@ -551,7 +553,7 @@ def _wait_failover(
             details=[f"reached: {', '.join(_completed_steps(injection))}", f"last seen: {error.last_seen}"],
             hint="`rmqkit status` shows each peer's view; a majority must be running, and rmqkit must reach it",
         ) from error
-    cluster.failovers += 1
+    cluster.leader_epoch += 1
 
 
 def _missing_step(injection: Injection, successors: Iterable[Peer]) -> str:

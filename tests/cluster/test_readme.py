@@ -53,7 +53,7 @@ def test_the_readme_test_fails_if_the_new_leader_does_not_serve_an_order(
             damage(rmq_cluster, rmq_topic)
             yield
 
-    with pytest.raises(AssertionError, match=f"(?s)messages were lost.*{cause}"):
+    with pytest.raises(AssertionError, match=f"(?s)messages are lost.*{cause}"):
         readme_test(rmq_kill_leader=kill_and_damage)
 
 
@@ -62,7 +62,7 @@ def test_the_readme_test_fails_if_the_group_skips(readme_test, rmq_cluster, rmq_
         skip_messages(rmq_cluster, rmq_topic, group)
         rmq_make_consumer(consumer_group=group).assert_received(orders, **options)
 
-    with pytest.raises(AssertionError, match=r"(?s)messages were lost.*it was skipped"):
+    with pytest.raises(AssertionError, match=r"(?s)messages are lost.*it was skipped"):
         readme_test(rmq_consumer=SimpleNamespace(assert_received=skip_and_assert))
 
 
@@ -82,8 +82,9 @@ def test_nothing_passes_without_a_surviving_broker(
             assert rmq_consumer.poll(timeout_s=0) == ()
             yield
 
-    with pytest.raises(ClusterError, match=r"(?s)the test's own send .*no running broker"):
-        readme_test(rmq_kill_leader=kill_all)
+    impatient = SimpleNamespace(start_sending=partial(rmq_producer.start_sending, timeout_s=3))
+    with pytest.raises(ClusterError, match=r"the test's own send to \S+ was not acknowledged"):
+        readme_test(rmq_kill_leader=kill_all, rmq_producer=impatient)
 
 
 def test_messages_in_a_consumers_memory_count_only_if_the_new_leader_has_them(

@@ -166,7 +166,7 @@ def test_a_synchronous_master_without_its_slave_is_named(rmq_settings: Settings,
                     RmqProducer(cluster.nameservers, timeout_s=10) as producer,
                     pytest.raises(ClusterError, match="too few replicas"),
                 ):
-                    producer.send_acked("Orders", b"order")
+                    producer.send_acked("Orders", b"order", timeout_s=0)
                 found = status(cluster)
                 return Pending("healthy") if found["healthy"] else found
 

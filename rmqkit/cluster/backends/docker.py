@@ -690,7 +690,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
                 self._build(request, request.arguments())
 
     def _update(self, request: BuildRequest) -> None:
-        """If another rmqkit built an image, build it again from its own RocketMQ and on the same base images."""
+        """Update an image from another version of rmqkit. It keeps its RocketMQ and its base images."""
         if self._has_own_files(request.image):
             return
         labels = self._image_labels(request.image)

@@ -156,8 +156,15 @@ class QueueState:
         if self.problem is None:
             self.failing_since = now
         self.problem = error
-        self.pull = None
         self.retry_at = now + retry_s
+        self.drop_prefetched()
+
+    def drop_prefetched(self) -> None:
+        """Pull the messages again that were not returned yet. A test must not get them from a broker that is gone."""
+        self.pulled.clear()
+        self.buffered_bytes = 0
+        self.pull = None
+        self.pull_offset = self.position
 
     def add_batch(self, end: int, messages: Sequence[StoredMessage], size: int) -> None:
         """Store the messages of a pull from ``pull_offset`` to before ``end``, which have ``size`` bytes."""
@@ -180,13 +187,10 @@ class QueueState:
 
     def move_to(self, offset: int) -> None:
         """Continue at ``offset``. Drops all pulled and returned messages, and ignores the pull in flight."""
-        self.pulled.clear()
         self.returned.clear()
-        self.buffered_bytes = 0
-        self.pull = None
         self.committed = None
         self.position = offset
-        self.pull_offset = offset
+        self.drop_prefetched()
 
 
 @dataclass(frozen=True, slots=True)
@@ -410,7 +414,7 @@ class GroupConsumer:
         try:
             if threads:
                 self._membership_thread.join(deadline.left_s)
-            errors = self._commit(tuple(self._states.values()))
+            errors = self._commit_to_current_masters()
             self._request_all(self._addresses, unregister_command(self.client_id, consumerGroup=self.consumer_group))
         finally:
             self._pool.close()
@@ -428,7 +432,7 @@ class GroupConsumer:
         elif errors:
             raise ClusterError(
                 f"the last offsets of {self.consumer_group} could not be committed",
-                details=[f"{queue}: {error}" for queue, error in errors.items()],
+                details=[f"{queue}: {error.what}" for queue, error in errors.items()],
                 hint="messages consumed since the last commit are delivered again to the next member",
             )
 
@@ -520,7 +524,19 @@ class GroupConsumer:
         """
         self._check_open()
         self._acknowledge()
-        self._commit_all()
+        for error in self._commit_to_current_masters(skip=self._silent_masters).values():
+            raise error
+
+    def _commit_to_current_masters(self, *, skip: Collection[str] = ()) -> dict[MessageQueue, RmqkitError]:
+        """Commit, and try once more if a master has been replaced since the last route. Returns the errors."""
+        masters = self._masters
+        errors = self._commit(tuple(self._states.values()), skip=skip)
+        if errors:
+            with suppress(RmqkitError):
+                self._refresh_routes()
+            if self._masters != masters:
+                return self._commit(tuple(self._states.values()), skip=skip)
+        return errors
 
     def send_back(self, message: StoredMessage, *, delay_level: int = 0) -> None:
         """Return a message of the last :meth:`poll` to the group, which receives it again later.
@@ -871,6 +887,8 @@ class GroupConsumer:
                 self._masters = masters
                 for state in self._states.values():
                     state.committed = None  # the new master may have an older offset: commit again
+                    if state.pulled:
+                        state.drop_prefetched()
             self._run_soon(self._send_heartbeat, self._send_heartbeat_to_followers, self._commit_all)
 
     def _check_subscriptions(self) -> None:

@@ -13,6 +13,7 @@ from audits import assert_nothing_lost, shortest_outage_s, term_of
 from killed_peers import kill_peers
 
 from rmqkit.checks import longest_gap_s
+from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProcessState
@@ -183,3 +184,15 @@ def take_down_leader(
     healthy = cluster.status(timeout_s=10).groups[0]
     assert next(view for view in healthy.peers if view.peer == failover.victim).role == "SLAVE"
     return failover, at - signalled, state.exit_code
+
+
+def test_a_consumer_can_commit_as_soon_as_the_block_begins(
+    healthy_cluster: Cluster, copied_topic: str, rmq_producer: RmqProducer, group: str
+) -> None:
+    rmq_producer.send_acked(copied_topic, b"before")
+    with GroupConsumer(healthy_cluster.nameservers, group, topics={copied_topic: "*"}) as consumer:
+        assert consumer.poll(timeout_s=30)
+        with kill_leader(healthy_cluster, wait=False) as failover:
+            consumer.close()
+            offsets = healthy_cluster.broker(failover.successor).consumer_offsets()
+    assert sum(offsets[copied_topic, group].values()) == 1

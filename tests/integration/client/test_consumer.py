@@ -529,3 +529,13 @@ def test_poll_gives_up_if_the_broker_died_while_no_pull_was_in_flight() -> None:
             assert len(member.poll(0)) == 5
             with pytest.raises(NoLeaderError, match="no connection to the master of T b/0"):
                 until(lambda: member.poll(0.05))
+
+
+def test_prefetched_messages_are_not_returned_after_their_broker_has_gone(peer: LoopbackBroker) -> None:
+    peer.queues[0] = 3
+    with consumer(peer) as member:
+        state = member._states[MessageQueue("T", "b", 0)]
+        until(lambda: state.pulled)
+        peer.close()
+        until(lambda: state.problem)
+        assert member.poll(0) == ()

@@ -386,7 +386,7 @@ class Inspector:
         if broadcasts:
             queues = [replace(queue, committed=None, lag=None) for queue in queues]
 
-        problems += self._member_problems(members, broadcasts=broadcasts)
+        problems += self._member_problems(members)
         problems += _subscription_problems(members, online.values(), subscriptions)
         if not broadcasts:
             problems += _assignment_problems(members, [queue for queue in queues if queue.topic in subscribed])
@@ -458,7 +458,7 @@ class Inspector:
                 text = f"the group subscribes to {topic}, but no broker has this topic"
                 yield Problem("topic-missing", ERROR, text, f"check the name, or run `rmqkit create-topic {topic}`")
 
-    def _member_problems(self, members: Sequence[Member], *, broadcasts: bool) -> Iterator[Problem]:
+    def _member_problems(self, members: Sequence[Member]) -> Iterator[Problem]:
         if not members and self._masters:
             severity = ERROR
             text = "no member is online, so nothing is consumed"
@@ -478,16 +478,6 @@ class Inspector:
                 )
             yield Problem(NO_MEMBER, severity, text, remedy)
         for member in members:
-            if len(member.addresses) > 1 and not broadcasts:
-                yield Problem(
-                    "equal-client-ids",
-                    ERROR,
-                    f"{len(member.addresses)} connections have the client id {member.client_id} "
-                    f"({', '.join(sorted(member.addresses))}). Members with the same id take the same queues, and "
-                    "leave others unread",
-                    "give each member its own instanceName; containers often have the same IP address and process id. "
-                    "If a member has just reconnected, its old connection expires within 2 minutes",
-                )
             if member.info is None:
                 text = f"the subscription and the queues of {member.client_id} were not checked: {member.error}"
                 remedy = "check that its process is not frozen; some clients do not support this request"
@@ -710,13 +700,27 @@ def _subscription_problems(
 
 
 def _assignment_problems(members: Sequence[Member], queues: Sequence[QueueProgress]) -> Iterator[Problem]:
+    queues = [queue for queue in queues if not queue.hidden and not queue.topic.startswith(RETRY_PREFIX)]
+    is_known = all(member.info and member.info.queues is not None for member in members)
+    # Where no queue is left unread, equal ids belong to one client with a pool of connections.
+    unread = [queue for queue in queues if not queue.members and (is_known or queue.lag)]
+    for member in members:
+        if unread and len(member.addresses) > 1:
+            yield Problem(
+                "equal-client-ids",
+                ERROR if is_known else WARNING,
+                f"{len(member.addresses)} connections have the client id {member.client_id} "
+                f"({', '.join(sorted(member.addresses))}). Members with the same id take the same queues, and "
+                f"none reports that it reads {_name(unread)}",
+                "give each member its own instanceName; containers often have the same IP address and process id. "
+                "If a member has just reconnected, its old connection expires within 2 minutes",
+            )
     if not members or any(item.info is None or len(item.addresses) > 1 for item in members):
-        return  # reported by _member_problems
+        return  # reported above, or by _member_problems
     if pulling := [item.client_id for item in members if item.info and item.info.queues is None]:
         text = f"the assignment of queues was not checked: pull and POP members report none ({', '.join(pulling)})"
         yield Problem("assignment-not-checked", WARNING, text, "ask again, and see whether the lag of a queue grows")
         return
-    queues = [queue for queue in queues if not queue.hidden and not queue.topic.startswith(RETRY_PREFIX)]
     if unassigned := [queue for queue in queues if queue.lag and not queue.members]:
         yield Problem(
             "unassigned-queues",

@@ -142,7 +142,6 @@ def test_mistakes_in_members_and_settings_are_named(
         update_topic(rmq_cluster, rmq_topic, perm=2)
         leader.update_consumer_offset(rmq_topic, 0, 100, consumer_group=shop)
         assert problems(rmq_admin.consumer_group(shop)).keys() == {
-            "equal-client-ids",
             "filter-disabled",
             "group-disabled",
             "member-not-checked",

@@ -39,6 +39,7 @@ class Shop(LoopbackBroker):
         self.pull_code = 19  # no new message
         self.groups_code = 0
         self.failing = False
+        self.ports = [1]
 
     def answer(self, command: Command) -> Command | None:
         ranges = {
@@ -50,7 +51,9 @@ class Shop(LoopbackBroker):
                 return Command.answer(command, code=206)
             case RequestCode.GET_CONSUMER_CONNECTION_LIST:
                 body = {
-                    "connectionSet": [{"clientId": name} for name in self.held],
+                    "connectionSet": [
+                        {"clientId": name, "clientAddr": f"{name}:{port}"} for name in self.held for port in self.ports
+                    ],
                     "subscriptionTable": {"TopicTest": {"subString": self.tags["a"]}},
                     "messageModel": self.models["a"],
                 }
@@ -115,6 +118,8 @@ BROADCAST = {"held": {"a": [0, 1], "b": [0, 1]}, "models": dict.fromkeys("ab", "
         ({"tags": {"a": "paid", "b": "sent"}, "models": {"a": "CLUSTERING"}}, {"member-not-checked": "warning"}),
         ({"held": {"a": [0], "b": [0]}}, {"unassigned-queues": "error", "shared-queues": "warning"}),
         ({"held": {"a": [], "b": []}, "consume_type": "CONSUME_ACTIVELY"}, {"assignment-not-checked": "warning"}),
+        ({"ports": [1, 2]}, {}),
+        ({"ports": [1, 2], "held": {"a": [0]}}, {"equal-client-ids": "error"}),
         ({"pull_code": 16}, {"age-not-checked": "warning"}),
         (ONE_QUEUE, {"hidden-messages": "error"}),
         ({**ONE_QUEUE, "offsets": {0: 10}}, {"hidden-messages": "warning"}),

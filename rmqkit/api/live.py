@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any, Final
 
-from rmqkit.api.window import API_SENDER, KEPT_EVENTS, Dropped, Totals, Window
+from rmqkit.api.window import KEPT_EVENTS, Dropped, Totals, Window
 from rmqkit.checks import Role, Trace, Verdict, judge_clients
 from rmqkit.checks.client_rules import CLIENT_RULES
 from rmqkit.checks.traffic import follow_messages
@@ -22,17 +22,15 @@ from rmqkit.checks.verdict import ADVICE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.pull import pull_once
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, TransportError, WaitTimeoutError
-from rmqkit.history import ClientEvent, Delay, EventKind, History
+from rmqkit.history import TEST_PRODUCER, ClientEvent, Delay, EventKind, History
 from rmqkit.history.history import Event
 from rmqkit.history.table import escape_surrogates
-from rmqkit.interceptor.delays import schedule_of
 from rmqkit.interceptor.deliveries import fields_of, identity_of
 from rmqkit.interceptor.exchange import is_internal
-from rmqkit.interceptor.producers import BODY_CHARACTERS, message_fields
-from rmqkit.protocol.messages import KEYS, UNIQUE_KEY, StoredMessage
+from rmqkit.interceptor.producers import BODY_CHARACTERS
+from rmqkit.protocol.messages import StoredMessage
 from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC, store_copy
 from rmqkit.services.sandbox import Sandbox
 
@@ -357,32 +355,6 @@ class Live:
         text = body[:_MAX_BODY_BYTES].decode(errors="replace")
         return Content(text, is_complete=len(body) <= _MAX_BODY_BYTES, properties=dict(stored.properties))
 
-    def send(self, topic: str, body: bytes, **fields: Any) -> Acknowledged:
-        """Call :meth:`Sandbox.send`, and list the message."""
-        at_ns = time.monotonic_ns()
-        receipt = self._sandbox.send(topic, body, **fields)
-        if self._sandbox.intercepts_test_sends:
-            return receipt
-        groups = {peer.address: peer.group for peer in self._sandbox.cluster.peers}
-        properties = {
-            **fields.get("properties", {}),
-            UNIQUE_KEY: receipt.message_id,
-            KEYS: " ".join(fields.get("keys", ())),
-            "TAGS": fields.get("tags", ""),
-            "DELAY": str(fields.get("delay_level", 0)),
-        }
-        schedule = schedule_of(properties, born_ms=str(time.time_ns() // 1_000_000), is_batch=False, broker_version=0)
-        self._add_send(
-            at_ns,
-            broker_group=groups.get(receipt.address, ""),
-            topic=topic,
-            queue=receipt.queue_id,
-            offset=receipt.queue_offset,
-            **schedule._asdict(),
-            **message_fields(body, properties, 0),
-        )
-        return receipt
-
     def redeliver(self, message: str) -> None:
         """Store a message in its queue again, with its id. Raises NotFoundError, FaultError and NotSupportedError."""
         cluster = self._sandbox.cluster
@@ -392,7 +364,9 @@ class Live:
         group, stored = self._read(filter(_is_in_topic, self.message(message).trace.events))
         at_ns = time.monotonic_ns()
         offset = store_copy(cluster, self._master(group), stored)
-        self._add_send(at_ns, broker_group=group, **(fields_of(stored) | {"offset": offset}))
+        fields = fields_of(stored) | {"offset": offset}
+        event = ClientEvent(at_ns, EventKind.SEND, client_group=TEST_PRODUCER, broker_group=group, **fields)
+        self._interceptor.call(lambda: self._add(event))
 
     def make_due(self, message: str) -> None:
         """Deliver a delayed message now. Raises NotFoundError, FaultError and NotSupportedError."""
@@ -406,10 +380,6 @@ class Live:
             what = "cannot make the message due: it is not waiting for a delay"
             hint = "if it has not arrived, check that a consumer is running, and subscribes to its topic and tag"
             raise FaultError(what, hint=hint) from error
-
-    def _add_send(self, at_ns: int, **fields: Any) -> None:
-        event = ClientEvent(at_ns, EventKind.SEND, client_group=API_SENDER, **fields)
-        self._interceptor.call(lambda: self._add(event))
 
     def _read(self, events: Iterable[ClientEvent]) -> tuple[str, StoredMessage]:
         """Return the broker group and the stored message of one of the first sends or deliveries."""

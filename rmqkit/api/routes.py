@@ -238,7 +238,7 @@ def undo_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
 @router.post("/messages")
 def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]:
     """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
-    outcome = session.live.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
+    outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
     return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}
 
 

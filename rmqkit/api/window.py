@@ -15,7 +15,7 @@ from rmqkit.checks.rules import DOUBT, Finding, Severity
 from rmqkit.checks.verdict import conclude, describe_finding
 from rmqkit.client.message import retry_topic
 from rmqkit.errors import plural
-from rmqkit.history import ClientEvent, EventKind, History, TransactionEnd
+from rmqkit.history import TEST_PRODUCER, ClientEvent, EventKind, History, TransactionEnd
 from rmqkit.history.history import Event
 
 KEPT_EVENTS: Final = 10_000
@@ -25,8 +25,6 @@ KEPT_FINDINGS: Final = 20
 """The limit for each rule, which has a finding for each topic or group."""
 _MAX_NAME: Final = 255
 """The longest valid name of a group (Validators.CHARACTER_MAX_LENGTH). Only clients check that of producers."""
-API_SENDER: Final = "rmqkit API"
-"""The producer group in the events of the API's own sends, which are not judged. No client can have this name."""
 _RULES: Final = {rule.kind: rule for rule in (*CLIENT_RULES, *EVIDENCE_RULES)}
 _NO_TRAFFIC: Final = frozenset({"no-client", "no-messages"})
 _MAX_BACKLOG: Final = 3
@@ -185,7 +183,7 @@ class Window:
 def _history_of(events: Iterable[ClientEvent]) -> History:
     history = History()
     for event in events:
-        if event.client_group != API_SENDER:
+        if event.client_group != TEST_PRODUCER:
             history.add_client_event(event)
     return history
 

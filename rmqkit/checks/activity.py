@@ -229,7 +229,7 @@ def _had_backlog(hit: ClientEvent, events: Sequence[ClientEvent]) -> bool:
         joins = [join for join in _of_kind(events, EventKind.SUBSCRIBE) if join.connection == hit.connection]
         joins = [join for join in joins if join.client_group == hit.client_group]
         return events.index(sends[0]) < min(map(events.index, [*joins, hit]))
-    # rmqkit's own sends bypass the interceptor, but the first pull gets a backlog at once.
+    # A send may be older than the history, or bypass the interceptor. But the first pull gets a backlog at once.
     deliveries = _of_kind(own, EventKind.DELIVER)
     return any(0 <= delivery.at_ns - start.at_ns < _AT_ONCE_NS for start in starts for delivery in deliveries)
 

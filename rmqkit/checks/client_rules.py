@@ -7,6 +7,9 @@ The wire does not show what a service did with a message. So whatever a correct 
 from __future__ import annotations
 
 from rmqkit.checks.rules import DOUBT, NOTE, VIOLATION, Rule
+from rmqkit.history import TEST_PRODUCER
+
+_OF_SERVICE = f"(FROM client_events WHERE client_group <> '{TEST_PRODUCER}')"
 
 _MEMBER_PAIRS = """
 -- ``spans``: a member of a group at one broker, for as long as it keeps one subscription.
@@ -17,7 +20,7 @@ WITH changes AS (
   FROM client_events WHERE kind IN ('subscribe', 'leave')
   WINDOW member AS (PARTITION BY connection, client_group ORDER BY seq)),
 spans AS (
-  SELECT client_group, address, connection, client, at_ns, until_ns, is_broadcast,
+  SELECT client_group, address, connection, client, at_ns, until_ns, is_broadcast, topics,
     if(is_broadcast, 'broadcast of ', '') || nullif(subscription, '') AS description,
     min(at_ns) OVER membership AS joined_ns, max(until_ns) OVER membership AS left_ns,
     list((is_broadcast, subscription)) FILTER (subscription <> '') OVER membership AS subscriptions,
@@ -45,19 +48,19 @@ WITH dropped AS (
   GROUP BY refusal.seq, refusal.client_group, refusal.label, refusal.at_ns)
 """
 
-_SPLIT_KEYS = """
+_SPLIT_KEYS = f"""
 -- ``split_keys``: different messages of one sender had the same key, and were stored in different queues. A route that
 -- changes or is missing moves keys in any service. ``in_order``: an orderly group received the topic.
 WITH split_keys AS (
   SELECT topic, sharding_key <> '' AS is_sharded, coalesce(nullif(sharding_key, ''), keys) AS key,
     count(DISTINCT (broker_group, queue)) AS queues,
     topic IN (SELECT topic FROM client_events WHERE kind = 'deliver' AND is_orderly) AS in_order
-  FROM client_events
+  FROM {_OF_SERVICE}
   WHERE kind = 'send' AND (queue_offset >= 0 AND code = 0 OR is_oneway) AND fault = '' AND key <> '' AND topic IN (
-    SELECT topic FROM client_events GROUP BY topic
+    SELECT topic FROM {_OF_SERVICE} GROUP BY topic
     HAVING count(DISTINCT queue_count) FILTER (kind = 'send') = 1 AND NOT bool_or(kind = 'route' AND code <> 0))
   GROUP BY client_group, topic, is_sharded, key HAVING queues > 1 AND count(DISTINCT checksum) > 1)
-SELECT topic AS about, format('{} in {} queues', key, queues) AS example FROM split_keys
+SELECT topic AS about, format('{{}} in {{}} queues', key, queues) AS example FROM split_keys
 """
 _ONE_QUEUE = (
     "choose the queue by the key: in Go with producer.WithQueueSelector(producer.NewHashQueueSelector()), "
@@ -265,6 +268,17 @@ CLIENT_RULES = (
         FROM pairs WHERE a.client = b.client AND NOT a.is_broadcast AND a.description IS NOT NULL
           -- A client that connects again may close its old connection a moment later.
           AND NOT (a.left_ns - b.joined_ns < 1e9 AND b.left_ns - a.left_ns > 1e9)
+          -- It is one client with a pool of connections if every queue that got messages meanwhile was read, and
+          -- no message went to two connections.
+          AND (
+            SELECT bool_and(is_read) FROM (
+              SELECT bool_or(kind = 'deliver') AND count(DISTINCT queue_offset) FILTER (kind = 'deliver')
+                = count(DISTINCT (queue_offset, connection)) FILTER (kind = 'deliver') AS is_read
+              FROM client_events seen
+              WHERE seen.at_ns BETWEEN began_ns AND ended_ns AND list_contains(string_split(a.topics, ' '), topic)
+                AND queue_offset >= 0 AND NOT is_duplicate AND NOT is_half AND delay = ''
+                AND (kind = 'send' OR kind = 'deliver' AND seen.client_group = pairs.client_group)
+              GROUP BY broker_group, topic, queue HAVING bool_or(kind = 'send'))) IS NOT TRUE
         """,
         text="two members of {about} have the same client id, so both read the same queues and nobody reads the others",
         advice="give each process its own instance name",
@@ -375,7 +389,7 @@ EVIDENCE_RULES = (
     Rule(
         "no-client",
         DOUBT,
-        "SELECT '' AS about WHERE NOT EXISTS (FROM client_events)",
+        f"SELECT '' AS about WHERE NOT EXISTS {_OF_SERVICE}",
         text="no client used a topic, so nothing was tested",
         advice="a test must send or receive through RocketMQ, without a mock or a direct call of the handler; if one "
         "does, let its clients take the NameServer from NAMESRV_ADDR or ROCKETMQ_NAME_SERVER",
@@ -383,7 +397,7 @@ EVIDENCE_RULES = (
     Rule(
         "no-messages",
         DOUBT,
-        "SELECT '' AS about FROM client_events HAVING NOT bool_or(kind IN ('send', 'deliver'))",
+        f"SELECT '' AS about FROM {_OF_SERVICE} HAVING NOT bool_or(kind IN ('send', 'deliver'))",
         text="a client connected, but no message was sent or delivered",
         advice="create the topics that the service uses, and send a message",
     ),

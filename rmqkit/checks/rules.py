@@ -737,7 +737,7 @@ RULES = (
         -- copies, because the broker itself moves these messages to their topic at least once.
         -- The copies in other broker groups count, too.
         WITH sent_twice AS (
-          SELECT message FROM sends s JOIN (FROM faults WHERE kind = 'duplicate-send') f
+          SELECT message FROM sends s JOIN (FROM faults WHERE kind LIKE 'duplicate-send%') f
             ON s.end_ns >= f.start_ns AND s.start_ns <= coalesce(f.end_ns, never())),
         counted AS (SELECT replica, p.broker_group, message, allowed, count(*) AS copies
           FROM (SELECT message, greatest(1, attempts) * if(message IN (FROM sent_twice), 2, 1) AS allowed

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, fields, replace
 from operator import attrgetter
 from typing import Any
 
 from rmqkit.errors import printable
-from rmqkit.history import NO_ANSWER, ClientEvent, Delay, EventKind, History, TransactionEnd
+from rmqkit.history import NO_ANSWER, TEST_PRODUCER, ClientEvent, Delay, EventKind, History, TransactionEnd
 from rmqkit.history.table import escape_surrogates
 from rmqkit.protocol.codes import response_name
 
@@ -21,6 +21,8 @@ class Traffic:
 
     connected: bool = False
     sends: int = 0
+    test_sends: int = 0
+    """The messages that rmqkit sent for the tests, which the other fields leave out."""
     deliveries: int = 0
     send_backs: int = 0
     half_messages: int = 0
@@ -36,15 +38,16 @@ def traffic_of(history: History) -> Traffic:
     events: dict[EventKind, list[ClientEvent]] = defaultdict(list)
     for event in history.client_events():
         events[event.kind].append(event)
-    sends = events[EventKind.SEND]
+    sends = [send for send in events[EventKind.SEND] if send.client_group != TEST_PRODUCER]
     deliveries = events[EventKind.DELIVER]
     decisions = [end.decision for end in events[EventKind.END_TRANSACTION]]
     pulling_groups = {delivery.client_group for delivery in deliveries if not delivery.is_pop}
     clustering_groups = {member.client_group for member in events[EventKind.SUBSCRIBE] if not member.is_broadcast}
     unconsumed_topics = {send.topic for send in sends} - {delivery.topic for delivery in deliveries}
     return Traffic(
-        connected=history.client_event_count > 0,
+        connected=any(event.client_group != TEST_PRODUCER for own in events.values() for event in own),
         sends=len(sends),
+        test_sends=len(events[EventKind.SEND]) - len(sends),
         deliveries=len(deliveries),
         send_backs=sum(not event.is_pop and not event.as_new_message for event in events[EventKind.SEND_BACK]),
         half_messages=sum(send.is_half for send in sends),
@@ -67,11 +70,24 @@ class Trace:
     since_ns: int = 0
 
     def lines(self) -> list[str]:
-        """Return a heading, and a line for each event."""
+        """Return a heading, and a line for each event. Many attempts of a group share one line."""
         keys = f", keys {self.keys}" if self.keys else ""
         heading = f"message {self.message_id or 'without an id'} in {self.topic}{keys}: {self.body[:60]!r}"
-        steps = (f"  {self._seconds(event):7.3f} s  {describe_event(event)}" for event in self.events)
+        steps = (f"  {self._seconds(event):7.3f} s  {text}" for event, text in self._folded())
         return [printable(line).replace("\n", " ") for line in (heading, *steps)]
+
+    def _folded(self) -> Iterator[tuple[ClientEvent, str]]:
+        """Leave out what lies between a group's first and last attempt, except for faults and errors."""
+        last = {event.client_group: event.attempt for event in self.events if event.kind is EventKind.DELIVER}
+        present: dict[str, int] = defaultdict(int)
+        for event in self.events:
+            group = event.client_group
+            if event.kind is EventKind.DELIVER:
+                present[group] = event.attempt
+            if event.fault or event.code or last.get(group, 0) <= 3 or not 1 < present[group] < last[group]:
+                yield event, describe_event(event)
+            elif event.kind is EventKind.DELIVER and event.attempt == 2:
+                yield event, f"delivered to {group}, attempts 2 to {last[group] - 1}, without success"
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain values for JSON."""
@@ -174,13 +190,16 @@ _NOT_ON_PATHS = frozenset(
 )
 
 
+def has_word(text: str, word: str) -> bool:
+    return word in text and re.search(f"(?<![A-Za-z0-9]){re.escape(word)}(?![A-Za-z0-9])", text) is not None
+
+
 def traces(history: History, *, key: str | None = None, topic: str | None = None, limit: int = 100) -> list[Trace]:
     """Return the messages of ``topic`` whose id, keys or first 200 characters have ``key`` as a whole word.
 
     They are in the order in which they were first seen. If there are more than ``limit``, those with a fault, an
     error or a retry are preferred.
     """
-    word = re.compile(f"(?<![A-Za-z0-9]){re.escape(key)}(?![A-Za-z0-9])" if key else "")
     is_disturbed: dict[tuple[str, int], bool] = defaultdict(bool)
     in_topic = set()
     with_key = set()
@@ -190,12 +209,54 @@ def traces(history: History, *, key: str | None = None, topic: str | None = None
             is_disturbed[message] |= bool(event.fault or event.code or event.attempt > 1)
             if not topic or event.topic == topic:
                 in_topic.add(message)
-            if word.search(f"{event.message_id} {event.keys} {event.body}"):
+            if not key or has_word(f"{event.message_id} {event.keys} {event.body}", key):
                 with_key.add(message)
     matching = [message for message in is_disturbed if message in in_topic and message in with_key]
     preferred = set(sorted(matching, key=lambda message: not is_disturbed[message])[:limit])
     messages = [message for message in matching if message in preferred]
     return follow_messages(messages, history.client_events(), since_ns=history.start_ns)
+
+
+def is_given_up(history: History, key: str, consumer_group: str | None = None) -> bool:
+    """Return whether every stored message with a key is a dead letter of each group that reads it, or of this one.
+
+    Dead letters do not count if a client uses their topic.
+    """
+    if all(event.kind is not EventKind.DEAD_LETTER for event in history.client_events()):
+        return False
+    readers = defaultdict(set)
+    used_topics = set()
+    for event in history.client_events():
+        for topic in (event.topic, *event.topics.split()):
+            used_topics.add(topic)
+            if event.kind in (EventKind.SUBSCRIBE, EventKind.DELIVER) and consumer_group in (None, event.client_group):
+                readers[topic].add(event.client_group)
+    ends = []
+    for trace in traces(history, key=key, limit=history.client_event_count):
+        stored = Counter(event.kind for event in trace.events if event.offset >= 0 or event.is_oneway)
+        dead = Counter(event.client_group for event in trace.events if event.kind is EventKind.DEAD_LETTER)
+        if stored:
+            copies = max(stored[EventKind.SEND], 1)
+            ends += [dead[group] >= copies and f"%DLQ%{group}" not in used_topics for group in readers[trace.topic]]
+    return bool(ends) and all(ends)
+
+
+def skipped_offsets(history: History, trace: Trace) -> Iterator[str]:
+    """Describe each group that never got a message, but went past its place in the queue."""
+    queue_of = attrgetter("broker_group", "topic", "queue")
+    named = {event.client_group for event in trace.events}
+    for send in trace.events:
+        if send.kind is not EventKind.SEND or send.offset < 0 or send.is_half or send.delay.holds_back:
+            continue
+        for event in history.client_events():
+            verb = {EventKind.DELIVER: "got", EventKind.COMMIT: "committed"}.get(event.kind)
+            is_past = queue_of(event) == queue_of(send) and event.offset > send.offset
+            if verb and is_past and event.client_group not in named:
+                named.add(event.client_group)
+                yield (
+                    f"{event.client_group} {verb} offset {event.offset} of queue {send.queue}, but never got this "
+                    f"message at offset {send.offset}: check where the group starts, and its filter"
+                )
 
 
 def follow_messages(

@@ -13,7 +13,7 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import NotSupportedError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
-from rmqkit.history import TransactionEnd
+from rmqkit.history import TEST_PRODUCER, TransactionEnd
 from rmqkit.interceptor.addresses import RouteQuery
 from rmqkit.interceptor.consumers import OffsetQuery, Pull
 from rmqkit.interceptor.deliveries import Delivery
@@ -68,6 +68,11 @@ class MessageFault(Fault):
         """Return whether a request of the type ``subject`` counts."""
         return True
 
+    def _applies(self, exchange: Exchange) -> bool:
+        """To fail or delay a send of the test itself would test nothing. Its duplicate reaches the service."""
+        is_bystander = exchange.client_group == TEST_PRODUCER and self.client_group is None
+        return self.can_hit(exchange) and (self.category is Category.DUPLICATE or not is_bystander)
+
     def pacing(self) -> Pacing:
         """Return a new object that chooses the requests to hit if ``times`` is None. By default, these are all."""
         return Pacing()
@@ -83,7 +88,7 @@ class MessageFault(Fault):
             fault=self.kind,
             subject=self.subject,
             action=self.hit,
-            applies=self.can_hit,
+            applies=self._applies,
             topic=self.topic,
             client_group=self.client_group,
             nth=self.nth,

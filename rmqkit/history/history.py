@@ -186,6 +186,8 @@ class ConsumerEnd:
     at_ns: int = 0
 
 
+TEST_PRODUCER = "rmqkit_test"
+"""The :attr:`ClientEvent.client_group` of the messages that rmqkit sends for a test, in place of another service."""
 NO_ANSWER = -1
 """The :attr:`ClientEvent.code` of a request that was not answered."""
 

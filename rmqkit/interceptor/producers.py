@@ -15,7 +15,7 @@ from cachetools import LRUCache
 
 from rmqkit.client.message import SHARDING_KEY
 from rmqkit.errors import WireError
-from rmqkit.history import NO_ANSWER, EventKind, TransactionEnd
+from rmqkit.history import NO_ANSWER, TEST_PRODUCER, EventKind, TransactionEnd
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
 from rmqkit.interceptor.delays import Schedule, schedule_of
@@ -389,7 +389,8 @@ class Send(Exchange):
 
     def forward(self, then: OnAnswer) -> None:
         repeats = self.shared.repeats_sends
-        if repeats is None or not repeats(self.client_group, self.topic):
+        # rmqkit's own producer repeats its sends itself, and records how often.
+        if repeats is None or self.client_group == TEST_PRODUCER or not repeats(self.client_group, self.topic):
             super().forward(then)
             return
 

@@ -29,7 +29,7 @@ from rmqkit.interceptor.triggers import Trigger
 from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
-from rmqkit.transport.connect import Tunnel, parse_address
+from rmqkit.transport.connect import Tunnel, dial, parse_address
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)
@@ -71,6 +71,7 @@ class Interceptor(Closing):
         self.stable_address = any(endpoint.is_stable for endpoint in endpoints)
         self.grpc_endpoint = ""
         self.exposure = exposure
+        self._dial = tunnel or dial
         # The default loop of Windows stops listening if a client resets its connection while it is being accepted.
         self._loop = asyncio.SelectorEventLoop()
         # Tunnels to a dead server must not delay the others.
@@ -125,6 +126,16 @@ class Interceptor(Closing):
         """Return the environment variables that point clients at the interceptor."""
         grpc = {"ROCKETMQ_ENDPOINTS": self.grpc_endpoint} if self.grpc_endpoint else {}
         return dict.fromkeys(NAMESRV_VARIABLES, self.namesrv_addr) | grpc
+
+    def tunnel(self, address: str, *, timeout_s: float) -> socket.socket:
+        """Connect a client in this process to the real address of a server. Only brokers' traffic is intercepted."""
+        server = self._dial(address, timeout_s=timeout_s)
+        for listener in self._listeners:
+            if listener.endpoint.group and address in listener.endpoint.servers:
+                near, far = socket.socketpair()
+                self._run(listener.join(far, server))
+                return near
+        return server
 
     def record_to(self, history: History) -> None:
         """Record in another history from now on. It begins with the present members of consumer groups."""
@@ -417,6 +428,23 @@ class _Listener:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._close_ports()
 
+    async def join(self, to_client: socket.socket, to_server: socket.socket) -> None:
+        """Begin to serve a client that has chosen its server."""
+        loop = asyncio.get_running_loop()
+        _, client = await loop.create_connection(_Socket, sock=to_client)
+        _, server = await loop.create_connection(_Socket, sock=to_server)
+
+        async def serve() -> None:
+            connection = self._dispatcher.connect(self.endpoint, client.write)
+            try:
+                await self._relay(connection, client, server)
+            finally:
+                self._dispatcher.disconnect(connection)
+                server.transport.close()
+                client.reset()
+
+        self._start(serve())
+
     def switch_to(self, address: str) -> None:
         if address != self._server_address:
             self._server_address = address
@@ -504,11 +532,7 @@ class _Listener:
             while not client.closed.done():
                 async with self._connected() as server:
                     if server is not None:
-                        connection.server_connected(server.write)
-                        server.read_into(partial(self._feed, dispatcher.from_server, connection, client), client)
-                        client.read_into(from_client, server)
-                        await asyncio.wait([client.closed, server.closed], return_when=asyncio.FIRST_COMPLETED)
-                        self._dispatcher.shared.holding.flush(connection)
+                        await self._relay(connection, client, server)
                 if client.closed.done():
                     return
                 if not self.endpoint.is_stable:
@@ -520,6 +544,14 @@ class _Listener:
         finally:
             client.reset()
             dispatcher.disconnect(connection)
+
+    async def _relay(self, connection: Connection, client: _Socket, server: _Socket) -> None:
+        dispatcher = self._dispatcher
+        connection.server_connected(server.write)
+        server.read_into(partial(self._feed, dispatcher.from_server, connection, client), client)
+        client.read_into(partial(self._feed, dispatcher.from_client, connection, client), server)
+        await asyncio.wait([client.closed, server.closed], return_when=asyncio.FIRST_COMPLETED)
+        dispatcher.shared.holding.flush(connection)
 
     def _feed(
         self, handle: Callable[[Connection, bytes], None], connection: Connection, client: _Socket, data: bytes

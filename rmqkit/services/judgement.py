@@ -9,6 +9,7 @@ from typing import Final
 from rmqkit.checks import Category, Effect, Finding, Party, Role, VerdictStatus, stable_name
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.errors import plural
+from rmqkit.history import TEST_PRODUCER
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 from rmqkit.services.findings import findings_of, listed
 from rmqkit.services.results import (
@@ -165,11 +166,11 @@ def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence
         messages.update(dict(run.attempt.activity.messages))
 
     faults = _tried_faults(results)
-    parties = sorted({*messages, *(party for party, _ in cells)})
+    parties = {*messages, *(party for party, _ in cells)}
     columns = {(party.role, category) for party, category in cells}
     columns |= {(role, fault.category) for fault in faults for role in Role if fault.category.tests(role)}
     rows = []
-    for party in parties:
+    for party in sorted(party for party in parties if party.group != TEST_PRODUCER):
         row = {}
         for category in Category:
             if (party.role, category) in columns:
@@ -271,7 +272,7 @@ def _traffic_notes(runs: Sequence[Examination], symptoms: Sequence[Symptom]) -> 
 
 def _failure_notes(results: TrialResults, symptoms: Sequence[Symptom]) -> Iterator[str]:
     has_failed_send = any(symptom.has_failed_send for symptom in symptoms if symptom.outcome is not Outcome.ACCEPTED)
-    if has_failed_send and not results.test_groups:
+    if has_failed_send and results.test_groups <= {TEST_PRODUCER}:
         option = "--test-group" if results.command else "--rmq-test-group"
         yield f"if a sender belongs to your tests and not to your service, name its group with {option}"
     for line in _stale_lines(results, symptoms):

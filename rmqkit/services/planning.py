@@ -11,12 +11,11 @@ from rmqkit.checks import Party, Role, Traffic, stable_name
 from rmqkit.faults import Fault, MessageFault
 from rmqkit.faults.message import ConsumerFault, DuplicateSend
 from rmqkit.faults.registry import FaultChoice
+from rmqkit.history import TEST_PRODUCER
 from rmqkit.services.results import Attempt, Trial
 
 HOLD_S: Final = 10.0
 """How long a cluster fault lasts by default. This is enough for an election with stock timing."""
-_OWN_PRODUCER: Final = "rmqkit_producer"
-"""The group in which rmqkit sends messages for a test."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +62,10 @@ class Clients:
 
     def __init__(self, attempt: Attempt, patterns: Sequence[str]) -> None:
         self._attempt = attempt
-        self._patterns = patterns
+        self._patterns = (*patterns, TEST_PRODUCER)
         parties = {party for party, _ in attempt.activity.messages}
         groups = {party.group for party in parties}
         self.test_groups = set(filter(self._is_test_group, groups))
-        if attempt.test_sends and _OWN_PRODUCER not in groups:
-            self.test_groups.add(_OWN_PRODUCER)
         service = {party for party in parties if party.group not in self.test_groups}
         self.senders = {party for party in service if party.role is Role.SENDER}
         """The senders of the service."""
@@ -76,11 +73,10 @@ class Clients:
 
     def plan(self, choice: FaultChoice, spared: Sequence[Party] = ()) -> PlannedFault | None:
         """Fit a fault to the traffic. Returns None if ``all`` has chosen it, and it cannot reach the service."""
-        test_sends = self._attempt.test_sends if hits_test_sends(choice.kind) else 0
         fault = choice.for_traffic(self._traffic_for(choice.kind))
         if fault is None:
             return None
-        middle_send = (self._attempt.send_requests + test_sends) // 2 + 1
+        middle_send = self._attempt.send_requests // 2 + 1
         return PlannedFault(
             fault,
             nth=choice.nth or middle_send,
@@ -96,8 +92,8 @@ class Clients:
 
     def _traffic_for(self, kind: type[Fault]) -> Traffic:
         traffic = self._attempt.traffic
-        if hits_test_sends(kind):
-            return replace(traffic, sends=traffic.sends + self._attempt.test_sends)
+        if issubclass(kind, DuplicateSend) or not issubclass(kind, MessageFault):
+            return replace(traffic, sends=traffic.sends + traffic.test_sends)
         if self.senders:
             return traffic
         return replace(traffic, sends=0, committed_transactions=0, rolled_back_transactions=0, unconsumed_topics=())
@@ -119,11 +115,6 @@ def _stable_pattern(pattern: str) -> str:
 
 def _read_topics(parties: Iterable[Party]) -> set[str]:
     return {party.topic for party in parties if party.role is Role.HANDLER}
-
-
-def hits_test_sends(kind: type[Fault]) -> bool:
-    """Return whether a fault reaches a consuming service through the messages that its tests send."""
-    return issubclass(kind, DuplicateSend) or not issubclass(kind, MessageFault)
 
 
 def reasons_to_leave_out(choices: Sequence[FaultChoice], baseline: Trial, patterns: Sequence[str]) -> dict[str, str]:

@@ -69,8 +69,6 @@ class Attempt:
     traffic: Traffic = field(default_factory=Traffic)
     send_requests: int = 0
     """How many sends the interceptor saw. A batch counts once."""
-    test_sends: int = 0
-    """How many messages rmqkit sent for the tests, past the interceptor."""
     mode: str = ""
 
     # Only for a command:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final, Self
 
 from rmqkit.client.group import check_client_group
+from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.clock import unix_ns
@@ -21,7 +22,7 @@ from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
 from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
-from rmqkit.history import Cause, History
+from rmqkit.history import TEST_PRODUCER, Cause, History
 from rmqkit.interceptor.exposure import Exposure
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.replication import mode_of
@@ -38,10 +39,13 @@ from rmqkit.settings import SERVICE_VERSION, Settings, variable_of
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.spec.versions import release
 from rmqkit.timing import FAST, heartbeat_ms
+from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 WAIT_S: Final = 60.0
 """The default limit of a wait for a service."""
+SEND_S: Final = 7.0
+"""The timeout of the test's own sends: the usual 3 s, and the time for which faults of consumers delay an answer."""
 
 
 class Sandbox:
@@ -61,12 +65,12 @@ class Sandbox:
         """The events of clients and faults in all tests."""
         self._delayed = DelayedMessages(cluster, interceptor)
         self._test_began_ms = 0
-        self.test_sends = 0
-        """How often :meth:`send` was called."""
-        self.direct_sends = 0
-        """How many of those calls were in the present test, and went straight to the brokers."""
-        self.intercepts_test_sends = False
-        """Whether the messages that rmqkit sends for a test go through the interceptor."""
+        self.security = replace(cluster.security, tunnel=interceptor.tunnel)
+        """With this, a producer of rmqkit uses the cluster's own addresses, and is intercepted nevertheless."""
+        self.patience_s = 0.0
+        """For how long the test's own sends are repeated, during an outage that the test does not know of."""
+        self.failed_sends: list[tuple[OutgoingMessage, str]] = []
+        """The messages of ``rmq_producer`` in the present test that were not acknowledged, each with the reason."""
 
     @property
     def grpc_endpoint(self) -> str:
@@ -85,7 +89,7 @@ class Sandbox:
     def begin_test(self, history: History | None = None) -> None:
         """Let ``history``, or a new one, be that of the present test. It begins with the members of consumer groups."""
         self._test_began_ms = unix_ns() // 1_000_000
-        self.direct_sends = 0
+        self.failed_sends = []
         history = history or History()
         history.parent = self.whole_history
         self.interceptor.record_to(history)
@@ -98,7 +102,7 @@ class Sandbox:
         return create_topic(self.cluster, topic, queues=queues)
 
     def use_topic(self, name: str) -> None:
-        """Count as the first use of a topic, for a client that goes straight to the brokers."""
+        """Count as the first use of a topic, for a client that asks the cluster's own NameServers."""
         if self.interceptor.ensure_topic is not None:
             self.interceptor.ensure_topic(name)
 
@@ -157,20 +161,13 @@ class Sandbox:
 
         Raises UsageError for an invalid message or an unknown topic, and ClusterError for any other failure.
         """
-        self.test_sends += 1
         self.use_topic(topic)
-        nameservers = self.cluster.namesrv_addr
-        patience_s = 0.0
-        if self.intercepts_test_sends:
-            nameservers = self.namesrv_addr
-            patience_s = self.cluster.timeout_s
-        else:
-            self.direct_sends += 1
-
         causes: set[Cause] = set()
 
         def try_send() -> Acknowledged | Pending:
-            outcome = Producer(self.cluster.pool, nameservers).send(topic, body, **fields)
+            with ChannelPool(security=self.security) as pool:
+                producer = Producer(pool, self.cluster.nameservers, producer_group=TEST_PRODUCER, timeout_s=SEND_S)
+                outcome = producer.send(topic, body, **fields)
             if isinstance(outcome, Acknowledged):
                 return outcome
             if outcome.cause is Cause.MESSAGE_ILLEGAL:
@@ -179,20 +176,11 @@ class Sandbox:
             return Pending(outcome.reason)
 
         try:
-            return wait_until(try_send, label="the message is acknowledged", timeout_s=patience_s)
+            return wait_until(try_send, label="the message is acknowledged", timeout_s=self.patience_s)
         except WaitTimeoutError as error:
             hint = "check that the topic exists, and that its broker is running"
             kind = NotFoundError if causes == {Cause.UNKNOWN_TOPIC} else ClusterError
             raise kind(f"the message to {topic} was not acknowledged: {error.last_seen}", hint=hint) from error
-
-    @contextmanager
-    def intercepting_test_sends(self) -> Iterator[None]:
-        """During the block, faults can hit the sends of :meth:`send` and ``rmq_producer``, which repeat failed ones."""
-        self.intercepts_test_sends = True
-        try:
-            yield
-        finally:
-            self.intercepts_test_sends = False
 
 
 def _parse_consumer_group(text: str) -> tuple[str, dict[str, object]]:

@@ -24,7 +24,7 @@ from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import EventKind, History
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.services.planning import Clients, PlannedFault, hits_test_sends, reasons_to_leave_out
+from rmqkit.services.planning import Clients, PlannedFault, reasons_to_leave_out
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults, TriedFault
 from rmqkit.services.sandbox import Sandbox
 
@@ -181,7 +181,6 @@ class Observation:
     history: History
     mode: str = ""
     hits: dict[str, int] = field(default_factory=dict)
-    test_sends: int = 0
 
     def attempt(self) -> Attempt:
         """Judge the clients. The caller adds the outcome of the tests."""
@@ -195,7 +194,6 @@ class Observation:
             activity=activity_of(self.history),
             traffic=traffic_of(self.history),
             send_requests=len(requests),
-            test_sends=self.test_sends,
             mode=self.mode,
         )
 
@@ -210,23 +208,14 @@ def under_faults(sandbox: Sandbox, faults: Sequence[PlannedFault]) -> Iterator[O
     cluster = sandbox.cluster
     mode = cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name
     observation = Observation(sandbox.history, mode, hits={planned.name: 0 for planned in faults})
-    earlier_sends = _count_test_sends(sandbox)
     for planned in faults:
         _check_possible(planned, cluster)
     with ExitStack() as stack:
-        if any(hits_test_sends(type(planned.fault)) for planned in faults):
-            stack.enter_context(sandbox.intercepting_test_sends())
         for planned in faults:
             injecting = _message_fault if isinstance(planned.fault, MessageFault) else _cluster_fault
             stack.enter_context(injecting(sandbox, planned, observation))
         yield observation
-    observation.test_sends = _count_test_sends(sandbox) - earlier_sends
     cluster.check_alive()
-
-
-def _count_test_sends(sandbox: Sandbox) -> int:
-    """Count the calls of ``Sandbox.send``, and the sends that the fixtures' producers have recorded."""
-    return sandbox.test_sends + sum(1 for _ in sandbox.history.sends())
 
 
 def _check_possible(planned: PlannedFault, cluster: Cluster) -> None:
@@ -274,6 +263,7 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
     ):
         send_arrived = holding.enter_context(sandbox.interceptor.holding_send(planned.nth))
         try:
+            sandbox.patience_s = sandbox.cluster.timeout_s
             breaking = thread.submit(break_cluster)
             try:
                 yield
@@ -283,6 +273,7 @@ def _cluster_fault(sandbox: Sandbox, planned: PlannedFault, observation: Observa
                     logger.warning("waiting until the fault %s has finished and is reverted", fault.kind)
                 raise
         finally:
+            sandbox.patience_s = 0.0
             tests_ended.set()
             send_arrived.set()
     observation.hits[planned.name] = breaking.result()

@@ -40,7 +40,8 @@ class Shop:
 
     def store(self, body: bytes) -> None:
         """Put a message into the first queue, past the interceptor."""
-        self.sandbox.send(self.topic, body, queue_id=0)
+        cluster = self.sandbox.cluster
+        assert isinstance(Producer(cluster.pool, cluster.nameservers).send(self.topic, body, queue_id=0), Acknowledged)
 
     def consumer(self, begin: StartPosition = FIRST) -> GroupConsumer:
         return GroupConsumer(self.nameservers, f"group-{self.topic}", topics={self.topic: "*"}, begin=begin)

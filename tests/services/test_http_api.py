@@ -106,8 +106,8 @@ def test_a_reset_keeps_the_history_and_the_fault_of_the_run(api: ApiServer, rmq_
         assert call(api, "GET /verdict")["status"] == "INCONCLUSIVE"
         assert not is_sent(rmq_sandbox, "api_reset", b"after")
         call(api, "POST /messages", topic="api_reset", body="past the fault")
-    assert [message["body"] for message in call(api, "GET /messages")["messages"]] == ["after"]
-    assert [event.body for event in history.client_events() if event.kind == "send"][-2:] == ["before", "after"]
+    assert [message["body"] for message in call(api, "GET /messages")["messages"]] == ["after", "past the fault"]
+    assert [event.body for event in history.client_events() if event.kind == "send"][-3:-1] == ["before", "after"]
     assert call(api, "GET /verdict")["status"] == "PASSED"
     call(api, "POST /faults", fault="busy")
     assert [doubt["kind"] for doubt in call(api, "GET /verdict")["doubts"]] == ["fault-without-hit"]

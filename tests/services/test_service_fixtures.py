@@ -12,11 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.checks import judge, traces
+from rmqkit.client.consumer import GroupConsumer
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.errors import RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Busy
+from rmqkit.fixtures.failure import read_after_failure
 from rmqkit.resources import start_time
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.waiting import Pending, wait_until
@@ -51,17 +54,51 @@ def run(rmq_cluster: Cluster, tmp_path: Path) -> Run:
 # ---- rmq_inject and rmq_service
 
 
-def test_a_fault_hits_during_its_block(rmq_inject, rmq_make_producer, rmq_topic, rmq_history) -> None:
-    producer = rmq_make_producer(intercepted=True)
-    with rmq_inject(Busy(times=0)) as fault:
-        assert len(producer.send_many(rmq_topic, 2).refused) == fault.hits == 2
-    producer.send_acked(rmq_topic, b"later")
+def test_a_fault_hits_during_its_block(rmq_inject, rmq_producer, rmq_topic, rmq_history) -> None:
+    with rmq_inject(Busy(times=0, producer_group="rmqkit_test")) as fault:
+        for _ in range(2):
+            rmq_producer.send(rmq_topic, b"tea")
+        assert fault.hits == 2
+    rmq_producer.send_acked(rmq_topic, b"later")
     assert [event.fault for event in rmq_history.client_events() if event.kind == "send"] == ["busy", "busy", ""]
 
 
-def test_a_block_without_a_hit_fails(rmq_inject, rmq_make_producer, rmq_topic) -> None:
-    with pytest.raises(AssertionError, match="busy hit nothing: it needs a send"), rmq_inject("busy", topic="other"):
-        rmq_make_producer(intercepted=True).send_acked(rmq_topic, b"tea")
+def test_a_refusal_spares_the_test_so_its_block_has_no_hit(rmq_inject, rmq_producer, rmq_topic) -> None:
+    with pytest.raises(AssertionError, match="busy hit nothing: no client used"), rmq_inject("busy"):
+        rmq_producer.send_acked(rmq_topic, b"tea")
+
+
+def test_the_tests_own_sends_are_duplicated_and_form_a_batch(
+    rmq_sandbox, rmq_service, rmq_inject, rmq_producer, rmq_topic
+) -> None:
+    env = {"TOPIC": rmq_topic, "CONSUMER_GROUP": "batches", "DATABASE": ":memory:"}
+    rmq_service([sys.executable, BILLING.with_name("billing.py")], consumer_group="batches", env=env)
+    with rmq_inject("batch", pause_s=2):
+        rmq_producer.send_many(rmq_topic, 4)
+    with rmq_inject("duplicate-send-new-id"):
+        rmq_producer.send_acked(rmq_topic, b"tea")
+    assert len(traces(rmq_sandbox.history, key="tea")) == 2
+    read_after_failure(rmq_sandbox.cluster, rmq_sandbox.history)
+    assert "duplicated" not in str(judge(rmq_sandbox.history).violations)
+
+
+def test_a_failed_send_of_the_test_blames_nobody(rmq_inject, rmq_producer, rmq_topic, rmq_assert_once) -> None:
+    with rmq_inject("busy", times=0, producer_group="rmqkit_test"):
+        rmq_producer.send(rmq_topic, b"tea")
+    with pytest.raises(ClusterError, match=r"the test's own send of 'tea' was not acknowledged: .*busy"):
+        rmq_assert_once(["tea"], list, timeout_s=3600)
+    rmq_producer.send_acked(rmq_topic, b"tea")
+    with pytest.raises(AssertionError, match="sent by rmqkit_test, stored in queue"):
+        rmq_assert_once(["tea"], list, timeout_s=0)
+
+
+def test_a_dead_letter_ends_the_wait(rmq_sandbox, rmq_producer, rmq_topic, rmq_assert_once) -> None:
+    rmq_producer.send_acked(rmq_topic, b"tea")
+    with GroupConsumer([rmq_sandbox.namesrv_addr], f"g-{rmq_topic}", topics={rmq_topic: "*"}) as service:
+        (message,) = wait_until(lambda: service.poll(timeout_s=1) or Pending(""), label="a delivery", timeout_s=30)
+        service.send_back(message, delay_level=-1)
+        with pytest.raises(AssertionError, match=r"(?s)missing for good.*dead-letter topic"):
+            rmq_assert_once(["tea"], list)
 
 
 def test_a_service_that_cannot_consume_is_explained(rmq_service) -> None:
@@ -366,11 +403,13 @@ def test_each_mistake_of_the_example_is_found(run: Run, mistake: str, test: str,
 
 SKIPS_UNDER_FAULT = """
 import pytest
+from rmqkit import RmqProducer
 
-def test_sends(rmq_sandbox, rmq_fault, rmq_topic, rmq_make_producer):
+def test_sends(rmq_sandbox, rmq_fault, rmq_topic):
     if rmq_fault and rmq_fault.kind == "busy":
         pytest.skip("the broker is busy")
-    rmq_make_producer(intercepted=True).send_acked(rmq_topic, b"tea")
+    with RmqProducer([rmq_sandbox.namesrv_addr]) as desk:
+        desk.send_acked(rmq_topic, b"tea")
 """
 
 
@@ -410,12 +449,12 @@ def test_counts(rmq_sandbox, rmq_producer, rmq_make_consumer):
 
 def test_a_report_counts_the_tests_own_messages_and_names_those_of_an_earlier_test(run: Run, rmq_topic: str) -> None:
     first, second = run(SHARED_TOPIC, code=1, TOPIC=rmq_topic).split("_ test_counts")
-    assert "2 sent: 2 directly" in first
+    assert "the test sent 2 and" in first
     assert "no service used a topic" in first
     assert "nothing was tested" not in first
     assert "before this test" not in first
-    assert "1 sent: 1 directly" in second
-    assert "6 delivered: 3 directly" in second
+    assert "the test sent 1 and got 3" in second
+    assert "the service sent 0 and got 3" in second
     for group in ("checker", "importer"):
         assert f"{group} got 2 messages sent to {rmq_topic} before this test began:\n 'old-0'\n 'old-1'\n" in second
 
@@ -458,5 +497,5 @@ def test_an_async_test_finds_a_duplicate_or_learns_that_it_blocked_its_consumer(
     assert "blocked the event loop" in blocking
     assert "no message was sent" not in blocking
     assert re.search(r"> +await asyncio.to_thread.*\nE +AssertionError: 1 of 1 key handled more than once", awaiting)
-    assert "1 sent: 1 directly" in awaiting
+    assert "the test sent 1 and" in awaiting
     assert "thread.py" not in awaiting

@@ -171,7 +171,7 @@ def test_faults_test_the_service_and_not_its_tests(fault: str, group: str, topic
     "baseline",
     [
         attempt(send("test-feed") + deliver(), traffic=TRAFFIC),
-        attempt(deliver(), traffic=Traffic(deliveries=4), test_sends=4),
+        attempt(deliver(), traffic=Traffic(deliveries=4, test_sends=4)),
     ],
 )
 def test_a_service_that_only_consumes_needs_two_rounds(baseline: Attempt) -> None:
@@ -199,7 +199,7 @@ def test_an_outage_that_outlasts_the_producer_of_the_tests_blames_nobody() -> No
 
 def test_all_lets_no_consumer_skip_the_backlog_of_a_real_cluster() -> None:
     cluster = MagicMock(is_disposable=False, unsupported_reason=lambda *_: "")
-    sandbox = MagicMock(cluster=cluster, history=History(), test_sends=0)
+    sandbox = MagicMock(cluster=cluster, history=History())
     with pytest.raises(LeftOutError), under_faults(sandbox, [PlannedFault(NoOffset(), is_optional=True)]):
         pass
     with under_faults(sandbox, [PlannedFault(NoOffset())]):
@@ -221,23 +221,24 @@ def test_a_cluster_fault_begins_in_the_middle_of_100_sends_to_one_queue(batch_si
 @pytest.mark.parametrize(("is_optional", "error"), [(True, LeftOutError), (False, NotSupportedError)])
 def test_an_impossible_fault_is_left_out_only_if_all_chose_it(is_optional: bool, error: type[Exception]) -> None:
     planned = PlannedFault(Mock(unsupported_reason=lambda _cluster: "read-only"), is_optional=is_optional)
-    sandbox = Mock(history=History(), test_sends=0)
+    sandbox = Mock(history=History())
     with pytest.raises(error, match="read-only") as raised, under_faults(sandbox, [planned]):
         pass
     assert raised.type is error
 
 
-def test_an_attempt_counts_only_its_own_test_sends() -> None:
-    sandbox = Mock(history=History(), test_sends=5)
-    with under_faults(sandbox, ()) as observation:
-        sandbox.test_sends += 2
-    assert observation.attempt().test_sends == 2
+def test_the_sends_of_the_tests_alone_are_no_traffic_of_a_service() -> None:
+    history = History()
+    history.add_client_event(ClientEvent(0, EventKind.SEND, client_group="rmqkit_test", topic="orders"))
+    alone = Observation(history).attempt()
+    assert alone.traffic == Traffic(test_sends=1)
+    assert [doubt.kind for doubt in alone.doubts] == ["no-client"]
 
 
 def test_an_interrupted_attempt_names_the_fault_that_it_waits_for(caplog: pytest.LogCaptureFixture) -> None:
     send_arrived = threading.Event()
     send_arrived.set()
-    sandbox = MagicMock(history=History(), test_sends=0)
+    sandbox = MagicMock(history=History())
     sandbox.interceptor.holding_send.return_value = nullcontext(send_arrived)
     fault = Mock(kind="rolling-restart", unsupported_reason=lambda _: "", min_duration_s=lambda _: 0)
     with pytest.raises(KeyboardInterrupt), under_faults(sandbox, [PlannedFault(fault)]):

@@ -17,7 +17,7 @@ from rmqkit.checks import activity_of, judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
 from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
 from rmqkit.faults.registry import registered_faults
-from rmqkit.history import load_history, query, save_history
+from rmqkit.history import ClientEvent, EventKind, load_history, query, save_history
 from rmqkit.interceptor import connection
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.protocol.frames import Command, FrameDecoder, join_frame
@@ -182,6 +182,18 @@ def test_a_client_that_connects_again_is_no_second_member(overlap_s, stays, foun
     wire.dispatcher.disconnect(old.connection)
     if not stays:
         wire.dispatcher.disconnect(new.connection)
+    assert ("duplicate-client-id" in wire.findings()) is found
+
+
+@pytest.mark.parametrize(("queues", "readers", "found"), [(1, 1, False), (2, 1, True), (1, 2, True)])
+def test_a_pool_of_connections_that_reads_every_queue_once_is_one_member(queues, readers, found) -> None:
+    wire = Wire()
+    pool = [Client(wire).join("a"), Client(wire).join("a")]
+    for queue in range(queues):
+        send = ClientEvent(0, EventKind.SEND, broker_group=MASTER.group, topic="orders", queue=queue, offset=0)
+        wire.history.add_client_event(send)
+    for client in pool[:readers]:
+        client.receive()
     assert ("duplicate-client-id" in wire.findings()) is found
 
 

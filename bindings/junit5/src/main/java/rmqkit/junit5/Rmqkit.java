@@ -87,7 +87,7 @@ public final class Rmqkit {
         return injection;
     }
 
-    /** Sends a message straight to the broker, and returns its id. */
+    /** Sends a message in place of another service, and returns its id. */
     public String send(String topic, String body, Object... fields) {
         return (String) call("POST", "/messages", concat(fields, "topic", topic, "body", body)).get("message_id");
     }

@@ -69,7 +69,7 @@ class MessageFault(Fault):
         return True
 
     def _applies(self, exchange: Exchange) -> bool:
-        """To fail or delay a send of the test itself would test nothing. Its duplicate reaches the service."""
+        """Failing or delaying the test's own send would test nothing. Its duplicate reaches the service."""
         is_bystander = exchange.client_group == TEST_PRODUCER and self.client_group is None
         return self.can_hit(exchange) and (self.category is Category.DUPLICATE or not is_bystander)
 

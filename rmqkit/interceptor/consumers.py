@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from rmqkit.client.pull import READER_GROUP
 from rmqkit.errors import DamagedMessageError, WireError
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
@@ -240,7 +239,7 @@ class Pull(Delivery, _QueueExchange):
         if goes_back:  # after a seek, or in a topic that was created anew
             progress.committed = min(progress.committed, self._offset)
             progress.delivered_end = progress.committed
-        if flags & _HAS_SUBSCRIPTION and self.client_group != READER_GROUP and not self.is_internal:
+        if flags & _HAS_SUBSCRIPTION and not self.is_internal:
             self.group.note_own_queue(self.connection, self.queue)
         if self.group.is_broadcast and not progress.is_asked:
             self._ask_about_handlers()

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import count
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.pull import READER_GROUP
 from rmqkit.errors import WireError
 from rmqkit.history import EventKind, History
 from rmqkit.interceptor import addresses, consumers, deliveries, pop, producers, retries
@@ -76,6 +77,8 @@ class Dispatcher:
         for request in connection.from_client(data):
             code = request.command.code
             create_exchange = self._exchanges.get(code, self._other)
+            if request.command.ext.get("consumerGroup") == READER_GROUP:  # mqadmin, or a check by rmqkit
+                create_exchange = self._other
             stand_in = self.stand_in
             try:
                 if stand_in is None or not stand_in(connection, request):

@@ -66,7 +66,7 @@ class Sandbox:
         self._delayed = DelayedMessages(cluster, interceptor)
         self._test_began_ms = 0
         self.security = replace(cluster.security, tunnel=interceptor.tunnel)
-        """With this, a producer of rmqkit uses the cluster's own addresses, and is intercepted nevertheless."""
+        """With this, a producer of rmqkit uses the cluster's own addresses, and is still intercepted."""
         self.patience_s = 0.0
         """For how long the test's own sends are repeated, during an outage that the test does not know of."""
         self.failed_sends: list[tuple[OutgoingMessage, str]] = []

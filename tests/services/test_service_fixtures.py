@@ -97,7 +97,7 @@ def test_a_dead_letter_ends_the_wait(rmq_sandbox, rmq_producer, rmq_topic, rmq_a
     with GroupConsumer([rmq_sandbox.namesrv_addr], f"g-{rmq_topic}", topics={rmq_topic: "*"}) as service:
         (message,) = wait_until(lambda: service.poll(timeout_s=1) or Pending(""), label="a delivery", timeout_s=30)
         service.send_back(message, delay_level=-1)
-        with pytest.raises(AssertionError, match=r"(?s)missing for good.*dead-letter topic"):
+        with pytest.raises(AssertionError, match=r"(?s)no longer on the way.*dead-letter topic"):
             rmq_assert_once(["tea"], list)
 
 

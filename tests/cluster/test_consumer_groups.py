@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 
 import pytest
+from broken_worlds import update_topic
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.client.consumer import GroupConsumer
@@ -60,20 +61,6 @@ def rmqkit(cluster: Cluster, words: str, *, code: int = 0) -> str:
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     assert done.returncode == code, f"{done.stdout}\n{done.stderr}"
     return done.stdout or done.stderr
-
-
-def update_topic(cluster: Cluster, topic: str, *, read: int = 8, write: int = 8, perm: int = 6) -> None:
-    """Do what ``mqadmin updateTopic`` does, and wait for the route."""
-    ext = {"topic": topic, "defaultTopic": "TBW102", "readQueueNums": read, "writeQueueNums": write, "perm": perm}
-    ext |= {"topicFilterType": "SINGLE_TAG", "topicSysFlag": 0, "order": False}
-    address = cluster.broker(cluster.leader()).address
-    send_request(cluster.pool, address, RequestCode.UPDATE_AND_CREATE_TOPIC, ext=ext, timeout_s=10)
-
-    def routed() -> bool | Pending:
-        (data,) = cluster.nameserver().topic_route(topic).queues
-        return (data.read_queues, data.write_queues, data.perm) == (read, write, perm) or Pending(str(data))
-
-    wait_until(routed, label="the route has changed", timeout_s=60)
 
 
 def problems(status: ConsumerGroupStatus) -> dict[str, str]:

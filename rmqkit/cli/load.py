@@ -41,10 +41,11 @@ app = typer.Typer(
     epilog="""\b
 Exit codes:
   0    success
-  1    a send failed, an acknowledged message was not received,
+  1    a send failed, an acknowledged message was lost or not received,
        or nothing was received
   2    usage error; nothing was sent
-  3    the consumer group did not receive everything in time
+  3    the consumer group did not receive everything in time,
+       or the messages could not be read back
   4    something is missing on this machine
   5    the cluster has a problem
   130  interrupted before --duration or --count was reached""",
@@ -172,12 +173,13 @@ def _open_target(options: ClusterOptions) -> Iterator[Target]:
 
 def find_failures(summary: Summary, *, has_limit: bool) -> Iterator[tuple[int, str]]:
     """Yield the exit code and the reason of each failure of a load. The first one decides the exit code."""
+    if summary.lost:
+        yield EXIT_FAILED, f"the cluster has lost {plural(summary.lost, 'acknowledged message')}"
     produced = summary.produced
-    if produced is not None:
-        if not produced.sent:
-            yield EXIT_FAILED, "no message was sent"
-        elif failed := produced.sent - produced.acknowledged:
-            yield EXIT_FAILED, f"the brokers did not acknowledge {failed} of {plural(produced.sent, 'send')}"
+    if produced is not None and not produced.sent:
+        yield EXIT_FAILED, "no message was sent"
+    elif produced is not None and (failed := produced.sent - produced.acknowledged):
+        yield EXIT_FAILED, f"the brokers did not acknowledge {failed} of {plural(produced.sent, 'send')}"
     consumed = summary.consumed
     if consumed is not None:
         if not consumed.received:
@@ -186,6 +188,8 @@ def find_failures(summary: Summary, *, has_limit: bool) -> Iterator[tuple[int, s
             yield EXIT_INCONCLUSIVE, "the consumer group did not receive everything in time"
         elif consumed.missing:
             yield EXIT_FAILED, f"the consumer group did not receive {plural(consumed.missing, 'acknowledged message')}"
+        elif produced is not None and summary.lost is None:
+            yield EXIT_INCONCLUSIVE, "the messages could not be read back"
     if summary.ended_by is Ending.INTERRUPT and has_limit:  # without a limit, Ctrl-C is the normal end
         yield EXIT_INTERRUPTED, "the load was interrupted before --duration or --count was reached"
 
@@ -206,7 +210,7 @@ def _all_arrived(summary: Summary) -> bool:
     produced, consumed = summary.produced, summary.consumed
     if produced is None or consumed is None:
         return False
-    return produced.acknowledged > 0 and consumed.drained and consumed.missing == 0
+    return produced.acknowledged > 0 and consumed.drained and consumed.missing == 0 and summary.lost == 0
 
 
 def _production_lines(produced: ProducerSummary) -> list[str]:

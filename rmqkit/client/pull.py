@@ -214,6 +214,7 @@ def read_queue(
     queue_id: int,
     start: int | None = None,
     end: int | None = None,
+    consumer_group: str = READER_GROUP,
     timeout_s: float = 5.0,
     on_gap: Callable[[OffsetGap], None] = _raise_gap,
 ) -> Iterator[StoredMessage]:
@@ -227,7 +228,7 @@ def read_queue(
     first = broker.min_offset(topic, queue_id)
     last = broker.max_offset(topic, queue_id)
     offsets = QueueRange(max(first, 0, start or 0), last if end is None else min(end, last))
-    return _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap)
+    return _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap, reader=consumer_group)
 
 
 def read_topic_from(
@@ -260,6 +261,7 @@ def _read(
     *,
     timeout_s: float,
     on_gap: Callable[[OffsetGap], None],
+    reader: str = READER_GROUP,
 ) -> Iterator[StoredMessage]:
     # The next offset to pull, and the offset of the next message. They differ only if the peer skips offsets.
     offset = max(offsets.min_offset, 0)
@@ -274,7 +276,8 @@ def _read(
             on_gap(OffsetGap(address, topic, queue_id, expected, gap_end))
 
     def advance() -> PullResult | Pending:
-        result = _pull_past_damage(partial(pull, offset=offset), offset, sizes=partial(sizes, offset))
+        pull_here = partial(pull, offset=offset, consumer_group=reader)
+        result = _pull_past_damage(pull_here, offset, sizes=partial(sizes, offset))
         if result.messages or result.next_offset > offset:
             return result
         return Pending(

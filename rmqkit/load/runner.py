@@ -8,10 +8,14 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 
+from rmqkit.client.broker import BrokerClient
+from rmqkit.client.nameserver import Routes
+from rmqkit.client.pull import read_queue
 from rmqkit.cluster.consumer_groups import NO_MEMBER, Inspector
 from rmqkit.drivers import Target
-from rmqkit.errors import RmqkitError, UsageError, WaitTimeoutError, error_summary
+from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError, error_summary, plural
 from rmqkit.load.clients import Consumers, OpenConsumer, WorkerPool
 from rmqkit.load.plan import MAX_DURATION_S, ReceivePlan, SendPlan
 from rmqkit.load.preparation import consumer_group_for, prepare_load
@@ -42,8 +46,8 @@ class Load:
     """One load test, which sends, receives, or does both. ``open_consumer`` replaces the built-in client.
 
     Ctrl-C, SIGTERM and SIGHUP stop the traffic, but pending sends still get their outcome and are counted. A second
-    signal ends the drain, a third one raises KeyboardInterrupt. While the load still waits for its consumers to get
-    their queues, a single signal raises KeyboardInterrupt. SIGHUP counts only once.
+    signal ends the drain and the read-back, a third one raises KeyboardInterrupt. While the load still waits for its
+    consumers to get their queues, a single signal raises KeyboardInterrupt. SIGHUP counts only once.
     """
 
     def __init__(
@@ -89,6 +93,8 @@ class Load:
             # The handler only counts the requests to end, so that no batch is lost halfway.
             with signals_handled(*INTERRUPTS, handler=self._on_signal):
                 summary = self._run_traffic(queues)
+                if summary.produced and summary.consumed:
+                    summary = self._read_back(pool, summary, summary.consumed.consumer_group)
             problems = _delivery_problems(Inspector(pool, target.nameservers), summary)
         return replace(summary, notes=(*summary.notes, *problems))
 
@@ -129,6 +135,39 @@ class Load:
             consumed=self._consumption(duration_s),
             notes=tuple(self._notes()),
         )
+
+    def _read_back(self, pool: ChannelPool, summary: Summary, consumer_group: str) -> Summary:
+        """Add the losses to a summary. The consumers miss nothing that they had received before it was lost."""
+        logger.info("reading the messages back from the leaders")
+        try:
+            losses = [(count, text) for count, text in self._losses(pool, consumer_group) if count]
+        except RmqkitError as error:
+            return replace(summary, notes=(*summary.notes, f"the messages could not be read back: {error.what}"))
+        notes = (*summary.notes, *(text for _, text in losses))
+        return replace(summary, lost=sum(count for count, _ in losses), notes=notes)
+
+    def _losses(self, pool: ChannelPool, consumer_group: str) -> Iterator[tuple[int, str]]:
+        """Count and describe, for each queue, the acknowledged messages that a new consumer would not get."""
+        topic = self.plan.topic
+        route = Routes(pool, self._target.nameservers).refresh(topic)
+        masters = {broker.name: broker.master for broker in route.brokers}
+        readable = {queues.broker_name: queues.read_queues for queues in route.queues}
+        read = partial(read_queue, pool, topic=topic, consumer_group=consumer_group, on_gap=lambda _gap: None)
+        for (name, queue), offsets in sorted(self._deliveries.offsets.items()):
+            lost = self._deliveries.acknowledged[name, queue]
+            master = masters.get(name)
+            if master is None:
+                raise ClusterError(f"{name} has no master")
+            if queue >= readable.get(name, 0):
+                yield lost, f"the route of {name} hides {plural(lost, 'acknowledged message')} in queue {queue}"
+                continue
+            for message in read(master, queue_id=queue, start=offsets.start, end=offsets.stop):
+                if self._stop_requests > 1:
+                    raise RmqkitError("the load was interrupted")
+                lost -= self._deliveries.add_stored(message.unique_key)
+            if lost and BrokerClient(pool, master).min_offset(topic, queue) > offsets.start:
+                raise ClusterError(f"{name} has deleted the oldest ones, perhaps because its disk was full")
+            yield lost, f"the leader of {name} lacks {plural(lost, 'acknowledged message')} in queue {queue}"
 
     def _raise_if_stopped(self) -> None:
         if self._stop_requests:

@@ -97,7 +97,10 @@ class Ending(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
-    """The result of one ``rmqkit load`` command. Every message id has the form ``RUN_ID-worker-sequence``."""
+    """The result of one ``rmqkit load`` command. Every message id has the form ``RUN_ID-worker-sequence``.
+
+    ``lost`` counts the acknowledged messages that the leaders did not serve at the end; None if they were not read.
+    """
 
     run_id: str
     topic: str
@@ -105,6 +108,7 @@ class Summary:
     ended_by: Ending
     produced: ProducerSummary | None = None
     consumed: ConsumerSummary | None = None
+    lost: int | None = None
     notes: tuple[str, ...] = ()
 
 
@@ -208,6 +212,7 @@ class Statistics:
 
 _ACKNOWLEDGED = 1
 _RECEIVED = 2
+_STORED = 4
 _INITIAL_FLAGS = 4096
 
 
@@ -217,13 +222,26 @@ class DeliveryCounter:
     def __init__(self, run: str) -> None:
         self._own = re.compile(re.escape(run) + r"-(\d{1,6})-(\d{1,15})")
         self._flags: dict[int, bytearray] = {}
+        self.acknowledged: Counter[tuple[str, int]] = Counter()
+        """By broker group and queue, like ``offsets``."""
+        self.offsets: dict[tuple[str, int], range] = {}
         self.unique = 0
         self.redelivered = 0
 
     def add_sent(self, rows: Iterable[SendRow]) -> None:
         for row in rows:
-            if row.status is SendStatus.ACKNOWLEDGED:
+            if isinstance(row.outcome, Acknowledged):
                 self._set_flag(row.message_id, _ACKNOWLEDGED)
+                queue = row.outcome.broker_name, row.outcome.queue_id
+                offset = row.outcome.queue_offset
+                known = self.offsets.get(queue, range(offset, offset))
+                self.offsets[queue] = range(min(known.start, offset), max(known.stop, offset + 1))
+                self.acknowledged[queue] += 1
+
+    def add_stored(self, message_id: str) -> bool:
+        """Note a message that was read back. Returns whether it was acknowledged, and not read back before."""
+        before = self._set_flag(message_id, _STORED) or 0
+        return before & (_ACKNOWLEDGED | _STORED) == _ACKNOWLEDGED
 
     def add_received(self, message_ids: Iterable[str]) -> None:
         """Count received messages, ignoring those from other runs."""
@@ -237,7 +255,7 @@ class DeliveryCounter:
     @property
     def missing(self) -> int:
         """The number of messages that were acknowledged but not received."""
-        return sum(flags.count(_ACKNOWLEDGED) for flags in self._flags.values())
+        return sum(flags.count(_ACKNOWLEDGED) + flags.count(_ACKNOWLEDGED | _STORED) for flags in self._flags.values())
 
     def _set_flag(self, message_id: str, flag: int) -> int | None:
         """Set a flag of a message, and return its previous flags; None if it is from another run."""

@@ -170,6 +170,7 @@ def summary_with(produced: dict[str, Any], consumed: dict[str, Any]) -> Summary:
         ended_by=Ending.COUNT,
         produced=dataclasses.replace(PRODUCED, **produced),
         consumed=dataclasses.replace(CONSUMED, **consumed),
+        lost=0,
         notes=("a note",),
     )
 

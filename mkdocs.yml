@@ -59,6 +59,7 @@ nav:
           - api.md
       - Operate a cluster:
           - runbook.md
+          - fixes.md
           - production.md
           - kubernetes.md
           - operations.md

@@ -39,6 +39,7 @@ class Settings:
     ``shortcuts``: whether a sandbox shortens RocketMQ's long waits (docs/timing.md).
     ``timeout_s``: the limit of each wait for readiness or recovery.
     ``timing``: the timing profile of new clusters (``rmqkit.timing``); None for the command's own default.
+    ``fixes``: run new clusters with rmqkit's fixes for RocketMQ (docs/fixes.md).
     ``mode``: the replication mode of new clusters (docs/replication-modes.md).
     ``artifacts``: the folder for artifacts of failed tests; "off" disables them.
     ``backend``: docker, process (plain Java processes) or auto.
@@ -61,6 +62,7 @@ class Settings:
     shortcuts: bool = True
     timeout_s: float = 90.0
     timing: str | None = None
+    fixes: bool = False
     mode: str = DEFAULT_MODE
     artifacts: str | None = None
     backend: str = DEFAULT_BACKEND

@@ -71,14 +71,17 @@ RUN --mount=type=bind,from=given,source=/opt/rocketmq,target=/given set -eu; mkd
 
 FROM ${ROCKETMQ} AS rocketmq
 
-# ---- driver: /out/driver/driver.jar and launcher.jar -------------------------------------------------------------
+# ---- driver: /out/driver/driver.jar, launcher.jar and fixes.jar --------------------------------------------------
 # A separate stage, so that a release is not compiled again when only rmqkit's programs change.
 FROM ${BUILD_IMAGE} AS driver
 USER root
-COPY build/common.sh build/driver.sh /rmqkit/build/
+COPY build/common.sh build/driver.sh build/PemToTruststore.java /rmqkit/build/
 COPY driver/ /rmqkit/driver/
 COPY launcher/ /rmqkit/launcher/
-RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
+COPY fixes/ /rmqkit/fixes/
+RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
+    --mount=type=cache,id=rmqkit-maven,target=/var/cache/rmqkit-m2,sharing=private --mount=type=tmpfs,target=/run/rmqkit \
+    --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
 # The library of RocksDB, which brokers of RocketMQ 5 otherwise unpack at each start.
 RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
     library=librocksdbjni-linux$(uname -m | sed 's/^x86_64$/64/; s/^aarch/-aarch/').so; \

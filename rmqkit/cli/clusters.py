@@ -44,7 +44,7 @@ from rmqkit.ops.attach import attach
 from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.engine import parse_engines
 from rmqkit.replication import MODES, mode_of
-from rmqkit.runs.options import ALLOW_FAULTS, CONFIG, NamespaceFaultOptions, NamespaceOptions, broker_keys
+from rmqkit.runs.options import ALLOW_FAULTS, CONFIG, FIXES, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
@@ -147,11 +147,12 @@ def up(
             help="failover speed: fast (default, about 1 s), stock (6 s or more), or a heartbeat such as 500ms"
         ),
     ] = None,
+    fixes: Annotated[bool | None, typer.Option("--fixes", help=FIXES.help)] = None,
     timeout: Timeout = None,
     as_json: AsJson = False,
 ) -> int:
     """The cluster uses free ports, by default on 127.0.0.1, and runs until `rmqkit down`."""
-    settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, timeout_s=timeout)
+    settings = read_settings(version=version, backend=backend, mode=mode, timing=timing, fixes=fixes, timeout_s=timeout)
     with start_cluster(
         settings=settings,
         keep=True,

@@ -10,7 +10,7 @@ _MAX_UNDIVIDED: Final = 10
 _SECTIONS: Final = {
     "Findings": "--accepted --accept",
     "New cluster": "--version --backend --mode --config --timing --peers --groups --nameservers --shortcuts --proxy "
-    "--acl --tls",
+    "--fixes --acl --tls",
     "Traffic": "--workload --driver --consumers --rate --threads --acked --consume --tag --size --batch",
     "Addresses": "--port --listen-all --broker-port --namesrv-env --namesrv-port --grpc-port --advertise",
     "Sources": "--source --checkout --rocketmq-url --rocketmq-ref --dledger-url --dledger-ref --refresh",

@@ -64,7 +64,7 @@ def start_cluster(
     name = backend if isinstance(backend, str) else None
     settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)
     defaults = {"version": settings.version, "image": image_name(settings.version), "mode": settings.mode}
-    options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, **spec_options}
+    options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, "fixes": settings.fixes, **spec_options}
     # Reject an invalid cluster now, before a build that takes minutes. The ports are chosen afterwards.
     planned = spec or ClusterSpec.local(**{"base_port": FIRST_PORT, **options})
     with nullcontext(opened) if opened else connect_backend(settings, planned.version) as chosen:

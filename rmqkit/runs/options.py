@@ -37,6 +37,7 @@ class Option:
 
 
 BACKEND: Final = Option("docker, process (plain Java), or auto (default): on Linux, Docker if it runs")
+FIXES = Option("run the brokers with rmqkit's fixes, as the Compose file does (4.9.7 and 4.9.8)", new_cluster=True)
 CONFIG: Final = Option("set a key of broker.conf; repeatable", metavar="KEY=VALUE", new_cluster=True)
 GROUP: Final = Option("broker group (brokerName), such as RaftNode00, if there are several", short="-g")
 

@@ -35,6 +35,7 @@ from rmqkit.replication import mode_of
 from rmqkit.runs.options import (
     BACKEND,
     CONFIG,
+    FIXES,
     GROUP,
     Option,
     broker_keys,
@@ -71,6 +72,7 @@ class RunPlan:
             new_cluster=True,
         ),
     ] = None
+    fixes: Annotated[bool | None, FIXES] = None
     groups: Annotated[int, Option("number of broker groups; each topic is on all of them", new_cluster=True)] = 1
     nameservers: Annotated[int, Option("number of NameServers", new_cluster=True)] = 1
     group: Annotated[str | None, replace(GROUP, help="use only this broker group, such as RaftNode00")] = None

@@ -44,6 +44,8 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
     }
     if spec.topology is Topology.LOCAL:
         config |= mode.local_broker_config()
+    if spec.fixes:
+        config["flushDiskType"] = "SYNC_FLUSH"
     if spec.acl is not None:
         config["aclEnable"] = "true"
     return {**config, **spec.config, **peer.config}

@@ -160,6 +160,7 @@ def local_compose_file(
             "RMQ_JAVA_OPTS": with_tls(spec, java_opts, broker=is_broker),
             "RMQ_TIMER_SLACK_MS": str(spec.timer_slack_ms or ""),
             "RMQ_TIMING": spec.timing if is_broker and spec.heartbeat_ms is not None else "",
+            "RMQ_FIXES": "true" if is_broker and spec.fixes else "",
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",
             "RMQ_ALLOW_VULNERABLE": "true",  # rmqkit publishes the ports, and warns if others can reach them
         }

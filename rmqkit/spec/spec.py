@@ -15,7 +15,7 @@ from rmqkit.spec import layout, rules
 from rmqkit.spec.layout import HA_OFFSET, LOOPBACK, VIP_OFFSET
 from rmqkit.spec.rules import Config, validate_config
 from rmqkit.spec.security import AclSpec, TlsSpec, check_access_control, check_enforcing
-from rmqkit.spec.versions import DLEDGER_BRANCH, check_version
+from rmqkit.spec.versions import DLEDGER_BRANCH, FIXED_RELEASES, check_version
 from rmqkit.timing import STOCK, heartbeat_ms
 
 __all__ = ["AclSpec", "ClusterSpec", "GroupSpec", "NameServerSpec", "PeerSpec", "TlsSpec", "Topology"]
@@ -197,6 +197,7 @@ class ClusterSpec:
     ``java_opts``: additional JVM options of every process, separated by spaces.
     ``timer_slack_ms``: how much later than requested the kernel may wake sleeping threads; 0 for the kernel's default.
     ``timing``: how soon a dead leader is replaced (``rmqkit.timing``).
+    ``fixes``: run the brokers of a local cluster with rmqkit's fixes and SYNC_FLUSH, as deployments do (docs/fixes.md).
     ``store``: ``volume``, a directory, or in a local cluster ``limited:256m``: a disk of that size for each broker. Use
     it to test full disks and power failures.
     ``own_clocks``: give each broker a clock that can differ from the machine's.
@@ -223,6 +224,7 @@ class ClusterSpec:
     java_opts: str = ""
     timer_slack_ms: int = 0
     timing: str = STOCK
+    fixes: bool = False
     restart: bool = False
     store: str = "volume"
     own_clocks: bool = False
@@ -304,6 +306,11 @@ class ClusterSpec:
         self._check_ports()
 
     def _check_local(self) -> None:
+        if self.fixes and (self.mode != DLEDGER.name or self.version not in FIXED_RELEASES):
+            raise SpecError(
+                f"rmqkit has no fixes for version {self.version} in the mode {self.mode}",
+                hint=f"use version {' or '.join(FIXED_RELEASES)} in the mode dledger, or leave the fixes out",
+            )
         if self.restart:
             raise SpecError(
                 "restart=True in a local cluster: a killed peer would be back within 2 s, often as the leader again",

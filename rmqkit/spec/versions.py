@@ -29,6 +29,8 @@ LAST_PATCH: Final[Mapping[tuple[int, int], int]] = {
 }
 """The last patch release of each minor version of RocketMQ that has DLedger."""
 
+FIXED_RELEASES: Final = ("4.9.7", "4.9.8")
+"""The releases that rmqkit's fixes fit, in DLedger mode (docs/fixes.md)."""
 NO_SOURCE_RELEASE: Final = frozenset(("4.9.7", "5.4.0", "5.5.0", "5.5.1"))
 """Releases that Maven Central has only as jars, which are listed in ``images/rocketmq/jars``."""
 NOT_AVAILABLE: Final[Mapping[str, str]] = {"5.1.3": "5.1.4", "5.3.4": "5.3.3"}

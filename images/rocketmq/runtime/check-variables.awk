@@ -88,6 +88,8 @@ BEGIN {
     addresses = "a list like HOST:PORT;HOST:PORT"
 
     check("RMQ_ALLOW_VULNERABLE", "switch", "true or false")
+    check("RMQ_FIXES", "switch", "true or false")
+    check("RMQ_REBUILD_QUEUES", "switch", "true or false")
     check("RMQ_HEAP", "size", size, "RMQ_*_HEAP")
     check("RMQ_DIRECT", "size", size, "RMQ_BROKER_DIRECT")
     check("tls.server.mode", "tls", "disabled, permissive or enforcing", "RMQ_NAMESRV_TLS_MODE")

@@ -679,13 +679,18 @@ def _log_configuration(archive: Path) -> Iterator[tuple[str, bytes]]:
 
 
 def fetch_compiler(cache: Cache) -> Path:
-    """Return the compiler's jar. If it is missing, download it with the environment's CA bundle and Maven settings."""
-    jar = cache.downloads / COMPILER[1]
-    if not _has_checksum(jar, COMPILER[0]):
+    """Return the compiler's jar, which is downloaded on first use."""
+    return _fetch_jar(cache, *COMPILER)
+
+
+def _fetch_jar(cache: Cache, digest: str, path: str) -> Path:
+    """Return a published jar. If it is missing, download it with the environment's CA bundle and Maven settings."""
+    jar = cache.downloads / path
+    if not _has_checksum(jar, digest):
         names = ("_CA_BUNDLE", "SSL_CERT_FILE", "_MAVEN_SETTINGS")  # options may have replaced other, invalid variables
         settings = Settings.read(environ={name: value for name, value in os.environ.items() if name.endswith(names)})
         download(
-            {COMPILER[1]: COMPILER[0]},
+            {path: digest},
             into=cache.downloads,
             repository=Repository.configured(_maven_settings(settings)),
             ca_bundle=settings.ca_bundle,
@@ -712,12 +717,22 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
     return cache.listen_on
 
 
+def compile_fixes(distribution: Distribution, *, cache: Cache, java: Java) -> Path:
+    """Return the Java agent with the fixes, and add Byte Buddy to the distribution. Raises DistributionError."""
+    digest, path = own_files("fixes")["byte-buddy.sha256"].decode().split()
+    library = distribution.home / "lib" / "byte-buddy.jar"
+    if not _has_checksum(library, digest):
+        with replacing(library) as unfinished:
+            shutil.copy(_fetch_jar(cache, digest, path), unfinished)
+    return compile_program("fixes", distribution, cache=cache, java=java)
+
+
 def compile_program(name: str, distribution: Distribution, *, cache: Cache, java: Java, hint: str = "") -> Path:
     """Return the jar of the folder ``images/rocketmq/NAME``, which is compiled against a distribution on first use.
 
-    Raises DistributionError with the ``hint``.
+    The jar also has the launcher's classes. Raises DistributionError with the ``hint``.
     """
-    files = own_files(name)
+    files = own_files("launcher") | own_files(name)
     jar = distribution.folder / f"{name}-{checksum_of(files)}.jar"
     if not jar.is_file():
         libraries = os.pathsep.join(map(str, sorted(distribution.home.absolute().glob("lib/*.jar"))))

@@ -306,7 +306,7 @@ def jvm_command(
     options = jvm_options(role, major=java.major, heap=heap, data=data, home=home, more=more)
     paths = [home / "conf", home / "lib" / "*"]
     main = [MAIN_CLASSES[role]]
-    if launcher is not None:
+    if launcher is not None and heartbeat_ms is not None:
         options.append(f"-Drmqkit.heartbeatMs={heartbeat_ms}")
         paths.insert(0, launcher)
         main = [LAUNCHER]

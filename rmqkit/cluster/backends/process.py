@@ -44,6 +44,7 @@ from rmqkit.cluster.backends.distribution import (
     Cache,
     Distribution,
     build_distribution,
+    compile_fixes,
     compile_listen_on,
     compile_program,
     disk_errors,
@@ -77,7 +78,7 @@ from rmqkit.system.signals import signals_deferred
 RECORD_FILE: Final = "run.json"
 SUPERVISOR_TIMEOUT_S: Final = 30.0
 _Programs = tuple[Java, Path, Path, Path | None]
-"""Java, RocketMQ's home, the folder of the class ListenOn, and the launcher that sets the timing."""
+"""Java, RocketMQ's home, the folder of the class ListenOn, and the jar with the launcher and the fixes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,7 +406,9 @@ def _user_of_process(uid: int, *, can_switch: bool) -> int | None:
 
 def _find_programs(spec: ClusterSpec, distribution: Distribution, java: Java, cache: Cache) -> _Programs:
     launcher = None
-    if spec.heartbeat_ms is not None:
+    if spec.fixes:
+        launcher = compile_fixes(distribution, cache=cache, java=java)
+    elif spec.heartbeat_ms is not None:
         hint = "timing profiles need it; use RocketMQ's own timers (timing stock)"
         launcher = compile_program("launcher", distribution, cache=cache, java=java, hint=hint)
     return java, distribution.home, compile_listen_on(cache, java), launcher
@@ -420,6 +423,7 @@ def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, loca
     java, home, listen_on, launcher = programs
     java_opts = proxy_java_opts(spec.java_opts) if role == "proxy" else spec.java_opts
     address = LOOPBACK if spec.advertise == LOOPBACK else ANY_ADDRESS
+    agent = [f"-javaagent:{launcher}"] if spec.fixes and role == "broker" else []
     argv = jvm_command(
         role,
         java=java,
@@ -427,7 +431,7 @@ def _program(spec: ClusterSpec, role: str, data: Path, programs: _Programs, loca
         data=data,
         home=home,
         conf=_conf_file(role, data),
-        more=java_opts.split(),
+        more=[*agent, *java_opts.split()],
         launcher=launcher if role == "broker" else None,
         # On other systems, the class also ends the JVM.
         listen_on=None if supervisor.LINUX and address == ANY_ADDRESS else (listen_on, address),

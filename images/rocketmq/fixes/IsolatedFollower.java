@@ -1,0 +1,38 @@
+package rmqkit.fixes;
+
+import io.openmessaging.storage.dledger.MemberState;
+import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
+import io.openmessaging.storage.dledger.protocol.HeartBeatResponse;
+import java.util.concurrent.CompletableFuture;
+import net.bytebuddy.asm.Advice;
+
+/**
+ * A follower that has reached a higher term than its leader never follows again, because a leader with a majority ignores
+ * that term (dledger #325). With this fix, the leader steps down, as Raft requires.
+ */
+public final class IsolatedFollower {
+    @Patch(type = Patch.DLEDGER + "DLedgerRpcNettyService", method = "heartBeat")
+    static class WatchTerms {
+        @Advice.OnMethodExit
+        static void exit(@Advice.Return CompletableFuture<HeartBeatResponse> answer) {
+            watch(answer);
+        }
+    }
+
+    public static void watch(CompletableFuture<HeartBeatResponse> answer) {
+        answer.thenAccept(IsolatedFollower::stepDownIfOutdated);
+    }
+
+    private static void stepDownIfOutdated(HeartBeatResponse answer) {
+        if (answer.getCode() != DLedgerResponseCode.EXPIRED_TERM.getCode()) {
+            return;
+        }
+        MemberState raft = Broker.raft;
+        synchronized (raft) {
+            // During a handover, the higher term is that of the successor.
+            if (raft.isLeader() && raft.getTransferee() == null && answer.getTerm() > raft.currTerm()) {
+                Broker.campaign(answer.getTerm());
+            }
+        }
+    }
+}

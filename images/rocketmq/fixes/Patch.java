@@ -1,0 +1,15 @@
+package rmqkit.fixes;
+
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+
+/** Names the methods that get the advice of the annotated class. If one is missing, the broker does not start. */
+@Retention(RetentionPolicy.RUNTIME)
+@interface Patch {
+    String DLEDGER = "io.openmessaging.storage.dledger.";
+    String ROCKETMQ = "org.apache.rocketmq.";
+
+    String type();
+
+    String[] method();
+}

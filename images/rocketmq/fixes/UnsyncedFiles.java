@@ -1,0 +1,62 @@
+package rmqkit.fixes;
+
+import java.io.FileOutputStream;
+import java.io.IOException;
+import java.nio.channels.FileChannel;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.Paths;
+import java.nio.file.StandardCopyOption;
+import java.util.Arrays;
+import net.bytebuddy.asm.Advice;
+
+/**
+ * A power failure can empty the files with the term, the topics, the groups and the offsets (rocketmq #9705, #3401).
+ * This fix replaces them atomically, and syncs them.
+ */
+public final class UnsyncedFiles {
+    @Patch(type = Patch.DLEDGER + "utils.IOUtils", method = "string2File")
+    static class OfDLedger {
+        @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
+        static boolean skipOriginal(@Advice.Argument(0) String text, @Advice.Argument(1) String file) throws IOException {
+            replace(Paths.get(file), text);
+            return true;
+        }
+    }
+
+    @Patch(type = Patch.ROCKETMQ + "common.MixAll", method = "string2File")
+    static class OfRocketMq {
+        @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
+        static boolean skipOriginal(@Advice.Argument(0) String text, @Advice.Argument(1) String file) throws IOException {
+            replace(Paths.get(file), text);
+            return true;
+        }
+    }
+
+    public static void replace(Path file, String text) throws IOException {
+        byte[] content = text.getBytes(); // RocketMQ reads it in the default charset, too
+        Path folder = file.toAbsolutePath().getParent();
+        Path next = Paths.get(file + ".tmp");
+        // One lock for each file, so that a vote does not wait for the offsets.
+        synchronized (file.toString().intern()) {
+            if (Files.exists(file) && Arrays.equals(Files.readAllBytes(file), content)) {
+                return;
+            }
+            folder.toFile().mkdirs();
+            try (FileOutputStream output = new FileOutputStream(next.toFile())) {
+                output.write(content);
+                output.getFD().sync();
+            }
+            Files.move(next, file, StandardCopyOption.ATOMIC_MOVE);
+            syncFolder(folder);
+            // Nothing updates RocketMQ's backup any more, so it must never be loaded.
+            Files.deleteIfExists(Paths.get(file + ".bak"));
+        }
+    }
+
+    static void syncFolder(Path folder) throws IOException {
+        try (FileChannel channel = FileChannel.open(folder)) {
+            channel.force(true);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+package rmqkit;
+
+import io.openmessaging.storage.dledger.MemberState;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
+import org.apache.rocketmq.broker.BrokerController;
+import org.apache.rocketmq.common.MixAll;
+import org.apache.rocketmq.store.config.BrokerRole;
+
+/**
+ * Copies topics, subscription groups and consumer offsets from the leader, for the timing profiles and for the fixes.
+ *
+ * <p>RocketMQ's followers do that every ten seconds, and learn the leader's address only when they register with a
+ * NameServer. This thread does both more often.
+ *
+ * <p>Classes that moved between RocketMQ 4 and 5 are never named here, so that one source compiles against both.
+ */
+public final class MetadataCopier extends Thread {
+    private static final int REGISTER_EVERY = 5;
+    private static final int LONGEST_REGISTRATION_MS = 1000;
+
+    private static boolean exists;
+
+    private final BrokerController broker;
+    /** Null in Controller mode. */
+    private final MemberState raft;
+    private final int intervalMs;
+    private final Runnable afterCopy;
+    private final BlockingQueue<CountDownLatch> requests = new LinkedBlockingQueue<>();
+    private volatile long rounds;
+    private volatile long currentAtNs = System.nanoTime() - TimeUnit.DAYS.toNanos(1);
+
+    public MetadataCopier(BrokerController broker, MemberState raft, int intervalMs, Runnable afterCopy) {
+        super("rmqkit-metadata");
+        this.broker = broker;
+        this.raft = raft;
+        this.intervalMs = intervalMs;
+        this.afterCopy = afterCopy;
+        setDaemon(true);
+        // A new leader must not wait behind a registration with a NameServer that is frozen.
+        broker.getBrokerConfig().setRegisterBrokerTimeoutMills(LONGEST_REGISTRATION_MS);
+        exists = true;
+    }
+
+    /** Does nothing if the fixes have started a copier. */
+    static void startUnlessRunning(BrokerController broker, MemberState raft, int intervalMs) {
+        if (!exists) {
+            new MetadataCopier(broker, raft, intervalMs, () -> { }).start();
+        }
+    }
+
+    public boolean hasTried() {
+        return rounds > 0;
+    }
+
+    /** When this broker last led or copied, as a value of System.nanoTime. Long ago if it never has. */
+    public long currentAtNs() {
+        return currentAtNs;
+    }
+
+    /** Begins another attempt as soon as possible. The latch opens when it has ended. */
+    public CountDownLatch requestRound() {
+        CountDownLatch ended = new CountDownLatch(1);
+        requests.add(ended);
+        return ended;
+    }
+
+    @Override
+    public void run() {
+        CountDownLatch request = null;
+        while (true) {
+            try {
+                if (raft != null && (rounds % REGISTER_EVERY == 0 || leader() == null && follows())) {
+                    register();
+                }
+                if (leads() || copy()) {
+                    currentAtNs = System.nanoTime();
+                }
+            } catch (Exception e) {
+                // The leader has gone: the next round asks who leads now. Controllers announce that by themselves.
+                if (raft != null) {
+                    broker.getSlaveSynchronize().setMasterAddr(null);
+                }
+            }
+            rounds++;
+            if (request != null) {
+                request.countDown();
+            }
+            // Ten thousand topics are copied as seldom as RocketMQ itself does it.
+            int pauseMs = intervalMs + Math.min(broker.getTopicConfigManager().getTopicConfigTable().size(), 10_000);
+            try {
+                request = requests.poll(pauseMs, TimeUnit.MILLISECONDS);
+            } catch (InterruptedException e) {
+                return;
+            }
+        }
+    }
+
+    private String leader() {
+        return broker.getSlaveSynchronize().getMasterAddr();
+    }
+
+    private boolean leads() {
+        return raft != null && raft.isLeader() && broker.getBrokerConfig().getBrokerId() == MixAll.MASTER_ID;
+    }
+
+    /** A broker that has just started is a candidate until it hears from the leader, but need not wait for that. */
+    private boolean follows() {
+        boolean isFollower = raft == null || raft.isFollower() || raft.isCandidate() && !hasTried();
+        return isFollower && broker.getMessageStoreConfig().getBrokerRole() == BrokerRole.SLAVE;
+    }
+
+    private boolean follows(String leader) {
+        return follows() && leader.equals(leader());
+    }
+
+    /** Not before the broker has taken the role that Raft gave it: it would register with the id of the last one. */
+    private void register() {
+        if (leads() || follows() && broker.getBrokerConfig().getBrokerId() != MixAll.MASTER_ID) {
+            broker.registerBrokerAll(true, false, true);
+        }
+    }
+
+    /**
+     * As SlaveSynchronize does, but what has not changed is left alone, and no topic is missing for a moment. A broker that
+     * was elected while it asked, or that has a new leader, keeps what it has. Returns whether a leader was known.
+     */
+    private boolean copy() throws Exception {
+        String leader = leader();
+        if (leader == null || leader.equals(broker.getBrokerAddr()) || !follows()) {
+            return false;
+        }
+        with(broker.getBrokerOuterAPI().getAllTopicConfig(leader), theirs -> with(broker.getTopicConfigManager(), own -> {
+            if (follows(leader) && !own.getDataVersion().equals(theirs.getDataVersion())) {
+                replace(own.getTopicConfigTable(), theirs.getTopicConfigTable());
+                own.getDataVersion().assignNewOne(theirs.getDataVersion());
+                own.persist();
+            }
+        }));
+        with(broker.getBrokerOuterAPI().getAllSubscriptionGroupConfig(leader),
+            theirs -> with(broker.getSubscriptionGroupManager(), own -> {
+                if (follows(leader) && !own.getDataVersion().equals(theirs.getDataVersion())) {
+                    replace(own.getSubscriptionGroupTable(), theirs.getSubscriptionGroupTable());
+                    own.getDataVersion().assignNewOne(theirs.getDataVersion());
+                    own.persist();
+                }
+            }));
+        with(broker.getBrokerOuterAPI().getAllConsumerOffset(leader), theirs -> {
+            if (follows(leader)) {
+                broker.getConsumerOffsetManager().getOffsetTable().putAll(theirs.getOffsetTable());
+            }
+        });
+        afterCopy.run();
+        return true;
+    }
+
+    /** Gives a value a name without naming its class. */
+    private static <T> void with(T value, Consumer<T> use) {
+        use.accept(value);
+    }
+
+    private static <K, V> void replace(Map<K, V> own, Map<K, V> theirs) {
+        own.putAll(theirs);
+        own.keySet().retainAll(theirs.keySet());
+    }
+}

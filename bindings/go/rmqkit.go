@@ -5,12 +5,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/google/uuid"
@@ -42,6 +44,9 @@ type Container struct {
 	GRPCEndpoint string // empty without the option --proxy
 	URL          string // of the API
 	Token        string
+
+	isTerminated bool
+	missed       error // about the faults that Terminate found without a hit
 }
 
 // Run starts a container of the image. Pass options of rmqkit serve with testcontainers.WithCmd.
@@ -66,8 +71,49 @@ func (c *Container) PageURL() string {
 	return c.URL + "/#token=" + c.Token
 }
 
+// Inject starts a fault, such as Fields{"fault": "busy"}, until the test ends. A message fault must hit by then.
+func (c *Container) Inject(t testing.TB, fault Fields) {
+	t.Helper()
+	injected, err := c.Call(context.Background(), "POST", "/faults", fault)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if c.isTerminated {
+			if c.missed != nil { // a deferred Terminate has dropped this error
+				t.Error(c.missed)
+			}
+		} else if err := c.undo(context.Background(), injected["id"]); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// undo ends a fault, and fails if it is a message fault that hit nothing.
+func (c *Container) undo(ctx context.Context, id any) error {
+	fault, err := c.Call(ctx, "DELETE", fmt.Sprint("/faults/", id), nil)
+	if fault["hits"] == 0.0 {
+		return fmt.Errorf("the fault hit nothing: %s\n"+
+			"What to do: check its topic and group, and wait for the messages before it ends", fault["description"])
+	}
+	return err
+}
+
 // Terminate removes the container. Under rmqkit run, it undoes the faults that tests have injected.
+// It also returns an error if a message fault was still active, and hit nothing.
 func (c *Container) Terminate(ctx context.Context, options ...testcontainers.TerminateOption) error {
+	answer, _ := c.Call(ctx, "GET", "/faults", nil) // a container that does not run must be removed, too
+	faults, _ := answer["faults"].([]any)
+	for _, item := range faults {
+		if fault, _ := item.(map[string]any); fault["active"] == true && fault["hits"] == 0.0 {
+			c.missed = errors.Join(c.missed, c.undo(ctx, fault["id"]))
+		}
+	}
+	c.isTerminated = true
+	return errors.Join(c.missed, c.remove(ctx, options))
+}
+
+func (c *Container) remove(ctx context.Context, options []testcontainers.TerminateOption) error {
 	if c.Container != nil {
 		return c.Container.Terminate(ctx, options...)
 	}

@@ -6,6 +6,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -49,9 +50,16 @@ func TestOutlastsABusyBroker(t *testing.T) {
 }
 
 func TestRejectsAMalformedMessage(t *testing.T) {
+	var logged strings.Builder
+	log.SetOutput(&logged)
+	defer log.SetOutput(os.Stderr)
 	startShipping(t, Orders(t.TempDir()), warehouse)
 	rmqkit(t, "POST", "/messages", fields{"topic": "orders", "body": "not JSON"})
 	rmqkit(t, "POST", "/wait/consumed", fields{"consumer_group": "shipping"})
+	log.SetOutput(os.Stderr) // also waits for a handler that is still writing
+	if !strings.Contains(logged.String(), "rejected") {
+		t.Errorf("the message was not rejected\n%s", rmqkit(t, "GET", "/messages?key=JSON", nil)["text"])
+	}
 	if got := rmqkit(t, "GET", "/consumer-groups/shipping", nil)["dead_letters"]; got != 0.0 {
 		t.Errorf("got %v dead letters, want none", got)
 	}

@@ -39,13 +39,15 @@ func TestShipping(t *testing.T) {
 	placeAndShip := func(t *testing.T, id string) {
 		require.NoError(t, desk.Place(id))
 		post(t, "/wait/consumed", rmqkit.Fields{"consumer_group": "shipping"})
-		require.True(t, orders.IsShipped(id), "%s was not shipped", id)
+		trace, err := rocketMQ.Call(ctx, "GET", "/messages?key="+id, nil)
+		require.NoError(t, err)
+		require.True(t, orders.IsShipped(id), "%s was not shipped\n%s", id, trace["text"])
 	}
 	// Finds MISTAKE=send-before-commit only under rmqkit run --faults all.
 	t.Run("ordinary", func(t *testing.T) { placeAndShip(t, "order-1") })
 	// Finds it with go test alone.
 	t.Run("slow-ack", func(t *testing.T) {
-		post(t, "/faults", rmqkit.Fields{"fault": "slow-ack", "topic": "orders"})
+		rocketMQ.Inject(t, rmqkit.Fields{"fault": "slow-ack", "topic": "orders"})
 		placeAndShip(t, "order-2")
 	})
 }

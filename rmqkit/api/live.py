@@ -7,10 +7,11 @@ import logging
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -22,8 +23,16 @@ from rmqkit.checks.verdict import ADVICE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.pull import pull_once
-from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, TransportError, WaitTimeoutError
+from rmqkit.client.pull import pull_once, read_queue
+from rmqkit.errors import (
+    FaultError,
+    NotFoundError,
+    NotSupportedError,
+    RmqkitError,
+    TransportError,
+    UsageError,
+    WaitTimeoutError,
+)
 from rmqkit.history import TEST_PRODUCER, ClientEvent, Delay, EventKind, History
 from rmqkit.history.history import Event
 from rmqkit.history.table import escape_surrogates
@@ -215,6 +224,30 @@ class Live:
         history.fault_events = list(fault_events)
         return judge_clients(history)
 
+    def wait_consumed(self, consumer_group: str | None, *, timeout_s: float, allow_empty: bool) -> None:
+        """Call :meth:`Sandbox.wait_consumed`. Raises UsageError if the group's topics got nothing since the reset."""
+        try:
+            self._sandbox.wait_consumed(consumer_group, timeout_s=timeout_s)
+        except WaitTimeoutError:
+            for broker_group in self._sandbox.cluster.peer_set.groups:
+                self._master(broker_group)  # without one, the consumer is not to blame
+            raise
+
+        def check() -> None:
+            groups = self._interceptor.dispatcher.groups.select(consumer_group)
+            flows = [flow for flow, total in self._window.totals.items() if total.messages]
+            for role, name, topic in flows:
+                if any(group.reads(topic) or (role, name) == (Role.HANDLER, group.name) for group in groups):
+                    return
+            raise UsageError(
+                f"{consumer_group or 'each consumer group'} had nothing to consume, so the wait proves nothing",
+                details=[f"topics with messages: {', '.join(sorted({ascii(topic) for *_, topic in flows})) or 'none'}"],
+                hint="check the topic, and send before you wait; if you expect no message, pass allow_empty",
+            )
+
+        if not allow_empty:
+            self._interceptor.call(check)
+
     def overview(self) -> Overview:
         """Return who sends and receives what, the consumer groups, and the findings."""
         totals = self._interceptor.call(self._window.totals.copy)
@@ -334,6 +367,25 @@ class Live:
             newer=newer if first else None,
             older=_id_of(found[end]) if end < len(found) else None,
         )
+
+    def explain_undelivered(self, trace: Trace) -> Iterator[str]:
+        """Say where a message is, if its last event is that it was stored in its topic."""
+        send = trace.events[-1]
+        if send.kind is not EventKind.SEND or not _is_in_topic(send):
+            return
+        try:
+            master = self._master(send.broker_group)
+            config = master.topic_configs().get(send.topic)
+            read = partial(read_queue, self._sandbox.cluster.pool, master.address, topic=send.topic)
+            stored = read(queue_id=send.queue, start=send.offset, end=send.offset + 1)
+            if config and send.queue >= config.read_queues:
+                yield f"  not delivered: consumers cannot see its queue, because readQueueNums is {config.read_queues}"
+            elif any(message.unique_key == send.message_id for message in stored):
+                yield "  not delivered, although the leader has it: each group is behind, or went past it"
+            else:
+                yield "  not delivered: the leader does not have it"
+        except RmqkitError as error:
+            yield f"  not delivered, and it cannot be read: {error.what}"
 
     def message(self, message: str) -> Message:
         """Return the message with this :attr:`Message.id`. Raises NotFoundError."""

@@ -80,6 +80,10 @@ class Wait(Body):
     timeout_s: float = Field(default=WAIT_S, gt=0, le=3600)
 
 
+class WaitForMessages(Wait):
+    allow_empty: bool = Field(default=False, description="succeed even if the group had no message since the reset")
+
+
 class WaitForMembers(Wait):
     members: int = Field(default=1, ge=1)
 
@@ -188,9 +192,9 @@ async def wait_consuming(session: CurrentSession, wait: WaitForMembers | None = 
 
 
 @router.post("/wait/consumed")
-async def wait_consumed(session: CurrentSession, wait: Wait | None = None) -> dict[str, Any]:
+async def wait_consumed(session: CurrentSession, wait: WaitForMessages | None = None) -> dict[str, Any]:
     """Wait until a consumer group has committed every message, including duplicates and retries."""
-    await _wait(session.sandbox.wait_consumed, wait or Wait())
+    await _wait(session.live.wait_consumed, wait or WaitForMessages())
     return {}
 
 
@@ -255,6 +259,8 @@ def trace_messages(
     """Return the `messages` whose id, keys or body have the key, with their events since the reset, also as `text`."""
     found = traces(session.live.history(), key=key, topic=topic, limit=limit)
     text = "\n".join(line for trace in found for line in trace.lines()) or "no client sent or received such a message"
+    if key and found:
+        text = "\n".join([text, *session.live.explain_undelivered(found[-1])])
     dropped = session.live.dropped_from_history
     if dropped.events:
         text += f"\nolder events are missing: {dropped.text}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from broken_worlds import EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR, SKIPPING_GROUP, losing_new_messages
 from http_api import call
 from projects import copy_project, run_trials
 from serve_image import serve_image
@@ -22,10 +24,12 @@ from rmqkit.api import ApiServer, serve_api
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.cluster.start import start_cluster
 from rmqkit.faults import Busy, DuplicateSend, Fault
 from rmqkit.services.planning import PlannedFault
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.services.trials import under_faults
+from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -141,6 +145,19 @@ def test_the_members_of_a_group_outlast_a_reset(api: ApiServer) -> None:
         assert len(call(api, "GET /consumer-groups/api_group")["members"]) == 1
 
 
+def test_a_wait_for_no_messages_is_an_error(api: ApiServer, rmq_sandbox: Sandbox, rmq_topic: str) -> None:
+    with GroupConsumer([rmq_sandbox.namesrv_addr], "api_idle", topics={rmq_topic: "paid"}):
+        call(api, "POST /wait/consuming")
+        call(api, "POST /messages", topic="api_misspelled", body="x")
+        text = call(api, "POST /wait/consumed", 400, consumer_group="api_idle")["text"]
+        assert re.search("(?s)api_idle had nothing to consume.*api_misspelled", text)
+        call(api, "POST /wait/consumed", allow_empty=True)
+        call(api, "POST /messages", topic=rmq_topic, body="not due yet", delay_level=18)
+        call(api, "POST /wait/consumed")
+        call(api, "POST /reset")
+        call(api, "POST /wait/consumed", 400)
+
+
 def test_the_end_undoes_faults_and_cuts_waits_short(rmq_sandbox: Sandbox) -> None:
     leader = rmq_sandbox.cluster.leader()
     with ThreadPoolExecutor() as pool:
@@ -191,11 +208,12 @@ def project(java_binding: None, tmp_path_factory: pytest.TempPathFactory) -> Pat
 
 
 def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) -> None:
-    options = ("-Dtest=LeftOpen,PlainTest", "-Drmqkit.executable=absent")
+    options = ("-Dtest=LeftOpen*,PlainTest", "-Drmqkit.executable=absent")
     output = maven(project, "test", *options, succeeds=False, **api.environment())
-    assert "Tests run: 4, Failures: 1, Errors: 0, Skipped: 0" in output
+    assert "Tests run: 5, Failures: 2, Errors: 0, Skipped: 0" in output
     assert re.search(r"LeftOpen.hitsNothing.* the fault hit nothing: .*ordres", output)
-    assert sorted(fault["hits"] for fault in call(api, "GET /faults")["faults"]) == [0, 0, 1, 1]
+    assert re.search(r"LeftOpenInContainer.* the fault hit nothing: .*odrers", output)
+    assert sorted(fault["hits"] for fault in call(api, "GET /faults")["faults"]) == [0, 0, 0, 1, 1]
 
 
 def test_junit_starts_one_cluster_before_spring(project: Path, environment: dict[str, str]) -> None:
@@ -302,6 +320,92 @@ def test_testcontainers_for_java_report_a_wrong_option(examples: Path) -> None:
 @pytest.mark.long
 def test_testcontainers_for_go_pass_their_own_tests() -> None:
     subprocess.run(["go", "test", "."], cwd=ROOT / "bindings/go", check=True)
+
+
+# -- Negative controls: the examples must fail if their messages are lost
+
+
+@pytest.fixture
+def broken_api(
+    world: str, rmq_settings: Settings, rmq_version: str, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ApiServer]:
+    """The API of a broker from which no order reaches a consumer. It is new, because the examples have fixed groups."""
+    with (
+        start_cluster(settings=rmq_settings, version=rmq_version, mode="single") as cluster,
+        open_sandbox(cluster) as sandbox,
+    ):
+        wait_consumed = sandbox.wait_consumed
+        monkeypatch.setattr(sandbox, "wait_consumed", lambda name, **_: wait_consumed(name, timeout_s=20))
+        sandbox.create_topic("orders")
+        with losing_new_messages(world, cluster, "orders"), serve_api(sandbox) as server:
+            yield server
+
+
+def long(value: str) -> object:
+    return pytest.param(value, marks=pytest.mark.long)
+
+
+def failing_go_tests(folder: Path, api: ApiServer, *options: str) -> str:
+    environment = os.environ | api.environment() | api_clients(api)
+    command = ["go", "test", "-v", *options, "."]
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    print(done.stdout, done.stderr)
+    assert done.returncode == 1
+    assert "--- PASS" not in done.stdout
+    return done.stdout
+
+
+def api_clients(api: ApiServer) -> dict[str, str]:
+    return call(api, "GET /addresses")["environment"]
+
+
+CAUSES = {
+    EMPTY_LEADER: "the leader does not have it",
+    HIDDEN_QUEUE: "consumers cannot see",
+    SKIPPING_GROUP: "went past it",
+    NO_SURVIVOR: "has no master",
+}
+
+
+@pytest.mark.parametrize("world", [EMPTY_LEADER, long(HIDDEN_QUEUE), long(SKIPPING_GROUP)])
+def test_every_java_example_fails_in_a_broken_world(examples: Path, broken_api: ApiServer, world: str) -> None:
+    """Both examples test the same service, so they share one JVM."""
+    folder = examples / "testcontainers-java"
+    for test in (examples / "spring-boot/src/test/java/shop").iterdir():
+        source = test.read_text().replace("class ", "class Plain").replace("atMost(15,", "atMost(3,")
+        (folder / f"src/test/java/shop/Plain{test.name}").write_text(source)
+    output = maven(folder, "test", succeeds=False, **broken_api.environment(), **api_clients(broken_api))
+    print(output)
+    assert "Tests run: 5, Failures: 2, Errors: 3, Skipped: 0" in output
+    assert CAUSES[world] in output
+    for order in ("order-1", "order-4", "order-5"):
+        assert re.search(rf'could not find the following element\(s\):\s+\["{order}"', output)
+
+
+@pytest.mark.parametrize("world", [SKIPPING_GROUP, long(HIDDEN_QUEUE), long(EMPTY_LEADER)])
+@pytest.mark.parametrize("example", ["go", long("testcontainers-go")])
+def test_every_go_example_fails_in_a_broken_world(broken_api: ApiServer, world: str, example: str) -> None:
+    assert CAUSES[world] in failing_go_tests(ROOT / "examples" / example, broken_api)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("world", [NO_SURVIVOR])
+@pytest.mark.parametrize("language", ["java", "go"])
+def test_an_example_fails_without_a_survivor(examples: Path, broken_api: ApiServer, world: str, language: str) -> None:
+    if language == "go":
+        output = failing_go_tests(examples / "go", broken_api, "-run", "TestShipsANewOrder")
+    else:
+        options = ("test", "-Dtest=*#chargesAnOrderOnce")
+        output = maven(examples / "testcontainers-java", *options, succeeds=False, **broken_api.environment())
+    assert CAUSES[world] in output, output
+
+
+@pytest.mark.long
+def test_a_fault_that_hits_nothing_fails_a_go_test(api: ApiServer, tmp_path: Path) -> None:
+    binding = copy_project(ROOT / "bindings/go", tmp_path)
+    shutil.copy(Path(__file__).with_name("mistakes_test.go"), binding)
+    output = failing_go_tests(binding, api, "-run", "Mistake")
+    assert re.findall(r"the fault hit nothing: .*(injected|left_open)", output) == ["injected", "left_open"]
 
 
 def test_serve_gives_up_its_start_if_its_input_closes(environment: dict[str, str]) -> None:

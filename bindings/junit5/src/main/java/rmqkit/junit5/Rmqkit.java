@@ -72,14 +72,14 @@ public final class Rmqkit {
         call("POST", "/wait/consuming", "consumer_group", consumerGroup);
     }
 
-    /** Waits until the group has committed every message, including copies and retries. */
+    /** Waits until the group has committed every message, including copies and retries. Fails if there was none. */
     public void waitConsumed(String consumerGroup) {
         call("POST", "/wait/consumed", "consumer_group", consumerGroup);
     }
 
     /**
      * Injects one of the {@link Faults} until it is closed. A message fault must hit by then.
-     * Only {@link RmqkitTest} closes it when the test ends.
+     * {@link RmqkitTest} closes it when the test ends, and {@link RmqkitContainer} when it stops.
      */
     public Injection inject(Fault<?> fault) {
         Injection injection = new Injection(this, call("POST", "/faults", fault.namesAndValues()).get("id"));
@@ -150,11 +150,11 @@ public final class Rmqkit {
         }
     }
 
-    /** Undoes all faults. If the test has passed so far, those that it left open must have hit. */
-    void endTest(boolean hasPassed) {
+    /** Undoes all faults. With {@code checkHits}, those that were left open must have hit. */
+    void endTest(boolean checkHits) {
         try {
             call("POST", "/reset");
-            if (hasPassed) {
+            if (checkHits) {
                 open.forEach(Injection::close);
             }
         } finally {

@@ -90,13 +90,17 @@ public class RmqkitContainer extends GenericContainer<RmqkitContainer> {
         topics.forEach(rmqkit::createTopic);
     }
 
+    /** Fails if a message fault was left open, and hit nothing. */
     @Override
     public void stop() {
-        if (sandbox.isPresent() && rmqkit != null) {
-            rmqkit.endTest(false);
+        try {
+            if (rmqkit != null && (sandbox.isPresent() || !rmqkit.open.isEmpty())) {
+                rmqkit.endTest(true);
+            }
+        } finally {
+            rmqkit = null;
+            super.stop();
         }
-        rmqkit = null;
-        super.stop();
     }
 
     @Override

@@ -61,6 +61,12 @@ public final class Broker {
         dledger.getDLedgerLeaderElector().testRevote(term);
     }
 
+    /** Ends the process at once, because it can no longer keep what it promises to the other brokers. */
+    public static void halt(String problem, Throwable cause) {
+        say(problem + ", so this broker stops: " + cause + "; check its disk");
+        Runtime.getRuntime().halt(1);
+    }
+
     static void say(String text) {
         System.err.println("rmq: " + text);
     }

@@ -3,12 +3,13 @@ package rmqkit.fixes;
 import io.openmessaging.storage.dledger.store.file.MmapFile;
 import io.openmessaging.storage.dledger.store.file.MmapFileList;
 import java.io.IOException;
-import java.nio.channels.ClosedChannelException;
+import java.nio.channels.FileChannel;
+import java.nio.file.NoSuchFileException;
+import java.nio.file.Path;
 import java.nio.file.Paths;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.Callable;
 import java.util.concurrent.LinkedBlockingQueue;
 
 /**
@@ -17,9 +18,11 @@ import java.util.concurrent.LinkedBlockingQueue;
  */
 public final class GroupFlush extends Thread {
     private final MmapFileList log;
-    private final BlockingQueue<Callable<?>> waiting = new LinkedBlockingQueue<>();
+    private final BlockingQueue<Runnable> waiting = new LinkedBlockingQueue<>();
     private long syncedPosition;
-    private MmapFile lastSyncedFile;
+    private MmapFile openFile;
+    /** Not DLedger's channel: Linux reports an error only once for each, and DLedger's flush could get it first. */
+    private FileChannel channel;
 
     GroupFlush(MmapFileList log) {
         super("rmqkit-flush");
@@ -28,7 +31,7 @@ public final class GroupFlush extends Thread {
     }
 
     /** Runs an action on this thread when everything that is in the log now is on disk. */
-    void then(Callable<?> action) {
+    void then(Runnable action) {
         waiting.add(action);
     }
 
@@ -36,18 +39,15 @@ public final class GroupFlush extends Thread {
     public void run() {
         try {
             while (true) {
-                List<Callable<?>> group = new ArrayList<>();
+                List<Runnable> group = new ArrayList<>();
                 group.add(waiting.take());
                 waiting.drainTo(group);
                 sync();
-                for (Callable<?> action : group) {
-                    action.call();
-                }
+                group.forEach(Runnable::run);
             }
         } catch (Throwable e) {
             // Linux drops the pages that it could not write, so a second attempt would succeed without them.
-            Broker.say("cannot sync the log, so this broker stops: " + e + "; check its disk");
-            Runtime.getRuntime().halt(1);
+            Broker.halt("cannot sync the log", e);
         }
     }
 
@@ -55,19 +55,28 @@ public final class GroupFlush extends Thread {
         long end = log.getMaxWrotePosition();
         long start = Math.min(syncedPosition, end); // a follower can truncate its log
         for (MmapFile file : log.getMappedFiles()) {
-            if (file.getFileFromOffset() + file.getFileSize() < start) {
-                continue;
-            }
-            try {
-                file.getFileChannel().force(false);
-            } catch (ClosedChannelException deleted) {
-                continue;
-            }
-            if (file != lastSyncedFile) {
-                UnsyncedFiles.syncFolder(Paths.get(file.getFileName()).getParent());
-                lastSyncedFile = file;
+            if (file.getFileFromOffset() + file.getFileSize() >= start) {
+                sync(file);
             }
         }
         syncedPosition = end;
+    }
+
+    private void sync(MmapFile file) throws IOException {
+        if (file != openFile) {
+            Path path = Paths.get(file.getFileName());
+            FileChannel previous = channel;
+            try {
+                channel = FileChannel.open(path);
+            } catch (NoSuchFileException expiredOrTruncated) {
+                return;
+            }
+            openFile = file;
+            if (previous != null) {
+                previous.close();
+            }
+            UnsyncedFiles.syncFolder(path.getParent());
+        }
+        channel.force(false);
     }
 }

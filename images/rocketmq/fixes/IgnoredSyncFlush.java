@@ -92,6 +92,12 @@ public final class IgnoredSyncFlush {
     }
 
     public static void countAfterFlush(long term, String self, long index) {
-        flush.then(() -> countReplica.invoke(Broker.pusher, term, self, index));
+        flush.then(() -> {
+            try {
+                countReplica.invoke(Broker.pusher, term, self, index);
+            } catch (ReflectiveOperationException e) { // DLedger has just dropped the counts of an old term
+                Broker.say("entry " + index + " of term " + term + " was not counted: " + e.getCause());
+            }
+        });
     }
 }

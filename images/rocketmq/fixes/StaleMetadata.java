@@ -32,14 +32,17 @@ public final class StaleMetadata {
         }
     }
 
-    /** The copier replaces these. That leaves syncAll with the progress of delayed messages. */
+    /**
+     * While the copier works, it replaces these, and syncAll copies only the progress of delayed messages. Otherwise they
+     * run as they do without this fix, and log why they fail.
+     */
     @Patch(
         type = Patch.ROCKETMQ + "broker.slave.SlaveSynchronize",
         method = {"syncTopicConfig", "syncConsumerOffset", "syncSubscriptionGroupConfig"})
     static class OnlyOneCopier {
         @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
         static boolean skipOriginal() {
-            return true;
+            return !isOverdue();
         }
     }
 
@@ -70,9 +73,13 @@ public final class StaleMetadata {
         Broker.controller.getConsumerOffsetManager().persist();
     }
 
+    public static boolean isOverdue() {
+        return System.nanoTime() - copier.currentAtNs() > TimeUnit.MILLISECONDS.toNanos(copier.pauseMs()) + ABSENCE_NS;
+    }
+
     public static void copyAfterAbsence() throws InterruptedException {
         long currentAtNs = copier.currentAtNs();
-        if (currentAtNs != handledAbsence && System.nanoTime() - currentAtNs > ABSENCE_NS) {
+        if (currentAtNs != handledAbsence && isOverdue()) {
             handledAbsence = currentAtNs;
             copyNow(RETURN_TIMEOUT_S);
         }

@@ -1,5 +1,6 @@
 package rmqkit.fixes;
 
+import io.openmessaging.storage.dledger.MemberState;
 import java.io.FileOutputStream;
 import java.io.IOException;
 import java.nio.channels.FileChannel;
@@ -19,7 +20,14 @@ public final class UnsyncedFiles {
     static class OfDLedger {
         @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
         static boolean skipOriginal(@Advice.Argument(0) String text, @Advice.Argument(1) String file) throws IOException {
-            replace(Paths.get(file), text);
+            try {
+                replace(Paths.get(file), text);
+            } catch (IOException e) {
+                if (file.endsWith(MemberState.TERM_PERSIST_FILE)) {
+                    Broker.halt("cannot store the term", e); // DLedger would vote anyway
+                }
+                throw e;
+            }
             return true;
         }
     }

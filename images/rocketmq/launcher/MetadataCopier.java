@@ -31,6 +31,7 @@ public final class MetadataCopier extends Thread {
     private final int intervalMs;
     private final Runnable afterCopy;
     private final BlockingQueue<CountDownLatch> requests = new LinkedBlockingQueue<>();
+    private boolean hasFailed;
     private volatile long rounds;
     private volatile long currentAtNs = System.nanoTime() - TimeUnit.DAYS.toNanos(1);
 
@@ -73,30 +74,39 @@ public final class MetadataCopier extends Thread {
     public void run() {
         CountDownLatch request = null;
         while (true) {
-            try {
-                if (raft != null && (rounds % REGISTER_EVERY == 0 || leader() == null && follows())) {
-                    register();
-                }
-                if (leads() || copy()) {
-                    currentAtNs = System.nanoTime();
-                }
-            } catch (Exception e) {
-                // The leader has gone: the next round asks who leads now. Controllers announce that by themselves.
-                if (raft != null) {
-                    broker.getSlaveSynchronize().setMasterAddr(null);
-                }
-            }
+            attempt();
             rounds++;
             if (request != null) {
                 request.countDown();
             }
-            // Ten thousand topics are copied as seldom as RocketMQ itself does it.
-            int pauseMs = intervalMs + Math.min(broker.getTopicConfigManager().getTopicConfigTable().size(), 10_000);
             try {
-                request = requests.poll(pauseMs, TimeUnit.MILLISECONDS);
+                request = requests.poll(pauseMs(), TimeUnit.MILLISECONDS);
             } catch (InterruptedException e) {
                 return;
             }
+        }
+    }
+
+    /** Ten thousand topics are copied as seldom as RocketMQ itself does it. */
+    public int pauseMs() {
+        return intervalMs + Math.min(broker.getTopicConfigManager().getTopicConfigTable().size(), 10_000);
+    }
+
+    private void attempt() {
+        try {
+            if (raft != null && (rounds % REGISTER_EVERY == 0 || follows() && (hasFailed || leader() == null))) {
+                register();
+            }
+            if (leads()) {
+                currentAtNs = System.nanoTime();
+            } else if (copy()) {
+                currentAtNs = System.nanoTime();
+                afterCopy.run();
+            }
+            hasFailed = false;
+        } catch (Throwable e) {
+            // The leader may have gone: the next round asks who leads now. Controllers announce that by themselves.
+            hasFailed = true;
         }
     }
 
@@ -114,8 +124,9 @@ public final class MetadataCopier extends Thread {
         return isFollower && broker.getMessageStoreConfig().getBrokerRole() == BrokerRole.SLAVE;
     }
 
+    /** RocketMQ forgets the address whenever a broker becomes a follower, which must not undo its first copy. */
     private boolean follows(String leader) {
-        return follows() && leader.equals(leader());
+        return follows() && (leader.equals(leader()) || !hasTried());
     }
 
     /** Not before the broker has taken the role that Raft gave it: it would register with the id of the last one. */
@@ -127,7 +138,7 @@ public final class MetadataCopier extends Thread {
 
     /**
      * As SlaveSynchronize does, but what has not changed is left alone, and no topic is missing for a moment. A broker that
-     * was elected while it asked, or that has a new leader, keeps what it has. Returns whether a leader was known.
+     * was elected while it asked, or that has a new leader, keeps what it has. Returns whether it has copied.
      */
     private boolean copy() throws Exception {
         String leader = leader();
@@ -154,8 +165,7 @@ public final class MetadataCopier extends Thread {
                 broker.getConsumerOffsetManager().getOffsetTable().putAll(theirs.getOffsetTable());
             }
         });
-        afterCopy.run();
-        return true;
+        return follows(leader);
     }
 
     /** Gives a value a name without naming its class. */

@@ -24,6 +24,7 @@ public final class QueueRepair {
     private static final int ENTRY_BYTES = 20;
     /** The size in the entries before the first message of a queue that does not begin at 0. */
     private static final int FILLER = Integer.MAX_VALUE;
+    private static final int BLOCK_BYTES = 64 * 1024;
 
     /** The argument is the store's folder. */
     public static void main(String[] args) throws IOException {
@@ -80,14 +81,28 @@ public final class QueueRepair {
         for (int last = files.length - 1; last >= 0; last--) {
             long kept = bytesBefore(position, files[last]);
             if (kept > 0) {
-                try (RandomAccessFile file = new RandomAccessFile(files[last], "rw")) {
-                    long length = file.length();
-                    file.setLength(kept);
-                    file.setLength(length); // fills it with zeros
-                }
+                eraseFrom(kept, files[last]);
                 return;
             }
             Files.delete(files[last].toPath());
+        }
+    }
+
+    /** Writes zeros up to the first empty block. A broker would not start with a file that had been left shorter. */
+    private static void eraseFrom(long start, File queueFile) throws IOException {
+        byte[] zeros = new byte[BLOCK_BYTES];
+        try (RandomAccessFile file = new RandomAccessFile(queueFile, "rw")) {
+            for (long at = start; at < file.length(); at += BLOCK_BYTES) {
+                byte[] block = new byte[BLOCK_BYTES];
+                int length = (int) Math.min(BLOCK_BYTES, file.length() - at);
+                file.seek(at);
+                file.readFully(block, 0, length);
+                if (Arrays.equals(block, zeros)) {
+                    return;
+                }
+                file.seek(at);
+                file.write(zeros, 0, length);
+            }
         }
     }
 

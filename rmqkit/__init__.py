@@ -25,7 +25,6 @@ _EXPORTS = {
     "cluster.ports": ["PortBlock"],
     "services.sandbox": ["Sandbox", "open_sandbox"],
     "cluster.start": ["attach_cluster", "start_cluster"],
-    "faults.injection": ["FaultBlock"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "fixtures.service": ["RmqService"],
     "history": ["History", "load_history", "query", "record_history"],

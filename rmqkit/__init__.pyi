@@ -15,7 +15,6 @@ from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import PortBlock
 from rmqkit.cluster.start import attach_cluster, start_cluster
-from rmqkit.faults.injection import FaultBlock
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.fixtures.service import RmqService
 from rmqkit.history import History, load_history, query, record_history
@@ -41,7 +40,6 @@ __all__ = [
     "ClusterSpec",
     "Decision",
     "DockerBackend",
-    "FaultBlock",
     "GroupConsumer",
     "History",
     "Launcher",

@@ -578,8 +578,8 @@ class JavaConsumer(_Client):
     """Receives through DefaultMQPushConsumer. Only one thread may use it.
 
     Up to ``threads`` messages are returned before the first must be acknowledged. ``from_where`` applies to a new
-    group; the default is the topic's first message. ``orderly`` consumes each queue in order. With ``count_only``,
-    messages are only counted (:meth:`counted`). ``options`` are as for :class:`JavaProducer`.
+    group; the default is the topic's first message. ``orderly`` consumes each queue in order. ``options`` are as
+    for :class:`JavaProducer`.
     """
 
     def __init__(
@@ -592,7 +592,6 @@ class JavaConsumer(_Client):
         from_where: Literal["first", "last"] = "first",
         orderly: bool = False,
         max_reconsume_times: int | None = None,
-        count_only: bool = False,
         threads: int = 64,
         heartbeat_s: float = HEARTBEAT_INTERVAL_S,
         **options: Any,
@@ -605,14 +604,12 @@ class JavaConsumer(_Client):
             "topics": [{"topic": topic, "expression": expression}],
             "from": from_where,
             "orderly": orderly,
-            "countOnly": count_only,
+            "queueMegabytes": QUEUE_MEGABYTES,
             "threads": threads,
             "heartbeatMs": _ms(heartbeat_s),
         }
         if max_reconsume_times is not None:
             fields["maxReconsumeTimes"] = max_reconsume_times
-        if not count_only:
-            fields["queueMegabytes"] = QUEUE_MEGABYTES
         super().__init__(target, "consumer", fields, self._messages.put, **options)
 
     def poll(self, timeout_s: float) -> tuple[Received, ...]:
@@ -639,14 +636,6 @@ class JavaConsumer(_Client):
         """Return the queues that this member has now, as sorted pairs of broker name and queue id."""
         answer = self.process.call("assignment", timeout_s=10, consumer=self.handle)
         return tuple((str(item["brokerName"]), int(item["queueId"])) for item in answer["queues"])
-
-    def counted(self) -> tuple[int, int, int]:
-        """Return the number of messages received with ``count_only``, and the times of the first and the last.
-
-        Times are in nanoseconds of the Java process's clock.
-        """
-        answer = self.process.call("counted", timeout_s=10, consumer=self.handle)
-        return int(answer["count"]), int(answer["firstNanos"]), int(answer["lastNanos"])
 
     def _answer(self, messages: Sequence[Received], *, later: bool) -> None:
         if messages:

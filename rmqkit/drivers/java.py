@@ -545,17 +545,6 @@ class JavaProducer(_Client):
         fields = {**_fields(message), "local": local, "checks": list(checks)}
         return self._send("transaction", fields, [message], timeout_s)[0]
 
-    def search(self, topic: str, *, key: str | None = None, unique_key: str | None = None) -> tuple[Received, ...]:
-        """Find messages by one of their KEYS, or one message by its UNIQ_KEY, with the client's own query.
-
-        Raises DriverError with the client's message if nothing is found.
-        """
-        if (key is None) == (unique_key is None):
-            raise UsageError("search needs either key or unique_key")
-        query = {"key": key} if key is not None else {"uniqueKey": unique_key}
-        answer = self.process.call("search", timeout_s=CALL_TIMEOUT_S, producer=self.handle, topic=topic, **query)
-        return tuple(to_received(line) for line in answer["messages"])
-
     def _send(
         self, verb: str, fields: dict[str, Any], messages: Sequence[OutgoingMessage], timeout_s: float | None
     ) -> tuple[SendOutcome, ...]:

@@ -13,7 +13,7 @@ from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import Received, Target
-from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
+from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer, to_received
 from rmqkit.errors import DriverError
 from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.protocol.messages import FLAG_COMPRESSED, StoredMessage
@@ -214,11 +214,14 @@ def test_javas_query_finds_the_built_in_clients_message_by_key_and_by_unique_key
 
     def found(**wanted: str) -> Received | Pending:
         try:
-            messages = java_producer.search(rmq_topic, **wanted)
+            answer = java_producer.process.call(
+                "search", timeout_s=30, producer=java_producer.handle, topic=rmq_topic, **wanted
+            )
         except DriverError as error:  # "no message": the index is built a moment after the message
             return Pending(error.what)
-        return messages[0] if len(messages) == 1 else Pending(f"{len(messages)} found")
+        messages = answer["messages"]
+        return to_received(messages[0]) if len(messages) == 1 else Pending(f"{len(messages)} found")
 
-    for wanted in ({"unique_key": message.message_id}, {"key": "order-7"}):
+    for wanted in ({"uniqueKey": message.message_id}, {"key": "order-7"}):
         received = wait_until(lambda wanted=wanted: found(**wanted), label=f"Java finds {wanted}", timeout_s=20)
         assert (received.message_id, received.body) == (message.message_id, b"find me")

@@ -471,8 +471,8 @@ class JavaProducer(_Client):
     ``compress_over`` bytes are compressed (the client's default: 4096). Up to ``threads`` sends may be pending.
     ``route_refresh_s`` is how often the client asks for routes (its default: every 30 s, which is the largest part of
     its outage after a failover). ``options`` are ``process``, ``image``, ``network`` and ``heap`` of
-    :class:`_Client`. ``on_check`` gets the entries of ``check_backs`` instead. Raises the errors of
-    :class:`JavaProcess`.
+    :class:`_Client`. ``on_check`` gets each transaction check: ``messageId``, the client's ``answer``, ``known`` and
+    ``nanos``. Raises the errors of :class:`JavaProcess`.
     """
 
     def __init__(
@@ -486,13 +486,11 @@ class JavaProducer(_Client):
         threads: int = 32,
         transactional: bool = False,
         route_refresh_s: float | None = None,
-        on_check: Callable[[dict[str, Any]], None] | None = None,
+        on_check: Callable[[dict[str, Any]], None] = lambda _event: None,
         **options: Any,
     ) -> None:
         self.hidden_retries = retries > 0
         self._timeout_s = timeout_s
-        self.check_backs: list[dict[str, Any]] = []
-        """The brokers' transaction checks so far: ``messageId``, the client's ``answer``, ``known`` and ``nanos``."""
         fields = {
             "group": producer_group,
             "retries": retries,
@@ -503,7 +501,7 @@ class JavaProducer(_Client):
         }
         if route_refresh_s is not None:
             fields["routeRefreshMs"] = _ms(route_refresh_s)
-        super().__init__(target, "producer", fields, on_check or self.check_backs.append, **options)
+        super().__init__(target, "producer", fields, on_check, **options)
 
     def send(
         self, message: OutgoingMessage, *, timeout_s: float | None = None, queue_id: int | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import pytest
 
@@ -34,10 +35,22 @@ def java_process(rmq_cluster: Cluster) -> Iterator[JavaProcess]:
 
 
 @pytest.fixture(scope="module")
-def java_producer(rmq_cluster: Cluster, java_process: JavaProcess) -> Iterator[JavaProducer]:
+def check_backs() -> list[dict[str, Any]]:
+    return []
+
+
+@pytest.fixture(scope="module")
+def java_producer(
+    rmq_cluster: Cluster, java_process: JavaProcess, check_backs: list[dict[str, Any]]
+) -> Iterator[JavaProducer]:
     """A transactional producer, also used for all other sends."""
     with JavaProducer(
-        Target.of(rmq_cluster), producer_group="interop_java", retries=2, transactional=True, process=java_process
+        Target.of(rmq_cluster),
+        producer_group="interop_java",
+        retries=2,
+        transactional=True,
+        on_check=check_backs.append,
+        process=java_process,
     ) as producer:
         yield producer
 
@@ -195,14 +208,14 @@ def test_only_javas_committed_transaction_is_delivered(
 @pytest.mark.long
 @pytest.mark.usefixtures("transaction_topics")
 def test_an_undecided_transaction_is_checked_back_and_then_delivered(
-    java_producer: JavaProducer, rmq_consumer: RmqConsumer, rmq_topic: str
+    java_producer: JavaProducer, check_backs: list[dict[str, Any]], rmq_consumer: RmqConsumer, rmq_topic: str
 ) -> None:
     # TransactionalMessageCheckService runs every 60 s and checks transactions older than 6 s.
     message = OutgoingMessage(rmq_topic, b"asked back")
     acked(java_producer.send_transaction(message, local="unknown", checks=["commit"]))
     (received,) = rmq_consumer.expect(1, timeout_s=150)
     assert received.unique_key == message.message_id
-    asked = [check for check in java_producer.check_backs if check.get("messageId") == message.message_id]
+    asked = [check for check in check_backs if check.get("messageId") == message.message_id]
     assert [(check["answer"], check["known"]) for check in asked] == [("commit", True)]
 
 

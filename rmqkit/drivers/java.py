@@ -619,11 +619,6 @@ class JavaConsumer(_Client):
     def later(self, messages: Sequence[Received]) -> None:
         self._answer(messages, later=True)
 
-    def assignment(self) -> tuple[tuple[str, int], ...]:
-        """Return the queues that this member has now, as sorted pairs of broker name and queue id."""
-        answer = self.process.call("assignment", timeout_s=10, consumer=self.handle)
-        return tuple((str(item["brokerName"]), int(item["queueId"])) for item in answer["queues"])
-
     def _answer(self, messages: Sequence[Received], *, later: bool) -> None:
         if messages:
             tokens = [message.token for message in messages]

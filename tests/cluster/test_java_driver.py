@@ -10,6 +10,7 @@ import textwrap
 from collections.abc import Iterator
 
 import pytest
+from java_consumers import assigned_queues
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
@@ -134,7 +135,7 @@ def test_a_consumer_delivers_each_acknowledged_message_only_once(
 
         wait_until(all_of_them, label="every message is received", timeout_s=30)
         assert len(received) == len(sent), received
-        assert len(first.assignment()) == 8
+        assert len(assigned_queues(first)) == 8
     # Do not wait: close() has committed the offsets.
     committed = rmq_cluster.broker(rmq_cluster.leader()).consumer_offsets()[rmq_topic, group]
     assert sum(committed.values()) == len(sent), committed
@@ -175,7 +176,9 @@ def test_a_conflicting_subscription_is_rejected_before_java_joins_the_group(
     with JavaConsumer(
         target, topic=rmq_topic, consumer_group=group, expression="A || B", process=java_process
     ) as client:
-        wait_until(lambda: len(client.assignment()) == 8 or Pending("no queues"), label="it is online", timeout_s=30)
+        wait_until(
+            lambda: len(assigned_queues(client)) == 8 or Pending("no queues"), label="it is online", timeout_s=30
+        )
         with pytest.raises(OtherSubscriptionError, match=f"{rmq_topic}: they have A \\|\\| B, this consumer A"):
             joined("A")
         with joined("B||A"):

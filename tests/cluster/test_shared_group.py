@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
+from java_consumers import assigned_queues
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.cluster import Cluster
@@ -95,7 +96,7 @@ def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
     ):
 
         def of_java() -> list[int]:
-            return [queue_id for _, queue_id in java.assignment()]
+            return [queue_id for _, queue_id in assigned_queues(java)]
 
         def of_ours() -> list[int]:
             return [queue.queue_id for queue in ours.assignment if queue.topic == rmq_topic]

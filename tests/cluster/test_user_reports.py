@@ -8,6 +8,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from java_consumers import assigned_queues
 
 from rmqkit.cli import main
 from rmqkit.client.consumer import GroupConsumer
@@ -140,7 +141,9 @@ def test_an_orderly_consumer_that_fails_at_one_message(
     cluster: Cluster, topic: str, group: str, problems: Problems
 ) -> None:
     with closing(JavaConsumer(Target.of(cluster), topic=topic, consumer_group=group, orderly=True)) as member:
-        wait_until(lambda: len(member.assignment()) == 2 or Pending("no queues"), label="it is online", timeout_s=60)
+        wait_until(
+            lambda: len(assigned_queues(member)) == 2 or Pending("no queues"), label="it is online", timeout_s=60
+        )
         send(cluster, topic, 1)
         (bad,) = member.poll(30)
         member.later([bad])

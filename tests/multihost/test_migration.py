@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from doc_runner import commands
+from java_consumers import assigned_queues
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.broker import BrokerClient
@@ -285,7 +286,7 @@ def test_migrating_from_dledger_to_controller_mode_loses_nothing(hosts: Hosts) -
 
             def wait_queues(group: str) -> None:
                 def probe() -> bool | Pending:
-                    held = [sum(name == group for name, _ in service.assignment()) for service in (first, second)]
+                    held = [sum(name == group for name, _ in assigned_queues(service)) for service in (first, second)]
                     return held == [QUEUES, QUEUES] or Pending(f"{held} queues")
 
                 wait_until(probe, label=f"both consumers have the queues of {group}", timeout_s=180, interval_s=1)

@@ -159,14 +159,6 @@ class BrokerClient(ServerClient):
         config = self.config()
         return config.get("brokerRole") in MASTER_ROLES and config.get("brokerId") == "0"
 
-    def update_config(self, values: Mapping[str, str]) -> None:
-        """Change live settings and save them (request 25). Some settings take effect only after a restart.
-
-        The broker reads the values as ``java.util.Properties``, so backslashes must be doubled.
-        """
-        body = "".join(f"{name}={value}\n" for name, value in values.items())
-        self._request(RequestCode.UPDATE_BROKER_CONFIG, body=body.encode())
-
     # -- Topics
 
     def create_topic(

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
+from broker_requests import update_config
 
 from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
@@ -63,11 +64,11 @@ def refusal(cluster: Cluster, topic: str) -> str:
 def setting(cluster: Cluster, key: str, value: str) -> Iterator[None]:
     broker = BrokerClient(cluster.pool, cluster.leader().address or "", timeout_s=10)
     before = broker.config()[key]
-    broker.update_config({key: value})
+    update_config(broker, {key: value})
     try:
         yield
     finally:
-        broker.update_config({key: before})
+        update_config(broker, {key: before})
 
 
 def test_a_healthy_cluster_has_no_problem(rmq_cluster: Cluster, status: Status) -> None:
@@ -117,8 +118,8 @@ def close_in_every_way(cluster: Cluster, status: Status) -> None:
     refusal(cluster, "Orders")
 
     # The broker goes on listening on its old port. Setting its permission makes it register the new one at once.
-    BrokerClient(cluster.pool, cluster.leader().address or "").update_config(
-        {"listenPort": "1", "brokerPermission": "6"}
+    update_config(
+        BrokerClient(cluster.pool, cluster.leader().address or ""), {"listenPort": "1", "brokerPermission": "6"}
     )
     found = status(cluster)
     assert blocking(found) == {"unreachable": ["send", "receive"]}

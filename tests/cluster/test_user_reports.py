@@ -8,6 +8,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from broker_requests import update_config
 from java_consumers import assigned_queues
 
 from rmqkit.cli import main
@@ -128,7 +129,7 @@ def test_transactions_that_nobody_decides(cluster: Cluster, topic: str, group: s
     with producer(Decision.UNKNOWN) as undecided:
         undecided.send(OutgoingMessage(topic, b"pay"), lambda _: Decision.UNKNOWN)
     problems(cluster, {"transactions-unanswered"})
-    broker.update_config({"transactionCheckMax": "1"})
+    update_config(broker, {"transactionCheckMax": "1"})
     # 4.5 only logs a transaction that it gives up.
     problems(cluster, set() if broker.runtime_info().version.startswith("V4_5") else {"transactions-given-up"})
     broker.delete_topic(topic)
@@ -159,7 +160,7 @@ def test_an_orderly_consumer_that_fails_at_one_message(
 def test_sends_that_wait_too_long(cluster: Cluster, topic: str, capsys: pytest.CaptureFixture[str]) -> None:
     broker = cluster.broker(cluster.leader())
     before = broker.config()["waitTimeMillsInSendQueue"]
-    broker.update_config({"waitTimeMillsInSendQueue": "0", "brokerFastFailureEnable": "true"})
+    update_config(broker, {"waitTimeMillsInSendQueue": "0", "brokerFastFailureEnable": "true"})
     burst = [
         "load",
         "produce",
@@ -181,7 +182,7 @@ def test_sends_that_wait_too_long(cluster: Cluster, topic: str, capsys: pytest.C
     try:
         wait_until(names_the_limit, label="the broker sheds a send", timeout_s=30)
     finally:
-        broker.update_config({"waitTimeMillsInSendQueue": before})
+        update_config(broker, {"waitTimeMillsInSendQueue": before})
 
 
 @pytest.mark.long
@@ -193,6 +194,6 @@ def test_masters_of_two_clusters_with_one_name(rmq_settings: Settings, problems:
         old = {"brokerName": second.group, "brokerAddr": second.address, "brokerId": 0}
         old["clusterName"] = cluster.broker(second).config()["brokerClusterName"]
         renamed = {"brokerName": first.group, "brokerClusterName": "Staging", "brokerPermission": "6"}
-        cluster.broker(second).update_config(renamed)
+        update_config(cluster.broker(second), renamed)
         cluster.pool.request(cluster.nameservers[0], Command.request(UNREGISTER_BROKER, ext=old), timeout_s=10)
         assert "and Staging" in problems(cluster, {"duplicate-name"})["duplicate-name"]["cause"]

@@ -19,6 +19,7 @@ from typing import Any
 import kube
 import pytest
 import yaml
+from broker_requests import update_config
 
 from rmqkit import attach_namespace
 from rmqkit.errors import NotSupportedError
@@ -288,8 +289,8 @@ class TestControllerModeWithTls(EitherMode):
         monkeypatch.setenv("RMQKIT_CLIENT_CONFIG", str(site.folder / "client.properties"))
         with attach_namespace(site.name, allow_faults=True) as cluster, ExitStack() as stack:
             for broker in map(cluster.broker, cluster.peers):
-                stack.callback(broker.update_config, {"slaveReadEnable": "true"})
-                broker.update_config({"slaveReadEnable": "false"})
+                stack.callback(update_config, broker, {"slaveReadEnable": "true"})
+                update_config(broker, {"slaveReadEnable": "false"})
             with pytest.raises(NotSupportedError, match="slaveReadEnable=true"):
                 run_schedule(cluster, drill_schedule(cluster))
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import pytest
+from broker_requests import update_config
 from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.cluster import Cluster
@@ -44,10 +45,10 @@ def create_topic_on_last_page(cluster: Cluster) -> BugFinding:
     create_topic(cluster, "first", queues=1)
     wait_topic_everywhere(cluster, "first")
     master = cluster.broker(cluster.leader())
-    master.update_config({"splitMetadataSize": str(len(master.topic_configs()))})
+    update_config(master, {"splitMetadataSize": str(len(master.topic_configs()))})
     create_topic(cluster, TOPIC, queues=1, wait=False)
     at_first = is_copied(cluster)
-    master.update_config({"splitMetadataSize": "2000"})
+    update_config(master, {"splitMetadataSize": "2000"})
     later = is_copied(cluster)
     create_topic(cluster, "another", queues=1, wait=False)
     assert is_copied(cluster), "a change of any topic makes the slaves copy all of them"

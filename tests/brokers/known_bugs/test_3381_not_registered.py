@@ -17,6 +17,7 @@ import time
 from contextlib import suppress
 
 import pytest
+from broker_requests import update_config
 from by_verdict import MIN_ACKED, finding_from, judge_topic
 from known_bug import BugFinding, Check, StatusWatcher, red_and_green
 
@@ -78,7 +79,7 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
     leader = cluster.leader()
     wait_registered_with_these_topics(cluster, topic)
     for peer in cluster.peers:
-        cluster.broker(peer).update_config({"forceRegister": "false"})
+        update_config(cluster.broker(peer), {"forceRegister": "false"})
     assert cluster.leader() == leader
     with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=20) as traffic:
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
@@ -91,11 +92,11 @@ def kill_the_leader(cluster: Cluster) -> BugFinding:
         group, unregistered = watch.poll(), watch.of("has no broker 0")
         assert group.serving == (successor,), f"{successor} serves no more: {group.summary}"
         assert group.leader == successor or unregistered, f"not for want of a registration: {group.summary}"
-        cluster.broker(successor).update_config({"forceRegister": "true"})
+        update_config(cluster.broker(successor), {"forceRegister": "true"})
         traffic.wait_acknowledged(1, timeout_s=60)
         history.add_fault_event("kill", "probe-acked", str(successor))
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
-    cluster.broker(successor).update_config({"forceRegister": "false"})  # for the search among the known bugs
+    update_config(cluster.broker(successor), {"forceRegister": "false"})  # for the search among the known bugs
     return finding_from(
         "leader-not-registered",
         history,

@@ -351,14 +351,6 @@ class BrokerClient(ServerClient):
             raise refusal_error(self.address, code, answer)
         return b"clientId" in answer.body
 
-    def view_message(self, physical_offset: int) -> StoredMessage:
-        """Return the message at a byte position below the log's committed position. Raises RemoteError if none is."""
-        answer = self._request(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset)
-        messages = decode_messages(answer.body)
-        if len(messages) != 1:
-            raise WireError(f"{self.address} returned {len(messages)} messages for position {physical_offset}")
-        return messages[0]
-
     def query_messages(
         self, topic: str, key: str, *, unique: bool = False, since_ms: int = 0
     ) -> tuple[StoredMessage, ...]:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
+from broker_requests import view_message
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
@@ -61,7 +62,7 @@ def test_java_decompresses_what_the_built_in_client_compressed(
 ) -> None:
     place = acked(built_in.send_message(OutgoingMessage(rmq_topic, LONG), retries=2))
     leader = rmq_cluster.broker(rmq_cluster.leader())
-    stored = leader.view_message(int(place.broker_message_id[16:], 16))
+    stored = view_message(leader, int(place.broker_message_id[16:], 16))
     assert (stored.queue_id, stored.sys_flag & FLAG_COMPRESSED) == (place.queue_id, FLAG_COMPRESSED)
     (received,) = java_reads(rmq_cluster, java_process, rmq_topic, 1)
     assert received.body == LONG

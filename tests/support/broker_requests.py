@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rmqkit.client.broker import BrokerClient
+from rmqkit.errors import WireError
 from rmqkit.protocol.codes import RequestCode
+from rmqkit.protocol.messages import StoredMessage, decode_messages
 
 
 def update_config(broker: BrokerClient, values: Mapping[str, str]) -> None:
@@ -15,3 +17,11 @@ def update_config(broker: BrokerClient, values: Mapping[str, str]) -> None:
     """
     body = "".join(f"{name}={value}\n" for name, value in values.items())
     broker._request(RequestCode.UPDATE_BROKER_CONFIG, body=body.encode())
+
+
+def view_message(broker: BrokerClient, physical_offset: int) -> StoredMessage:
+    """Return the message at a byte position below the log's committed position. Raises RemoteError if none is."""
+    messages = decode_messages(broker._request(RequestCode.VIEW_MESSAGE_BY_ID, offset=physical_offset).body)
+    if len(messages) != 1:
+        raise WireError(f"{broker.address} returned {len(messages)} messages for position {physical_offset}")
+    return messages[0]

@@ -1,6 +1,6 @@
 """Record frames of a real cluster, both directions, exactly as they were on the wire.
 
-    python tests/vectors/capture.py IMAGE DIRECTORY      e.g. rmqkit/rocketmq:4.5.1 tests/vectors/4.5.1
+    PYTHONPATH=.:tests/support python tests/vectors/capture.py rmqkit/rocketmq:4.5.1 tests/vectors/4.5.1
 
 Starts a NameServer, a second one that answers with binary headers, and a DLedger group of three peers in separate
 containers (``wirelab-…``). Sends the requests that rmqkit's clients use, writes ``NAME.request.bin`` and
@@ -17,6 +17,8 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from broker_requests import view_message
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
@@ -287,9 +289,9 @@ def messages(pool: Recorder, leader: str, follower: str) -> None:
             pull(address, 1000)
     first = pull_once(pool, leader, topic=TOPIC, queue_id=0, offset=0).messages[0]
     with pool.named("view_message"):
-        broker.view_message(first.physical_offset)
+        view_message(broker, first.physical_offset)
     with pool.named("view_message_none"):
-        refused(lambda: broker.view_message(10**12))
+        refused(lambda: view_message(broker, 10**12))
     with pool.named("topic_stats"):
         broker.topic_stats(TOPIC)
     with pool.named("topic_stats_unknown"):

@@ -16,6 +16,7 @@ import secrets
 from collections.abc import Mapping
 
 import pytest
+from broker_requests import view_message
 from killed_peers import kill_peers
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 
@@ -42,7 +43,7 @@ def found_by_key(cluster: Cluster, topic: str, ids: Mapping[str, int]) -> dict[s
 def found_by_position(cluster: Cluster, ids: Mapping[str, int]) -> dict[str, int]:
     """Count how many of ``ids`` each peer finds by log position."""
     return {
-        peer.id: sum(cluster.broker(peer).view_message(at).unique_key == message_id for message_id, at in ids.items())
+        peer.id: sum(view_message(cluster.broker(peer), at).unique_key == message_id for message_id, at in ids.items())
         for peer in cluster.peers
     }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from broker_requests import view_message
 from captured_answers import VERSIONS, replay, request, respond
 from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
@@ -119,14 +120,14 @@ def test_creating_a_topic_fails_if_its_settings_do_not_appear(pool: ScriptedPool
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_message_is_viewed_by_its_position(pool: ScriptedPool, version: str) -> None:
     pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, replay(version, "view_message"))
-    assert BrokerClient(pool, ADDRESS).view_message(48).body.decode() == "body 0: 你好"
+    assert view_message(BrokerClient(pool, ADDRESS), 48).body.decode() == "body 0: 你好"
     assert sent(pool) == request(version, "view_message")
     pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, replay(version, "view_message_none"))
     with pytest.raises(RemoteError, match="can not find message"):
-        BrokerClient(pool, ADDRESS).view_message(10**12)
+        view_message(BrokerClient(pool, ADDRESS), 10**12)
     pool.on(ADDRESS, RequestCode.VIEW_MESSAGE_BY_ID, respond())
     with pytest.raises(WireError, match="returned 0 messages for position 48"):
-        BrokerClient(pool, ADDRESS).view_message(48)
+        view_message(BrokerClient(pool, ADDRESS), 48)
 
 
 def test_an_unknown_message_type_is_refused_without_a_request(pool: ScriptedPool) -> None:

@@ -52,24 +52,6 @@ class QueueTarget:
         return cls(address, broker_name, queue_id, header)
 
 
-def send_once(
-    pool: ChannelPool,
-    address: str,
-    message: OutgoingMessage,
-    *,
-    queue_id: int,
-    timeout_s: float = 3.0,
-    producer_group: str = "rmqkit",
-    broker_name: str = "",
-) -> SendOutcome:
-    """Send ``message`` to queue ``queue_id`` of the broker at ``address``, with one request.
-
-    Cluster and network problems are returned as outcomes. Raises :class:`UsageError` on misuse.
-    """
-    target = QueueTarget.of(address, producer_group, topic=message.topic, queue_id=queue_id, broker_name=broker_name)
-    return send_to(pool, target, message, timeout_s=timeout_s)
-
-
 def send_to(
     pool: ChannelPool,
     target: QueueTarget,
@@ -81,8 +63,9 @@ def send_to(
     extra_properties: str = "",
     flags: int = 0,
 ) -> SendOutcome:
-    """Send ``message`` to a known queue with one request, as :func:`send_once` does.
+    """Send ``message`` to a known queue with one request.
 
+    Cluster and network problems are returned as outcomes. Raises :class:`UsageError` on misuse.
     The outcome of a ``oneway`` request, which the broker does not answer, is unknown if it was written, else refused.
     Transactions add ``extra_properties`` and ``flags``.
     """

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from rmqkit.client.broker import BrokerClient, create_on_leader
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
-from rmqkit.client.producer import send_once
+from rmqkit.client.producer import QueueTarget, send_to
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
@@ -40,7 +40,8 @@ def probe_write(pool: ChannelPool, leader: Peer, *, timeout_s: float = 3.0) -> A
     """Write one message to the group's leader; return its receipt, or the reason why it was not acknowledged."""
     assert leader.address is not None
     message = OutgoingMessage(PROBE_TOPIC, b"probe")
-    outcome = send_once(pool, leader.address, message, queue_id=0, timeout_s=timeout_s)
+    target = QueueTarget.of(leader.address, "rmqkit", topic=PROBE_TOPIC, queue_id=0)
+    outcome = send_to(pool, target, message, timeout_s=timeout_s)
     if isinstance(outcome, Acknowledged):
         return outcome
     if outcome.code in (1, 17) and "not exist" in outcome.remark:

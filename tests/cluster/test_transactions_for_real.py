@@ -11,11 +11,12 @@ from contextlib import ExitStack
 
 import pytest
 from audits import held_by_every_replica
+from broker_requests import send_once
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
-from rmqkit.client.producer import Producer, send_once
+from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster

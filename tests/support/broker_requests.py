@@ -5,9 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rmqkit.client.broker import BrokerClient
+from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import SendOutcome
+from rmqkit.client.producer import QueueTarget, send_to
 from rmqkit.errors import WireError
 from rmqkit.protocol.codes import RequestCode
 from rmqkit.protocol.messages import StoredMessage, decode_messages
+from rmqkit.transport.pool import ChannelPool
 
 
 def update_config(broker: BrokerClient, values: Mapping[str, str]) -> None:
@@ -25,3 +29,11 @@ def view_message(broker: BrokerClient, physical_offset: int) -> StoredMessage:
     if len(messages) != 1:
         raise WireError(f"{broker.address} returned {len(messages)} messages for position {physical_offset}")
     return messages[0]
+
+
+def send_once(
+    pool: ChannelPool, address: str, message: OutgoingMessage, *, queue_id: int, broker_name: str = ""
+) -> SendOutcome:
+    """Send a message to a queue of the broker at ``address``, whatever the route says."""
+    target = QueueTarget.of(address, "rmqkit", topic=message.topic, queue_id=queue_id, broker_name=broker_name)
+    return send_to(pool, target, message, timeout_s=3.0)

@@ -18,12 +18,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from broker_requests import view_message
+from broker_requests import send_once, view_message
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.producer import send_once
 from rmqkit.client.pull import pull_once
 from rmqkit.errors import NotFoundError, RemoteError, TransportError
 from rmqkit.protocol.codes import RequestCode

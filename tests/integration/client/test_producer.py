@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from broker_requests import send_once
 from captured_answers import VERSIONS, fail, replay, request, respond
 from scripted_pool import Handler, ScriptedPool
 from single_frame import decode
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
-from rmqkit.client.producer import Producer, send_once
+from rmqkit.client.producer import Producer
 from rmqkit.errors import (
     ConnectFailedError,
     ConnectionLostError,

@@ -570,11 +570,6 @@ class GroupConsumer:
         with self._lock:
             return tuple(sorted(self._states, key=lambda queue: queue.order))
 
-    def positions(self) -> dict[MessageQueue, int]:
-        """Return the offset of the next message to deliver from each assigned queue."""
-        with self._lock:
-            return {queue: state.position for queue, state in self._states.items()}
-
     @property
     def jumps(self) -> tuple[OffsetJump, ...]:
         """The places where the consumer skipped offsets or went back, such as after retention or an offset reset."""

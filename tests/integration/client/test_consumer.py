@@ -74,7 +74,6 @@ def test_messages_arrive_once_and_are_committed_after_the_next_poll(peer: Loopba
         assert [m.queue_offset for m in take(member, 1)] == [3]
         member.commit()
         assert peer.committed == {("T", 0): 40, ("T", 1): 4}
-        assert {queue.queue_id: offset for queue, offset in member.positions().items()} == {0: 40, 1: 4}
     assert peer.received(RequestCode.UNREGISTER_CLIENT)
 
 
@@ -262,7 +261,6 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackBroke
         with pytest.raises(RemoteError, match="only below offset 4"):
             until(lambda: member.poll(0.05))
         assert member.jumps == ()
-        assert member.positions()[MessageQueue("T", "b", 0)] == 4
         del peer.override[RequestCode.PULL_MESSAGE]
         peer.queues[0] = 5
         until(lambda: member.problem is None)

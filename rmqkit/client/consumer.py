@@ -53,7 +53,6 @@ from rmqkit.errors import (
     TransportError,
     UsageError,
     WaitTimeoutError,
-    plural,
 )
 from rmqkit.protocol.bodies import Subscription, parse_reset_offsets
 from rmqkit.protocol.codes import RequestCode, ResponseCode
@@ -87,23 +86,6 @@ _NO_LEADER_HINT = "wait for the group to have a leader again"
 
 RETRY_TOPIC = "RETRY_TOPIC"
 """The property with the original topic of a message that was sent back (MessageConst.PROPERTY_RETRY_TOPIC)."""
-
-
-@dataclass(frozen=True, slots=True)
-class OffsetJump:
-    """A place where the consumer did not continue with the next offset of a queue.
-
-    It skipped offsets for which the broker has no messages, or went back.
-    """
-
-    queue: MessageQueue
-    start: int
-    to: int
-    address: str
-    reason: str
-
-    def __str__(self) -> str:
-        return f"{self.queue}: from offset {self.start} to {self.to}, as directed by {self.address} ({self.reason})"
 
 
 @dataclass(slots=True, eq=False)
@@ -322,7 +304,6 @@ class GroupConsumer:
         # The other values are only ever replaced as a whole.
         self._lock = threading.Lock()
         self._states: dict[MessageQueue, QueueState] = {}
-        self._jumps: list[OffsetJump] = []
         self._masters: Mapping[str, str] = {}  # by broker name
         self._registered: dict[str, Channel] = {}  # by address: the connection over which a broker got our heartbeat
         self._arrived = threading.Condition(self._lock)  # notified when messages arrive or the consumer ends
@@ -571,11 +552,6 @@ class GroupConsumer:
             return tuple(sorted(self._states, key=lambda queue: queue.order))
 
     @property
-    def jumps(self) -> tuple[OffsetJump, ...]:
-        """The places where the consumer skipped offsets or went back, such as after retention or an offset reset."""
-        return tuple(self._jumps)
-
-    @property
     def problem(self) -> Exception | None:
         """The error that currently prevents the consumer from working normally, or None."""
         errors = (state.problem for state in tuple(self._states.values()))
@@ -719,13 +695,6 @@ class GroupConsumer:
                     self._run_soon(self._refresh_routes)
             return
         subscription = self._subscriptions[state.queue.topic]
-        if messages:
-            is_complete = not subscription.is_all or len(messages) >= end - start
-            reason = f"the broker returned {plural(len(messages), 'message')} for these offsets"
-        else:
-            is_complete = result.status is not PullStatus.OFFSET_MOVED and reason in ("NO_MATCHED_MESSAGE", "")
-        if not is_complete:
-            self._jumps.append(OffsetJump(state.queue, start, end, address, reason))
         state.add_batch(end, self._deliverable(messages, subscription), result.size)
         self._arrived.notify()
 
@@ -745,7 +714,6 @@ class GroupConsumer:
         now = time.monotonic()
         state.earlier_offset_since = state.earlier_offset_since or now
         if result.remark == "OFFSET_RESET" or now - state.earlier_offset_since > _REWIND_AFTER_S:
-            self._jumps.append(OffsetJump(state.queue, state.pull_offset, result.next_offset, address, result.remark))
             state.move_to(result.next_offset)
             state.earlier_offset_since = None
             return

@@ -88,7 +88,6 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
     def at_the_end() -> list[str]:
         return [
             f"trouble: {consumer.problem}",
-            f"jumps: {consumer.jumps}",
             *(str(lag) for lag in consumer.lag()),
             *(f"thread {thread.name}: {'alive' if thread.is_alive() else 'ended'}" for thread in threading.enumerate()),
         ]
@@ -101,11 +100,11 @@ def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
         details=at_the_end,
     )
     again = len(polling.received) - len({m.unique_key for m in polling.received})
-    print(f"{len(acknowledged)} acknowledged, {len(polling.received)} received, {again} again; jumps: {consumer.jumps}")
+    print(f"{len(acknowledged)} acknowledged, {len(polling.received)} received, {again} again")
     # A member that stays in the group keeps its own positions, so a failover alone causes no duplicates. It only
-    # restarts from the committed offset if slow brokers made it release its queues, or a broker moved it back.
-    kept_its_place = len(polling.shares) == 1 and not consumer.jumps
-    assert again <= (0 if kept_its_place else len(acknowledged) // 10), (polling.shares, consumer.jumps)
+    # restarts from the committed offset if slow brokers made it release its queues.
+    kept_its_place = len(polling.shares) == 1
+    assert again <= (0 if kept_its_place else len(acknowledged) // 10), polling.shares
 
 
 @pytest.mark.long

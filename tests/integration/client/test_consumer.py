@@ -190,7 +190,7 @@ def moved(command: Command, to: int, *, remark: str) -> Command:
     return Command.answer(command, code=21, remark=remark, ext={"nextBeginOffset": to, "minOffset": to, "maxOffset": 9})
 
 
-def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: LoopbackBroker) -> None:
+def test_messages_deleted_by_retention_are_skipped(peer: LoopbackBroker) -> None:
     def trimmed(command: Command) -> Command | None:
         if command.ext["queueId"] == "0" and int(command.ext["queueOffset"]) < 4:
             return moved(command, 4, remark="OFFSET_TOO_SMALL")
@@ -200,9 +200,6 @@ def test_messages_deleted_by_retention_are_skipped_with_a_warning(peer: Loopback
     peer.override[RequestCode.PULL_MESSAGE] = trimmed
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [4, 5]
-        (jump,) = member.jumps
-        assert (jump.start, jump.to, jump.reason) == (0, 4, "OFFSET_TOO_SMALL")
-        assert "from offset 0 to 4" in str(jump)
 
 
 def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackBroker) -> None:
@@ -214,7 +211,6 @@ def test_an_offset_reset_on_the_broker_is_followed_at_once(peer: LoopbackBroker)
     peer.override[RequestCode.PULL_MESSAGE] = reset
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [1, 2]
-        assert [(jump.start, jump.to, jump.reason) for jump in member.jumps] == [(3, 1, "OFFSET_RESET")]
 
 
 def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackBroker) -> None:
@@ -231,7 +227,7 @@ def test_an_empty_answer_of_a_follower_skips_no_message(peer: LoopbackBroker) ->
         assert [m.queue_offset for m in take(member, 5)] == [0, 1, 2, 3, 4]
 
 
-def test_gaps_in_the_offsets_are_reported(peer: LoopbackBroker) -> None:
+def test_a_gap_in_the_offsets_does_not_stop_the_consumer(peer: LoopbackBroker) -> None:
     def with_hole(command: Command) -> Command | None:
         ext = {"nextBeginOffset": 3, "minOffset": 0, "maxOffset": 3}
         body = b"".join(encode_stored(stored(0, offset)) for offset in (0, 2))
@@ -242,12 +238,6 @@ def test_gaps_in_the_offsets_are_reported(peer: LoopbackBroker) -> None:
     peer.override[RequestCode.PULL_MESSAGE] = with_hole
     with consumer(peer) as member:
         assert [m.queue_offset for m in take(member, 2)] == [0, 2]
-        assert [str(jump) for jump in member.jumps] == [
-            (
-                f"T b/0: from offset 0 to 3, as directed by {peer.address} "
-                "(the broker returned 2 messages for these offsets)"
-            )
-        ]
 
 
 def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackBroker) -> None:
@@ -260,7 +250,6 @@ def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackBroke
         until(lambda: member.problem is not None)
         with pytest.raises(RemoteError, match="only below offset 4"):
             until(lambda: member.poll(0.05))
-        assert member.jumps == ()
         del peer.override[RequestCode.PULL_MESSAGE]
         peer.queues[0] = 5
         until(lambda: member.problem is None)

@@ -189,24 +189,15 @@ class TransportError(RmqkitError):
     """The connection to a peer failed.
 
     ``request_sent`` is True if the request may have reached the peer, so that its effect is unknown.
-    ``reason`` is the cause without the address. ``tls_related`` is True if ``hint`` is about TLS settings.
+    ``tls_related`` is True if ``hint`` is about TLS settings.
     """
 
     def __init__(
-        self,
-        what: str,
-        *,
-        address: str,
-        request_sent: bool,
-        reason: str = "",
-        tls_related: bool = False,
-        hint: str = "",
-        details: Sequence[str] = (),
+        self, what: str, *, address: str, request_sent: bool, tls_related: bool = False, hint: str = ""
     ) -> None:
-        super().__init__(what, hint=hint, details=details)
+        super().__init__(what, hint=hint)
         self.address = address
         self.request_sent = request_sent
-        self.reason = reason or what
         self.tls_related = tls_related
 
 

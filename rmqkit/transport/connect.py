@@ -138,7 +138,6 @@ def dial(address: str, *, timeout_s: float) -> socket.socket:
         f"cannot connect to {address} ({describe_error(failure)}, after {time.monotonic() - started:.2f} s)",
         address=address,
         request_sent=False,
-        reason=describe_error(failure),
         hint="is the process running, and does it listen on this port and interface?",
     ) from failure
 
@@ -202,7 +201,6 @@ class TlsClient:
             f"cannot connect to {address} with TLS ({reason}, after {time.monotonic() - started:.2f} s)",
             address=address,
             request_sent=False,
-            reason=reason,
             tls_related=True,
             hint=hint,
         )

@@ -74,7 +74,7 @@ class PortForwarding:
     def _connect_failed(self, address: str, reason: str) -> ConnectFailedError:
         what = f"cannot connect to {address} ({reason})"
         hint = f"see `{self._api.kubectl} -n {self._api.namespace} get pods`"
-        return ConnectFailedError(what, address=address, request_sent=False, reason=reason, hint=hint)
+        return ConnectFailedError(what, address=address, request_sent=False, hint=hint)
 
     def _forward(self, address: str, attempt: Future[socket.socket]) -> None:
         try:

@@ -71,8 +71,6 @@ class Send:
     """One attempt to send a message or a batch. Client libraries make up to four attempts in one call."""
 
     messages: tuple[Message, ...]
-    is_oneway: bool = False
-    """Only Java marks its one-way sends."""
     fate: Fate = Fate.HOLD
     has_failed: bool = False
     """Whether the client knows by now that a ``STORE_UNANSWERED`` attempt has failed."""

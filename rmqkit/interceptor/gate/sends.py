@@ -76,7 +76,7 @@ class Sends:
 
     def on_send(self, exchange: Exchange, messages: tuple[Message, ...]) -> None:
         self.count += 1
-        send = Send(messages, is_oneway=exchange.request.command.is_oneway)
+        send = Send(messages)
         if send.message.is_transactional:
             self._last_producers[send.message.producer_group] = exchange.connection
         positions = [self._records.new_position(message.id) for message in messages]

@@ -188,14 +188,13 @@ def conclude(
     return Verdict(status, tuple(violations), tuple(doubts), tuple(notes), counts, ack_gaps)
 
 
-def lost_ids(history: History, thresholds: Thresholds | None = None) -> tuple[str, ...]:
+def lost_ids(history: History) -> tuple[str, ...]:
     """Return the ids of all messages that :func:`judge` counts in violations of the :data:`LOST` kinds, sorted.
 
     This takes as long as ``judge``.
     """
-    thresholds = thresholds or Thresholds()
     with open_database(history) as db:
-        _, findings = _evaluate_rules(history, db, thresholds, all_examples=True)
+        _, findings = _evaluate_rules(history, db, Thresholds(), all_examples=True)
     return tuple(
         sorted(
             {message_id for finding in findings[VIOLATION] if finding.kind in LOST for message_id in finding.examples}

@@ -126,7 +126,6 @@ class TextTable:
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
     text_columns: int = 1
-    caption: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -232,23 +232,18 @@ def read_queue(
 
 
 def read_topic_from(
-    pool: ChannelPool,
-    address: str,
-    topic: str,
-    *,
-    timeout_s: float = 5.0,
-    on_gap: Callable[[OffsetGap], None] = _raise_gap,
+    pool: ChannelPool, address: str, topic: str, *, on_gap: Callable[[OffsetGap], None] = _raise_gap
 ) -> Iterator[StoredMessage]:
     """Read all messages of ``topic`` that the peer at ``address`` has now, queue by queue.
 
     The offset ranges are requested by this call, not when the iterator is used. ``on_gap`` is as in :func:`read_queue`.
     """
-    broker = BrokerClient(pool, address, timeout_s=timeout_s)
+    broker = BrokerClient(pool, address, timeout_s=PULL_TIMEOUT_S)
     ranges = retry_until_copied(lambda: broker.topic_stats(topic))
     return (
         message
         for queue_id, offsets in ranges.items()
-        for message in _read(pool, address, topic, queue_id, offsets, timeout_s=timeout_s, on_gap=on_gap)
+        for message in _read(pool, address, topic, queue_id, offsets, timeout_s=PULL_TIMEOUT_S, on_gap=on_gap)
     )
 
 

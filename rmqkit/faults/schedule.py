@@ -111,21 +111,11 @@ class Schedule:
             raise UsageError("a schedule without a step tests nothing", hint="add at least one step")
 
     @classmethod
-    def random(
-        cls,
-        seed: int,
-        *,
-        duration_s: float,
-        faults: str | Sequence[FaultChoice],
-        group: str | None = None,
-        gap_s: tuple[float, float] = (3.0, 8.0),
-        hold_s: tuple[float, float] = (5.0, 15.0),
-    ) -> Schedule:
+    def random(cls, seed: int, *, duration_s: float, faults: str | Sequence[FaultChoice]) -> Schedule:
         """Choose from ``faults`` at random until their gaps and holds fill ``duration_s`` seconds; at least one.
 
         The time that the cluster needs to recover is not included. Each kind is used once before any is repeated.
-        ``faults`` is a list as in ``--faults``. ``group`` is for faults of peers if the cluster has several groups.
-        Raises UsageError if the list is empty or invalid.
+        ``faults`` is a list as in ``--faults``. Raises UsageError if the list is empty or invalid.
         """
         if not 0 < duration_s < float("inf"):
             raise UsageError(f"duration_s={duration_s} is not positive", hint="for example 60")
@@ -140,11 +130,9 @@ class Schedule:
             if not bag:
                 bag = rng.sample(choices, len(choices))
             choice = bag.pop()
-            step = Step(choice.random(rng), round(rng.uniform(*gap_s), 1), round(rng.uniform(*hold_s), 1))
+            step = Step(choice.random(rng), gap_s=round(rng.uniform(3, 8), 1), hold_s=round(rng.uniform(5, 15), 1))
             if choice.hold_s is not None:
                 step = replace(step, hold_s=choice.hold_s)
-            if group is not None:
-                step = step.in_group(group)
             total_s += step.gap_s + step.hold_s
             if steps and total_s > duration_s:
                 return cls(tuple(steps), seed)

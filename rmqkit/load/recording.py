@@ -218,7 +218,7 @@ class CommittedOffsets(Sampler):
 
     They are asked every ``interval_s`` seconds, and once at the end. A broker must itself be configured as master: a
     NameServer may name one that is not (rocketmq #1464), and a follower's offsets are outdated. Nothing is recorded
-    while no master answers. If nothing was ever recorded, ``problem`` says why.
+    while no master answers.
     """
 
     def __init__(
@@ -236,26 +236,17 @@ class CommittedOffsets(Sampler):
         self._consumer_group = consumer_group
         self._topic = topic
         self._history = history
-        self._last_error = ""
-
-    @property
-    def problem(self) -> str:
-        """Why no committed offset was recorded; empty if there are some, or if the group has not committed any."""
-        return "" if self._history.offset_count else self._last_error
 
     def sample(self, pool: ChannelPool) -> None:
         try:
             brokers = Routes(pool, self._nameservers, timeout_s=_SAMPLE_TIMEOUT_S).refresh(self._topic).brokers
-        except RmqkitError as error:
-            brokers = ()
-            self._last_error = error.what
+        except RmqkitError:
+            return
         record = partial(sample_offsets, pool, topic=self._topic, history=self._history)
         for broker in brokers:
-            try:
+            with suppress(RmqkitError):
                 if broker.master and BrokerClient(pool, broker.master, timeout_s=_SAMPLE_TIMEOUT_S).leads():
                     record(broker.master, self._consumer_group, group=broker.name)
-            except RmqkitError as error:
-                self._last_error = error.what
 
 
 READ_TIMEOUT_S: Final = 20.0

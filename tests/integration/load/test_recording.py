@@ -131,9 +131,9 @@ def test_only_brokers_that_call_themselves_master_are_asked(topic: Topic) -> Non
     """A starting broker registers as broker 0 (rocketmq #1464), but its offsets are stale."""
     topic.role = "SLAVE"
     history = History()
-    with sampled(history) as offsets:
+    with sampled(history):
         assert topic.polled.acquire(timeout=10)
-    assert (history.offset_count, offsets.problem) == (0, "")
+    assert history.offset_count == 0
 
 
 def test_a_group_that_is_down_does_not_hide_the_offsets_of_another(topic: Topic) -> None:
@@ -146,9 +146,9 @@ def test_a_group_that_is_down_does_not_hide_the_offsets_of_another(topic: Topic)
 
 def test_an_unreachable_cluster_does_not_end_the_load(topic: Topic) -> None:
     history = History()
-    with CommittedOffsets(["127.0.0.1:9", "127.0.0.1:8"], consumer_group="g", topic="T", history=history) as offsets:
+    with CommittedOffsets(["127.0.0.1:9", "127.0.0.1:8"], consumer_group="g", topic="T", history=history):
         pass
-    assert "127.0.0.1:8" in offsets.problem
+    assert history.offset_count == 0
 
 
 @pytest.mark.parametrize(

@@ -45,6 +45,11 @@ def installed_paths(text: str) -> str:
     return _BUNDLED_PATH.sub(installed, text)
 
 
+def first_few(names: list[str]) -> str:
+    """Return the first five names, and how many more there are."""
+    return ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
+
+
 def plural(count: int, noun: str) -> str:
     """Return a count with its noun, such as "1 error" or "2 errors"."""
     return f"{count} {noun}{'' if count == 1 else 's'}"

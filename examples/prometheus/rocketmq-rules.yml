@@ -95,16 +95,50 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The broker {{ $labels.peer }} of {{ $labels.broker_group }} is behind, or reports no position.
+          summary: The broker {{ $labels.peer }} of {{ $labels.broker_group }} is behind, differs, or reports no position.
           action: Run `rmqkit status`. If the lag does not shrink, see "A replica is behind" in docs/operations.md.
 
       - alert: RocketMQDiskAlmostFull
-        expr: rmqkit_replica_disk_used_ratio > 0.8
-        for: 5m
+        expr: rmqkit_replica_disk_used_ratio >= 0.8
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.peer }} of {{ $labels.broker_group }} is {{ $value | humanizePercentage }} full.
-          action: Enlarge the disk, or shorten the retention. Above 85%, the broker deletes even unread messages.
+          action: >-
+            Enlarge the disk, or shorten the retention. Above 90%, the broker refuses messages. With
+            cleanFileForciblyEnable=true, it deletes even unread messages above 85%.
+
+      - alert: RocketMQCopiesDiffer
+        expr: rmqkit_group_differences > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A replica or a route of {{ $labels.broker_group }} differs from its leader.
+          action: Run `rmqkit status` before you stop any broker. See "Replicas differ" in docs/operations.md.
+
+      - alert: RocketMQCopiesNotCompared
+        expr: |
+          rmqkit_consumer_check_success == 1 unless rmqkit_group_differences
+          unless on (instance) (rmqkit_replica_up == 0 or rmqkit_nameserver_up == 0)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: It is unknown whether the replicas of {{ $labels.broker_group }} agree.
+          action: Run `rmqkit status` with the collector's account, and read its lines with "not compared".
+
+      - alert: RocketMQHiddenMessages
+        expr: rmqkit_group_hidden_messages > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Consumers cannot see {{ $value }} unread messages on {{ $labels.broker_group }}.
+          action: Run `rmqkit status`, which prints the command that makes their queues readable.
+
+      - alert: RocketMQCertificateExpires
+        expr: rmqkit_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.address }} expires in {{ $value | humanizeDuration }}.
+          action: See "Renew the certificate" in docs/security.md.
 
       # `rmqkit load` leaves test_consumer_group behind.
       - alert: RocketMQConsumerLag

@@ -10,6 +10,7 @@ from functools import partial
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
 from rmqkit.cluster.consumer_groups import Backlog, fetch_backlogs
+from rmqkit.cluster.copies import compare_copies, count_differences
 from rmqkit.cluster.peers import PeerSet, discover
 from rmqkit.cluster.problems import examine
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare, fetch_status
@@ -25,6 +26,9 @@ HELP = {
     "group_has_quorum": "Whether enough processes answer to elect a leader and acknowledge messages.",
     "group_has_leader": "Whether the brokers and the NameServers agree on the elected leader.",
     "group_blocking_problems": "Problems found that keep clients from sending or receiving.",
+    "group_differences": "Differences from the leader's queues, topics, groups and offsets, in replicas and routes.",
+    "group_hidden_messages": "Unread messages in queues that consumers cannot see.",
+    "certificate_expiry_timestamp_seconds": "When the server's certificate expires.",
     "replica_up": "Whether the broker answers.",
     "replica_in_sync": "Whether the broker follows the leader and keeps up.",
     "replica_lag_bytes": "How much of the group's log the broker lacks.",
@@ -46,16 +50,21 @@ def collect_metrics(pool: ChannelPool, peer_set: PeerSet, nameservers: Sequence[
             logger.warning("%s", error)
     # One look is enough, because the alert rules decide whether a problem lasts.
     status = examine(pool, fetch_and_compare(partial(fetch_status, pool, peer_set, nameservers)), topics=False)
+    status = compare_copies(pool, status)
     metrics = _Metrics()
+    for address, end in pool.certificate_ends.items():
+        metrics.set("certificate_expiry_timestamp_seconds", end, address=address)
     metrics.add_servers(status)
     for group in status.groups:
         metrics.add_group(status, group)
-        metrics.add_consumers(group.name, _fetch_backlogs(pool, group))
+        backlogs, hidden = _fetch_backlogs(pool, group) or (None, None)
+        metrics.add_consumers(group.name, backlogs)
+        metrics.set("group_hidden_messages", hidden, broker_group=group.name)
     metrics.set("status_timestamp_seconds", time.time())
     return generate_latest(metrics.registry).decode().splitlines()
 
 
-def _fetch_backlogs(pool: ChannelPool, group: GroupStatus) -> list[Backlog] | None:
+def _fetch_backlogs(pool: ChannelPool, group: GroupStatus) -> tuple[list[Backlog], int] | None:
     leader = group.reported_leader
     if leader is None or leader.address is None or leader not in group.serving:
         return None
@@ -94,6 +103,7 @@ class _Metrics:
     def add_group(self, status: ClusterStatus, group: GroupStatus) -> None:
         self.set("group_has_quorum", status.has_quorum(group), broker_group=group.name)
         self.set("group_has_leader", group.leader is not None, broker_group=group.name)
+        self.set("group_differences", count_differences(status, group), broker_group=group.name)
         for view in group.peers:
             # The label must survive the broker's death. Controllers then know only its address, and Raft only its id.
             peer = str(view.peer.address) if status.controllers else view.peer.id
@@ -120,6 +130,8 @@ class _Metrics:
 
 def _is_in_sync(view: PeerStatus, group: GroupStatus) -> bool | None:
     if view.reported_leader != str(group.reported_leader) or view.in_sync is False:
+        return False
+    if any(problem.subject == view.peer.id and problem.kind.endswith("-differ") for problem in group.problems):
         return False
     if None in group.behind.values():  # a replica did not report its position, so none was compared
         return None

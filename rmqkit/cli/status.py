@@ -17,17 +17,18 @@ import typer
 
 from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli.attach import choose_cluster, chosen_name, running_clusters
-from rmqkit.cli.consumer_groups import ConsumerGroups, fetch_consumption
+from rmqkit.cli.consumer_groups import ConsumerGroups, Consumption, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_unwrapped
 from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
+from rmqkit.cluster import readiness
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
-from rmqkit.cluster.problems import examine, fetch_and_examine
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync, quorum_objections
+from rmqkit.cluster.problems import examine
+from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync
 from rmqkit.cluster.security import verify_access_control
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
-from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, printable
+from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, plural, printable
 from rmqkit.ops.attach import attach
 from rmqkit.ops.deployment import Deployment
 from rmqkit.spec.spec import ClusterSpec
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 HOSTS_NOT_CHECKED = "containers and access control. The same command without --wait checks them"
-QUEUES_NOT_CHECKED = "hidden queues, retries and transactions. `rmqkit status --namesrv ADDRESS` checks them"
 
 
 def status(
@@ -69,8 +69,8 @@ def status(
     ] = False,
 ) -> int:
     """Checks whether clients can send and receive, without writing anything. The exit code is 0 if Raft, the brokers
-    and the NameServers agree on the leader, every broker has caught up, and nothing is seen that refuses messages.
-    Warnings about dangerous versions and settings do not change it.
+    and the NameServers agree on the leader, all replicas have its messages, topics and offsets, and nothing is seen
+    that refuses messages. Warnings do not change it.
     """
     if prometheus and any((spec, watch, wait, wide, list_clusters, consumer_groups, as_json)):
         raise UsageError(
@@ -163,8 +163,7 @@ def _cluster_status(
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(_read_build, name) if name else None
         deadline = Deadline.after(wait_s)
-        result = poll_until_in_sync(pool, fetch, deadline) if wait_s else fetch_and_examine(pool, fetch)
-        result = with_warnings(result)
+        result = with_warnings(poll_until_in_sync(pool, fetch, deadline), pool.certificate_ends)
         proxy_error = _proxy_error(grpc_endpoint, deadline)
         consumption = fetch_consumption(pool, nameservers, consumer_groups, result)
         build = pending_build.result() if pending_build else ""
@@ -203,8 +202,9 @@ def _check_hosts_may_stop(spec: ClusterSpec) -> int:
     objections = []
     for group in spec.groups:
         for host, replicas in Counter(peer.host for peer in group.peers).items():
-            reasons = quorum_objections(group.name, len(group.peers), stopping=replicas)
-            objections += [f"host {host}: {reason}" for reason in reasons]
+            if replicas * 2 >= len(group.peers):
+                size = plural(len(group.peers), "replica")
+                objections.append(f"host {host}: {group.name} has {size}: stopping {replicas} would lose the quorum")
     if not objections:
         return EXIT_OK
     error = NotReadyError(
@@ -220,8 +220,6 @@ def _proxy_error(endpoint: str, deadline: Deadline) -> str:
     """Return why the proxy does not answer by the deadline; "" if it does, or if there is none."""
     if not endpoint:
         return ""
-    from rmqkit.cluster import readiness  # noqa: PLC0415 - most clusters have no proxy
-
     error = readiness.proxy_error(endpoint)
     while error and not deadline.passed:
         time.sleep(WATCH_INTERVAL_S)
@@ -242,21 +240,23 @@ def _deployment_status(
     nameservers = [server.address for server in plan.spec.nameservers]
     with _open_pool(security) as pool:
         fetch = partial(fetch_status, pool, from_spec(plan.spec), nameservers)
-        result = poll_until_in_sync(pool, fetch, Deadline.after(wait_s)) if wait_s else fetch_and_examine(pool, fetch)
-    healthy = result.healthy and all(process.healthy for process in found)
-    not_checked = [*result.not_checked, QUEUES_NOT_CHECKED]
+        result = with_warnings(poll_until_in_sync(pool, fetch, Deadline.after(wait_s)), pool.certificate_ends)
+        consumption = fetch_consumption(pool, nameservers, None, result) if result.healthy else Consumption()
+    are_running = all(process.healthy for process in found)
+    healthy = result.healthy and consumption.healthy and are_running
     if wait_s:
-        not_checked.append(HOSTS_NOT_CHECKED)
+        result = replace(result, not_checked=(*result.not_checked, HOSTS_NOT_CHECKED))
     elif healthy:
         verify_access_control(plan.spec, security, timeout_s=settings.timeout_s)
-    result = with_warnings(replace(result, not_checked=tuple(not_checked)))
     if as_json:
-        show_json({**result.as_dict(), "healthy": healthy, "processes": [process.as_dict() for process in found]})
+        containers = [process.as_dict() for process in found]
+        show_json({**result.as_dict(), **consumption.as_dict(), "healthy": healthy, "processes": containers})
     else:
-        _show_headline(result, containers=healthy)
+        _show_headline(result, containers=are_running, consumers=consumption.healthy)
         if found:
             show_processes(found, dead_hosts=_dead_host_names(plan.deployment, result))
         show_status(result, wide=wide)
+        show(consumption.lines())
     _report_timeout(result, wait_s)
     if wait_s and healthy:
         return _check_hosts_may_stop(plan.spec)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from rmqkit.cli.output import show, table, terminal_width
@@ -22,6 +22,10 @@ WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", 
 """Further columns with ``--wide``."""
 OPTIONAL_COLUMNS = ("Version", "Addr", "Behind")
 """Columns that are left out on a narrow terminal, the least important first."""
+START_HINT = (
+    "if a broker does not start after a power failure, its consumerOffset.json or delayOffset.json may be unreadable: "
+    'see "A broker does not start" in docs/operations.md'
+)
 
 
 def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
@@ -104,6 +108,19 @@ def _cells(view: PeerStatus, end: int, dead_hosts: Container[str]) -> dict[str, 
     }
 
 
+def _broker_lines(status: ClusterStatus) -> Iterator[str]:
+    mode = mode_of(status.mode)
+    views = [view for group in status.groups for view in group.peers]
+    if status.timing:
+        yield f"timing: {mode.describe_timing(status.timing)}"
+    if mode.has_raft:
+        fixes = {f"{v.peer.group}/{v.peer.id}": ", ".join(v.fixes) or "none" for v in views if v.config}
+        for names in sorted(set(fixes.values())):
+            yield f"fixes on {', '.join(peer for peer in fixes if fixes[peer] == names)}: {names}"
+    if any(view.silence for view in views):
+        yield installed_paths(START_HINT)
+
+
 def view_lines(status: ClusterStatus) -> list[str]:
     """Describe what has failed and the view of each NameServer, and summarize each group."""
     lines = status.failure_lines()
@@ -119,8 +136,7 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
         if not nameserver.table:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
-    if status.timing:
-        lines.append(f"timing: {mode_of(status.mode).describe_timing(status.timing)}")
+    lines += _broker_lines(status)
     lines += [f"not checked: {text}" for text in status.not_checked]
     lines += map(str, status.warnings)
     addresses = [nameserver.address for nameserver in status.nameservers if not nameserver.error]

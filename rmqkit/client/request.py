@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from typing import TypeVar
 
 from rmqkit.errors import RemoteError, RmqkitError, TransportError, WireError
@@ -147,7 +148,26 @@ def request_all(
     return results
 
 
-def is_access_refusal(answer: Command) -> bool:
+def ask_each(
+    pool: ChannelPool,
+    address: str,
+    code: RequestCode,
+    headers: Mapping[K, Mapping[str, object]],
+    *,
+    timeout_s: float,
+    accept: tuple[int, ...] = (),
+) -> Iterator[tuple[K, Command]]:
+    """Like :func:`send_request` for each of ``headers``, in batches that do not fill the server's queue."""
+    keys = iter(headers)
+    while batch := list(islice(keys, 500)):
+        tickets = pool.begin(address, [Command.request(code, ext=headers[key]) for key in batch], timeout_s=timeout_s)
+        for key, answer in zip(batch, [ticket.answer() for ticket in tickets], strict=True):
+            if answer.code != ResponseCode.SUCCESS and answer.code not in accept:
+                raise refusal_error(address, code, answer)
+            yield key, answer
+
+
+def is_access_refusal(answer: Command | RemoteError) -> bool:
     """Return whether access control refused a request. ACL 2.0 has a response code for that."""
     return answer.code == ResponseCode.NO_PERMISSION or bool(_ACCESS_REFUSED.search(answer.remark.strip()))
 

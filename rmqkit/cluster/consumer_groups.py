@@ -15,9 +15,9 @@ from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, PRODUCER_GROUP, RETRY_PREFIX, retry_topic
 from rmqkit.client.nameserver import fetch_cluster_infos
 from rmqkit.client.pull import pull_once
-from rmqkit.client.request import CREATE_GROUP_HINT, header_int, request_all
+from rmqkit.client.request import CREATE_GROUP_HINT, request_all
 from rmqkit.clock import unix_s
-from rmqkit.cluster.topics import creates_consumer_groups, name_queues, queue_ranges
+from rmqkit.cluster.topics import SYSTEM_TOPICS, creates_consumer_groups, name_queues, queue_offsets, queue_ranges
 from rmqkit.errors import RequestTimeoutError, RmqkitError, error_summary, plural
 from rmqkit.protocol.bodies import (
     READ_PERMISSION,
@@ -54,7 +54,6 @@ _QUEUES_PROBED: Final = 32
 _BROADCASTING: Final = "BROADCASTING"
 _PROXY_TOPIC: Final = "DefaultHeartBeatSyncerTopic"
 """A proxy in cluster mode creates this topic (HeartbeatSyncer). Brokers do not know the members behind it."""
-_SYSTEM_TOPIC = re.compile(r"%|rmq_sys_|RMQ_SYS_|SCHEDULE_TOPIC_XXXX$|TBW102$")
 _HALF_TOPIC: Final = "RMQ_SYS_TRANS_HALF_TOPIC"
 _DECISIONS_TOPIC: Final = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
 _GIVEN_UP_TOPIC: Final = "TRANS_CHECK_MAX_TIME_TOPIC"
@@ -224,7 +223,8 @@ class _Master:
     def hidden_queues(self, topics: Iterable[str], *, probed: int) -> dict[str, dict[int, QueueRange]]:
         """Return the queues of each topic that have messages, but that consumers cannot see.
 
-        Looks at the write queues, at queues with committed offsets, and at ``probed`` further queues.
+        Looks at the write queues, at queues with committed offsets, and at ``probed`` further queues. After each queue
+        with messages, it looks at :data:`_QUEUES_PROBED` more.
         """
         ids = {}
         for topic in self.topics.keys() & set(topics):
@@ -232,23 +232,16 @@ class _Master:
             ids[topic] = set(range(max(config.read_queues, config.write_queues) + probed))
         for (topic, _), committed in self.offsets.items():
             ids.get(topic, set()).update(committed)
-        address = self.client.address
-        requests = {
-            (topic, queue): (
-                address,
-                Command.request(RequestCode.GET_MAX_OFFSET, ext={"topic": topic, "queueId": queue}),
-            )
-            for topic in sorted(ids)
-            for queue in sorted(ids[topic])
-            if queue >= self.topics[topic].read_queues
-        }
+        queues = {(topic, queue) for topic in ids for queue in ids[topic] if queue >= self.topics[topic].read_queues}
         hidden: dict[str, dict[int, QueueRange]] = defaultdict(dict)
-        for (topic, queue), ticket in request_all(self.pool, requests, timeout_s=TIMEOUT_S).items():
-            if isinstance(ticket, RmqkitError):
-                raise ticket
-            end = header_int(ticket.answer(), "offset", address=address)
-            if end > 0:
-                hidden[topic][queue] = QueueRange(max(self.client.min_offset(topic, queue), 0), end)
+        asked: set[tuple[str, int]] = set()
+        while new := sorted(queues - asked):
+            asked.update(new)
+            for (topic, queue), end in queue_offsets(self.pool, self.client.address, new, timeout_s=TIMEOUT_S).items():
+                if end:
+                    hidden[topic][queue] = QueueRange(max(self.client.min_offset(topic, queue), 0), end)
+                    further = range(self.topics[topic].read_queues, queue + 1 + _QUEUES_PROBED)
+                    queues.update((topic, other) for other in further)
         return hidden
 
     def unread(self, topic: str, queue: int, extent: QueueRange, consumer_group: str = "") -> int:
@@ -282,16 +275,18 @@ class _Master:
         queues = {
             topic: tuple(_progress(self, name, topic, hidden={}, members=()))
             for topic in sorted(topics & self.topics.keys())
-            if topic.startswith(RETRY_PREFIX) or not _SYSTEM_TOPIC.match(topic)
+            if topic.startswith(RETRY_PREFIX) or not SYSTEM_TOPICS.match(topic)
         }
         return Backlog(name, members, queues, self.dead_letters(name))
 
 
-def fetch_backlogs(pool: ChannelPool, broker_group: str, address: str) -> list[Backlog]:
-    """Return the backlog of each consumer group that uses the master at ``address``. No member is asked."""
+def fetch_backlogs(pool: ChannelPool, broker_group: str, address: str) -> tuple[list[Backlog], int]:
+    """Return the backlog of each consumer group of a master, and how many unread messages its hidden queues have."""
     master = _Master(pool, broker_group, address)
     backlogs = map(master.backlog, sorted(master.consumer_groups))
-    return [backlog for backlog in backlogs if backlog.members or backlog.queues or backlog.dead_letters]
+    hidden = master.hidden_queues((name for name in master.topics if not SYSTEM_TOPICS.match(name)), probed=1)
+    unread = sum(master.unread(topic, queue, extent) for topic in hidden for queue, extent in hidden[topic].items())
+    return [backlog for backlog in backlogs if backlog.members or backlog.queues or backlog.dead_letters], unread
 
 
 class Inspector:
@@ -325,7 +320,7 @@ class Inspector:
         """Return what keeps the messages of ``topics`` from every consumer. None is a quicker look at all topics."""
         problems = [] if topics is not None and not topics else list(self._not_checked(WARNING))
         for master in self._masters:
-            names = [name for name in master.topics if not _SYSTEM_TOPIC.match(name)] if topics is None else topics
+            names = [name for name in master.topics if not SYSTEM_TOPICS.match(name)] if topics is None else topics
             hidden = master.hidden_queues(names, probed=1 if topics is None else _QUEUES_PROBED)
             for topic in names:
                 if topic in master.topics:

@@ -8,8 +8,7 @@ for them: the waits of a test cluster write a message instead, and must also end
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,8 +16,16 @@ from rmqkit.client.broker import BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.clock import unix_s
 from rmqkit.cluster.peers import explain_unusable
-from rmqkit.cluster.status import BrokerProblem, ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare
-from rmqkit.errors import RmqkitError, error_summary, plural
+from rmqkit.cluster.status import (
+    BrokerProblem,
+    BrokerWarning,
+    ClusterStatus,
+    Findings,
+    GroupStatus,
+    PeerStatus,
+    fetch_and_compare,
+)
+from rmqkit.errors import RmqkitError, error_summary, first_few, plural
 from rmqkit.protocol.bodies import READ_PERMISSION, SPECIAL_TYPES, WRITE_PERMISSION, SlaveCounts
 from rmqkit.replication import Replication, mode_of
 from rmqkit.transport.connect import host_of
@@ -27,6 +34,7 @@ from rmqkit.transport.pool import Requester
 TIMEOUT_S: Final = 2.0
 CONFIRM_AFTER_S: Final = 1.0
 """How long a problem must last. A new topic reaches the NameServers one by one, and any broker is busy for a moment."""
+DISK_WARNING_RATIO: Final = 0.8
 SYSTEM_TOPIC: Final = "SELF_TEST_TOPIC"
 """Every broker has this topic, with both permissions (TopicConfigManager), so its route stands for all routes."""
 NEVER_CHECKED: Final = (
@@ -34,9 +42,6 @@ NEVER_CHECKED: Final = (
 )
 SEND = ("send",)
 RECEIVE = ("receive",)
-
-Findings = Iterator[BrokerProblem | str]
-"""Problems, and descriptions of what could not be checked."""
 
 
 def fetch_and_examine(pool: Requester, fetch: Callable[[], ClusterStatus]) -> ClusterStatus:
@@ -48,7 +53,7 @@ def fetch_and_examine(pool: Requester, fetch: Callable[[], ClusterStatus]) -> Cl
     second = examine(pool, fetch_and_compare(fetch), earlier=first)
     # If all problems are new, they are reported: the cluster was not in order at either time.
     lasting = [problem for problem in second.problems if problem.key in {seen.key for seen in first.problems}]
-    return second.with_problems(lasting or second.problems, second.not_checked)
+    return second.with_problems(lasting or second.problems)
 
 
 def examine(
@@ -63,21 +68,14 @@ def examine(
     checks += [_check_routes(pool, status, server.address) for server in status.nameservers if not server.error]
     checks.append(_check_names(status))
     if topics:
-        checks += [_compare_topics(pool, status), *(_find_closed_topics(pool, group) for group in status.groups)]
+        checks += [_find_closed_topics(pool, group) for group in status.groups]
     else:
-        checks.append(iter(["the routes and permissions of single topics"]))
+        checks.append(["the permissions of single topics, and whether their routes and replicas agree"])
     for group in status.groups:
         moved = {v.peer.id for v in group.peers if before.get(v.peer) not in (None, v.position)}
         checks.append(_check_group(pool, group, mode_of(status.mode), moved))
         checks.append(_check_quorum(status, group))
-    with ThreadPoolExecutor(16, thread_name_prefix="rmqkit-ask") as threads:
-        found = [finding for findings in threads.map(_run, checks) for finding in findings]
-    problems = [finding for finding in found if isinstance(finding, BrokerProblem)]
-    return status.with_problems(problems, [*(text for text in found if isinstance(text, str)), NEVER_CHECKED])
-
-
-def _run(check: Findings) -> list[BrokerProblem | str]:
-    return list(check)
+    return status.with_findings([*checks, [NEVER_CHECKED]])
 
 
 def _master(group: GroupStatus) -> PeerStatus | None:
@@ -102,10 +100,6 @@ def _is_before_5(view: PeerStatus) -> bool:
 def _disk_limit(view: PeerStatus, key: str, default: int) -> float:
     """Return a limit of disk usage as a fraction. Only 5.x has keys for them, which can only lower them."""
     return (default if _is_before_5(view) else min(max(_setting(view, key, default), default - 55), default)) / 100
-
-
-def _first_few(names: list[str]) -> str:
-    return ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
 
 
 # ---- What the NameServers tell clients
@@ -227,31 +221,6 @@ def _unregistered(master: PeerStatus, nameserver: str) -> BrokerProblem:
     return BrokerProblem(master.peer.group, "master-not-registered", nameserver, cause, remedy, SEND)
 
 
-def _compare_topics(pool: Requester, status: ClusterStatus) -> Findings:
-    """Find topics that only some NameServers know. A client asks one of them, and believes it."""
-    servers = [server.address for server in status.nameservers if not server.error]
-    if len(servers) < 2:
-        return
-    try:
-        topics = {server: set(NameServerClient(pool, server, timeout_s=TIMEOUT_S).topics()) for server in servers}
-        disputed = {topic for server in servers for topic in topics[server] ^ topics[servers[0]]}
-        for group in status.groups:
-            if not disputed or group.leader is None or group.leader.address is None:
-                continue
-            # A NameServer may also keep the route of a deleted topic, which harms nobody.
-            own = disputed & BrokerClient(pool, group.leader.address, timeout_s=TIMEOUT_S).topic_configs().keys()
-            for server in servers:
-                if missing := sorted(own - topics[server]):
-                    cause = (
-                        f"NameServer {server} has no route for {plural(len(missing), 'topic')} that other NameServers "
-                        f"know: {_first_few(missing)}"
-                    )
-                    remedy = "restart that NameServer, so that the brokers register all their topics there again"
-                    yield BrokerProblem(group.name, "routes-differ", server, cause, remedy)
-    except RmqkitError as error:
-        yield f"whether all NameServers know the same topics ({error_summary(error)})"
-
-
 # ---- What a broker checks before it stores a message
 
 
@@ -272,14 +241,14 @@ def _find_closed_topics(pool: Requester, group: GroupStatus) -> Findings:
     ]
     if closed:
         yield (
-            f"whether these topics of {group.name} are closed on purpose: {_first_few(closed)}. "
+            f"whether these topics of {group.name} are closed on purpose: {first_few(closed)}. "
             f"`mqadmin updateTopicPerm -b {group.leader.address} -t TOPIC -p 6` opens one"
         )
     if typed := [
         f"{name} ({topic.message_type})" for name, topic in topics.items() if topic.message_type in SPECIAL_TYPES
     ]:
         yield (
-            f"whether producers send the right type to these topics of {group.name}: {_first_few(typed)}. "
+            f"whether producers send the right type to these topics of {group.name}: {first_few(typed)}. "
             "A proxy refuses plain messages there; send that type, or use a NORMAL topic"
         )
 
@@ -347,12 +316,16 @@ def _check_disks(group: GroupStatus, mode: Replication) -> Findings:
                 f"free or add space for {view.config.get('storePathRootDir', 'the store')} on {peer} until less than "
                 f"{resume:.0%} is used; raising diskMaxUsedSpaceRatio does not help (docs/operations.md)"
             )
+            if view.leads and (mode.has_raft or mode.has_controllers) and full == {peer} and len(group.peers) > 2:
+                remedy = f"if the other brokers are in sync, stop {peer}, so that one of them leads. Then {remedy}"
             yield BrokerProblem(group.name, "disk-full", peer, cause, remedy, SEND if view.leads or no_quorum else ())
-        elif ratio > resume:
-            yield (
-                f"whether {group.name}/{peer} accepts messages: its disk is {ratio:.0%} full. After it has passed "
-                f"{limit:.0%}, a broker refuses them until it is below {resume:.0%}. Free some space"
+        elif ratio >= min(DISK_WARNING_RATIO, resume):
+            cause = (
+                f"its disk is {ratio:.0%} full. Once above {limit:.0%}, it refuses messages until below {resume:.0%}"
             )
+            if _is_on(view, "cleanFileForciblyEnable"):
+                cause += f". Above {resume:.0%}, it deletes even unread messages (cleanFileForciblyEnable=true)"
+            yield BrokerWarning("disk-almost-full", (f"{group.name}/{peer}",), cause, "Free or add space.")
 
 
 def _check_settings(master: PeerStatus) -> Findings:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -61,7 +61,7 @@ class BrokerProblem:
 
 @dataclass(frozen=True, slots=True)
 class BrokerWarning:
-    """A dangerous version or setting of some brokers, from :mod:`rmqkit.bugs.risks`. They still count as healthy."""
+    """A risk of some brokers, such as a dangerous version or a disk that is filling up. They still count as healthy."""
 
     kind: str
     brokers: tuple[str, ...]
@@ -70,6 +70,10 @@ class BrokerWarning:
 
     def __str__(self) -> str:
         return f"warning: {', '.join(self.brokers)}: {self.cause}. {self.remedy}"
+
+
+Findings = Iterable[BrokerProblem | BrokerWarning | str]
+"""Problems, warnings, and descriptions of what could not be checked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +105,11 @@ class PeerStatus:
     def host(self) -> str:
         """The peer's host. Without its address for clients, it is the host of its Raft port."""
         return host_of(self.peer.address or self.peer.leadership_address)
+
+    @property
+    def fixes(self) -> list[str]:
+        """The names of rmqkit's fixes that its broker runs with."""
+        return self.config.get("rmqkitFixes", "").replace(",", " ").split()
 
     @property
     def silence(self) -> str:
@@ -205,10 +214,20 @@ class ClusterStatus:
     not_checked: tuple[str, ...] = ()
     warnings: tuple[BrokerWarning, ...] = ()
 
-    def with_problems(self, problems: Sequence[BrokerProblem], not_checked: Sequence[str]) -> ClusterStatus:
+    def with_problems(self, problems: Sequence[BrokerProblem]) -> ClusterStatus:
         """Return the status with these problems. Some may be about groups of which no broker answers."""
         groups = (replace(g, problems=tuple(p for p in problems if p.group == g.name)) for g in self.groups)
-        return replace(self, groups=tuple(groups), problems=tuple(problems), not_checked=tuple(not_checked))
+        return replace(self, groups=tuple(groups), problems=tuple(problems))
+
+    def with_findings(self, checks: Iterable[Findings]) -> ClusterStatus:
+        """Run the checks, which may be generators, at the same time, and add what they find."""
+        with ThreadPoolExecutor(64, thread_name_prefix="rmqkit-ask") as threads:
+            found = [finding for findings in threads.map(lambda check: [*check], checks) for finding in findings]
+        return replace(
+            self.with_problems([*self.problems, *(each for each in found if isinstance(each, BrokerProblem))]),
+            warnings=(*self.warnings, *(each for each in found if isinstance(each, BrokerWarning))),
+            not_checked=(*self.not_checked, *(each for each in found if isinstance(each, str))),
+        )
 
     @property
     def stray_controllers(self) -> Mapping[str, str]:
@@ -405,6 +424,7 @@ def _peer_dict(view: PeerStatus) -> dict[str, Any]:
         "role": view.role or None,
         "committed_position": view.position,
         "version": view.runtime.version if view.runtime else None,
+        "fixes": view.fixes if view.config else None,
         "broker_error": view.broker_error or None,
     }
 

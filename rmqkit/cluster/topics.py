@@ -14,7 +14,7 @@ from rmqkit.client.broker import MESSAGE_TYPES, MIXED, BrokerClient, create_on_l
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
-from rmqkit.client.request import CREATE_GROUP_HINT
+from rmqkit.client.request import CREATE_GROUP_HINT, ask_each, header_int
 from rmqkit.errors import (
     NoLeaderError,
     NotFoundError,
@@ -24,12 +24,13 @@ from rmqkit.errors import (
     plural,
 )
 from rmqkit.protocol.bodies import QueueRange, TopicConfig
+from rmqkit.protocol.codes import RequestCode
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:
     from rmqkit.cluster.cluster import Cluster
     from rmqkit.cluster.peers import Peer
-    from rmqkit.transport.pool import Requester
+    from rmqkit.transport.pool import ChannelPool, Requester
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +38,10 @@ HELD_PULL_S: Final = 21.0
 """A broker holds a pull for 15 s, and looks for expired ones every 5 s (PullRequestHoldService)."""
 
 DEFAULT_QUEUES: Final = 8
+SYSTEM_TOPICS: Final = re.compile(
+    r"%|rmq_sys_|RMQ_SYS_|(.*_REPLY_TOPIC|SCHEDULE_TOPIC_XXXX|TBW102|BenchmarkTest|OFFSET_MOVED_EVENT|SELF_TEST_TOPIC)$"
+)
+"""Each broker creates these itself (TopicConfigManager), so they may differ for good between versions or settings."""
 
 
 def parse_topic(topic: str) -> tuple[str, str]:
@@ -167,6 +172,20 @@ def wait_leaders(cluster: Cluster, groups: Iterable[str]) -> list[Peer]:
         )
         for group in groups
     ]
+
+
+def queue_offsets(
+    pool: ChannelPool,
+    address: str,
+    queues: Iterable[tuple[str, int]],
+    *,
+    code: RequestCode = RequestCode.GET_MAX_OFFSET,
+    timeout_s: float,
+) -> dict[tuple[str, int], int]:
+    """Return the end (or, by ``code``, the start) of each queue of a topic, even if the broker does not list it."""
+    headers = {(topic, queue): {"topic": topic, "queueId": queue} for topic, queue in queues}
+    answers = ask_each(pool, address, code, headers, timeout_s=timeout_s)
+    return {queue: max(header_int(answer, "offset", address=address), 0) for queue, answer in answers}
 
 
 def queue_ranges(broker: BrokerClient, topic: str, queue_ids: Iterable[int]) -> dict[int, QueueRange]:

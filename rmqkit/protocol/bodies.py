@@ -185,6 +185,12 @@ def parse_topic_stats(value: Any) -> Mapping[int, QueueRange]:
 
 
 @_parser("queue entries")
+def parse_queue_positions(value: Any) -> tuple[int, ...]:
+    """Parse the body of 321 QUERY_CONSUME_QUEUE: for each message, its position in the log."""
+    return tuple(int(entry["physicOffset"]) for entry in value.get("queueData") or ())
+
+
+@_parser("queue entries")
 def parse_queue_entries(value: Any) -> tuple[int, ...]:
     """Parse the body of 321 QUERY_CONSUME_QUEUE: for each message, its size in the log."""
     return tuple(int(entry["physicSize"]) for entry in value.get("queueData") or ())

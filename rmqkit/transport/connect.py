@@ -177,6 +177,7 @@ class TlsClient:
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
+        self.certificate_ends: dict[str, float | None] = {}
 
     @cached_property
     def _context(self) -> ssl.SSLContext:
@@ -195,6 +196,7 @@ class TlsClient:
             stream.close()
             raise
         if not reason:
+            self.certificate_ends[address] = records.certificate_end
             return records
         stream.close()
         raise ConnectFailedError(
@@ -242,6 +244,12 @@ class TlsRecords:
         self._lock = threading.Lock()
         self.closed = False
         """Whether the peer ended the TLS connection."""
+
+    @property
+    def certificate_end(self) -> float | None:
+        """When the peer's certificate expires, in Unix seconds. Python reads only certificates that it has verified."""
+        certificate = self._object.getpeercert()
+        return ssl.cert_time_to_seconds(str(certificate["notAfter"])) if certificate else None
 
     @property
     def has_output(self) -> bool:

@@ -51,6 +51,8 @@ class ChannelPool(Closing):
     ) -> None:
         self.security = security
         self._tls = None if security.tls is None else TlsClient(security.tls)
+        self.certificate_ends = self._tls.certificate_ends if self._tls else {}
+        """When the certificate of each address expires, in Unix seconds; None if it was not verified."""
         self._connect_timeout_s = connect_timeout_s
         self._silent_host_timeout_s = silent_host_timeout_s
         self._silent_hosts: set[str] = set()

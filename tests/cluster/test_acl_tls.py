@@ -7,8 +7,9 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
+from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ import pytest
 from audits import assert_nothing_lost
 
 from rmqkit.artifacts.collect import copy_logs
+from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import heartbeat_command
@@ -385,6 +387,11 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
     done = rmqkit("status", *namesrv, "--json", "--client-config", str(file))
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["healthy"] is True
+    assert "certificate-expires" not in done.stdout
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(StringIO()) as text:
+        patch.setattr("rmqkit.bugs.risks.CERTIFICATE_WARNING_S", float("inf"))
+        main(["status", *namesrv, "--json", "--client-config", str(file)])
+    assert "certificate-expires" in text.getvalue()
     assert not any(secret in done.stdout + done.stderr for secret in SECRETS)
     done = rmqkit(
         *("load", "produce", *namesrv, "--topic", rmq_topic, "--count", "200", "--threads", "4"),
@@ -398,6 +405,8 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
     no_admin = {"RMQKIT_ACCESS_KEY": PRODUCER.access_key, "RMQKIT_SECRET_KEY": PRODUCER.secret_key.reveal()}
     done = rmqkit("status", *namesrv, "--prometheus", environment={**tls, **no_admin})
     assert f'consumer_group="monitored",topic="{rmq_topic}"' in done.stdout, done.stderr
+    assert 'rmqkit_group_differences{broker_group="RaftNode00"} 0' in done.stdout
+    assert f'rmqkit_certificate_expiry_timestamp_seconds{{address="{leader.address}"}}' in done.stdout
 
     done = rmqkit("status", *namesrv, environment=tls)
     assert done.returncode != 0

@@ -134,11 +134,20 @@ def test_a_full_disk_is_named(rmq_settings: Settings, status: Status) -> None:
     with start_cluster(settings=rmq_settings, store="limited:1g") as cluster:
         create_topic(cluster, "Orders", queues=1, wait=False)
         leader = cluster.leader()
+        with inject(cluster, DiskFull("leader", ratio=0.82), allow_quorum_loss=True):
+            warnings = {warning["kind"]: warning["brokers"] for warning in status(cluster)["warnings"]}
+            assert warnings["disk-almost-full"] == [f"{leader.group}/{leader.id}"]
         with inject(cluster, DiskFull("leader", ratio=0.92), allow_quorum_loss=True):
             assert "the broker says" in refusal(cluster, "Orders")
             found = status(cluster)
             assert blocking(found) == {"disk-full": ["send"]}
             assert found["problems"][0]["cause"].startswith(f"the disk of {leader} is 9")
+            assert f"stop {leader}, so that" in found["problems"][0]["remedy"]
+            cluster.terminate(leader)
+            with RmqProducer(cluster.nameservers) as producer:
+                producer.send_acked("Orders", b"order", timeout_s=60)
+            wait_until(lambda: not cluster.state(leader).running or Pending("running"), label="it stops", timeout_s=60)
+            cluster.start_process(leader)
         assert status(cluster, "--wait")["healthy"]
 
 

@@ -20,7 +20,7 @@ from rmqkit.client.request import send_request
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.start import start_cluster
-from rmqkit.cluster.topics import create_topic
+from rmqkit.cluster.topics import create_topic, delete_topic
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer
 from rmqkit.protocol.codes import RequestCode
@@ -132,7 +132,7 @@ def test_transactions_that_nobody_decides(cluster: Cluster, topic: str, group: s
     update_config(broker, {"transactionCheckMax": "1"})
     # 4.5 only logs a transaction that it gives up.
     problems(cluster, set() if broker.runtime_info().version.startswith("V4_5") else {"transactions-given-up"})
-    broker.delete_topic(topic)
+    delete_topic(cluster, topic)
     problems(cluster, set())
 
 

@@ -94,7 +94,7 @@ tests:
       - *up
       - *lag
       - {series: 'rmqkit_replica_in_sync{peer="n0"}', values: 0+0x20 1+0x50}
-      - {series: 'rmqkit_replica_disk_used_ratio{peer="n0"}', values: 0.81+0x20 0.8+0x50}
+      - {series: 'rmqkit_replica_disk_used_ratio{peer="n0"}', values: 0.8+0x20 0.79+0x50}
       - {series: 'rmqkit_consumer_lag_messages{consumer_group="slow", topic="t"}', values: 10001+0x20 10000+0x50}
       - {series: 'rmqkit_consumer_lag_messages{consumer_group="stuck", topic="t"}', values: 1+0x70}
       - {series: 'rmqkit_consumer_committed_messages{consumer_group="stuck", topic="t"}', values: 0+0x20 1+1x50}
@@ -126,3 +126,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="RocketMQDeadLetters"}', value: 2}
       - {expr: *firing, eval_time: 135m, exp_samples: []}
+
+  - name: copies differ or are not compared, and a certificate has 30 days left after ten minutes
+    interval: 1m
+    input_series:
+      - *fresh
+      - *leader
+      - *up
+      - *lag
+      - {series: 'rmqkit_group_differences{broker_group="g"}', values: 0+0x10 1+0x30}
+      - {series: 'rmqkit_group_hidden_messages{broker_group="g"}', values: 0+0x10 1+0x30}
+      - {series: 'rmqkit_consumer_check_success{broker_group="g"}', values: 1+0x40}
+      - {series: 'rmqkit_consumer_check_success{broker_group="h"}', values: 1+0x40}
+      - {series: 'rmqkit_certificate_expiry_timestamp_seconds{address="h:9876"}', values: 2592600+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m, exp_samples: []}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="RocketMQCopiesDiffer"}', value: 1}
+          - {labels: '{alertname="RocketMQCopiesNotCompared"}', value: 1}
+          - {labels: '{alertname="RocketMQHiddenMessages"}', value: 1}
+          - {labels: '{alertname="RocketMQCertificateExpires"}', value: 1}

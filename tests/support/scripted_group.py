@@ -63,11 +63,19 @@ class ScriptedGroup:
             self.pool.on(peer.address, RequestCode.GET_BROKER_CONFIG, self._answer(peer.id, self._config))
             self.pool.on(peer.address, RequestCode.GET_BROKER_RUNTIME_INFO, self._answer(peer.id, self._runtime))
             self.pool.on(peer.address, RequestCode.SEND_MESSAGE_V2, self._answer(peer.id, self._send))
+            for code in (
+                RequestCode.GET_ALL_TOPIC_CONFIG,
+                RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
+                RequestCode.GET_ALL_CONSUMER_OFFSET,
+                RequestCode.GET_MAX_OFFSET,
+            ):
+                self.pool.on(peer.address, code, self._answer(peer.id, self._empty))
 
     def serve_table(self, nameserver: str) -> None:
         """Serve a NameServer at this address."""
         self.pool.on(nameserver, RequestCode.GET_BROKER_CLUSTER_INFO, self._answer("namesrv", self._table))
         self.pool.on(nameserver, RequestCode.GET_ROUTEINTO_BY_TOPIC, self._answer("namesrv", self._route))
+        self.pool.on(nameserver, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, self._answer("namesrv", self._empty))
 
     def lead(self, peer: Peer) -> None:
         """Make all responding peers agree that ``peer`` leads."""
@@ -84,6 +92,9 @@ class ScriptedGroup:
             return say(name, command)
 
         return handler
+
+    def _empty(self, _name: str, command: Command) -> Command:
+        return Command.answer(command, ext={"offset": 0}, body=b"{}")
 
     def _table(self, _name: str, command: Command) -> Command:
         broker = {"brokerName": GROUP, "cluster": "C", "brokerAddrs": {str(k): v for k, v in self.registered.items()}}

@@ -33,6 +33,7 @@ class ScriptedPool:
 
     def __init__(self) -> None:
         self.security = NO_SECURITY
+        self.certificate_ends: dict[str, float | None] = {}
         self._handlers: dict[tuple[str, int], list[Handler]] = {}
         self.requests: list[RecordedRequest] = []
 

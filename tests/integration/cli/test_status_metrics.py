@@ -13,6 +13,7 @@ from scripted_group import FOLLOWING, GROUP, LEADING, N0, N1, N2, NAMESRV, PEER_
 
 from rmqkit.cli.metrics import HELP, collect_metrics
 from rmqkit.cluster.peers import PeerSet
+from rmqkit.protocol.codes import RequestCode
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -49,6 +50,7 @@ def test_a_slow_replica_is_behind_and_a_dead_one_has_no_values(monkeypatch: pyte
     group.positions["n1"] = 400
     group.silent.add("n2")
     group.settings["n0"]["brokerPermission"] = "4"
+    group.pool.on(str(N0.address), RequestCode.GET_ALL_CONSUMER_OFFSET)
     metrics = collect(group, PEER_SET)
     assert metrics["replica_up"] == {"n0": 1, "n1": 1, "n2": 0}
     assert metrics["replica_in_sync"] == {"n0": 1, "n1": 0}
@@ -56,6 +58,7 @@ def test_a_slow_replica_is_behind_and_a_dead_one_has_no_values(monkeypatch: pyte
     assert metrics["replica_disk_used_ratio"] == {"n0": 0.18, "n1": 0.18}
     assert metrics["group_has_quorum"] == metrics["group_blocking_problems"] == {GROUP: 1}
     assert metrics["consumer_check_success"] == {GROUP: 0}
+    assert "group_differences" not in metrics
 
 
 def test_a_group_has_no_leader_if_a_nameserver_names_a_follower() -> None:

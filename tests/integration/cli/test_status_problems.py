@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -33,6 +35,8 @@ def status(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
     monkeypatch.setattr(problems, "CONFIRM_AFTER_S", 0)
     monkeypatch.setattr(views, "BEHIND_AFTER_S", 0)
     monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr("rmqkit.cluster.copies.COPIED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.cluster.copies.PUSHED_WITHIN_S", 0)
 
     def run(group: ScriptedGroup, peers: PeerSet | None = None, *options: str) -> dict[str, Any]:
         monkeypatch.setattr(command, "ChannelPool", lambda **_: nullcontext(group.pool))
@@ -57,6 +61,7 @@ def answer(group: ScriptedGroup, address: str | None, code: RequestCode, body: o
     group.pool.on(address or "", code, lambda request: Command.answer(request, body=data))
 
 
+POWER_RISKS = {"forgotten-term", "queues-not-rebuilt"}
 FULL = {"commitLogDiskRatio": "0.94"}
 NO_FOLDERS = {"commitLogDiskRatio": "-1.0", "consumeQueueDiskRatio": "-1.0"}
 
@@ -107,11 +112,11 @@ def test_full_followers_stop_a_group_when_they_are_its_majority(status: Status) 
 
 def test_what_could_not_be_seen_is_listed(status: Status) -> None:
     group = ScriptedGroup()
-    group.metrics |= {"n0": {"commitLogDiskRatio": "0.88"}, "n1": NO_FOLDERS}
+    group.metrics |= {"n1": NO_FOLDERS}
     group.pool.on(NAMESRV, RequestCode.GET_ROUTEINTO_BY_TOPIC)
     found = status(group, PEER_SET)
     assert found["healthy"]
-    for unseen in ("whether RaftNode00/n0 accepts", "the disk of RaftNode00/n1", "the write permissions", "sending"):
+    for unseen in ("the disk of RaftNode00/n1", "the write permissions", "sending"):
         assert f"not checked: {unseen}" in found["text"]
 
 
@@ -135,7 +140,7 @@ def test_warnings_depend_on_mode_version_and_settings(
     group.settings["n0"] = settings
     group.metrics["n0"] = {"brokerVersionDesc": version}
     found = replace(views.fetch_status(group.pool, PEER_SET, [NAMESRV]), mode=mode)
-    assert {warning.kind for warning in with_warnings(found).warnings} == expected
+    assert {warning.kind for warning in with_warnings(found, {}).warnings} - POWER_RISKS == expected
 
 
 def test_the_status_names_the_brokers_at_risk_and_those_that_it_could_not_ask(status: Status) -> None:
@@ -143,11 +148,63 @@ def test_the_status_names_the_brokers_at_risk_and_those_that_it_could_not_ask(st
     group.metrics["n0"] = group.metrics["n1"] = {"brokerVersionDesc": "V4_9_6"}
     found = status(group, PEER_SET)
     assert found["healthy"]
-    assert [warning["brokers"] for warning in found["warnings"]] == [["RaftNode00/n0", "RaftNode00/n1"]]
+    assert found["warnings"][0]["brokers"] == ["RaftNode00/n0", "RaftNode00/n1"]
     assert "warning: RaftNode00/n0, RaftNode00/n1: " in found["text"]
     assert "not checked: the version of RaftNode00/n2" in found["text"]
     group.silent.add("n2")
     assert "not checked: the version and settings of RaftNode00/n2" in status(group, PEER_SET)["text"]
+
+
+@pytest.mark.parametrize(
+    ("fixes", "flush", "disk", "expected"),
+    [
+        ("", "SYNC_FLUSH", "0.79", {"sync-flush-ignored", *POWER_RISKS}),
+        ("UnsyncedFiles,QueueGaps,IgnoredSyncFlush", "SYNC_FLUSH", "0.79", set()),
+        ("UnsyncedFiles,QueueGaps,IgnoredSyncFlush", "ASYNC_FLUSH", "0.8", {"async-flush", "disk-almost-full"}),
+    ],
+)
+def test_warnings_depend_on_fixes_and_disks(
+    status: Status, fixes: str, flush: str, disk: str, expected: set[str]
+) -> None:
+    group = ScriptedGroup()
+    group.settings["n0"] = {"rmqkitFixes": fixes, "flushDiskType": flush}
+    group.metrics["n0"] = {"brokerVersionDesc": "V4_9_8", "commitLogDiskRatio": disk}
+    found = status(group, PEER_SET)
+    assert {warning["kind"] for warning in found["warnings"] if "RaftNode00/n0" in warning["brokers"]} == expected
+    assert ("fixes on RaftNode00/n0: UnsyncedFiles, " in found["text"]) == bool(fixes)
+
+
+@pytest.mark.parametrize("days", [29, 31, None])
+def test_a_certificate_is_named_30_days_before_it_expires(status: Status, days: int | None) -> None:
+    group = ScriptedGroup()
+    group.pool.certificate_ends[NAMESRV] = days and time.time() + days * 86400
+    text = status(group, PEER_SET)["text"]
+    assert (f"warning: {NAMESRV}: the certificate expires" in text) == (days == 29)
+    assert ("not checked: when the certificates expire" in text) == (days is None)
+
+
+@pytest.mark.parametrize(("code", "healthy"), [(16, True), (1, False)], ids=["no permission", "an error"])
+def test_a_table_that_cannot_be_read_is_not_compared(status: Status, code: int, healthy: bool) -> None:
+    group = ScriptedGroup()
+    group.pool.on(str(N1.address), RequestCode.GET_ALL_CONSUMER_OFFSET, partial(Command.answer, code=code))
+    found = status(group, PEER_SET)
+    assert found["healthy"] == healthy
+    assert "not compared in RaftNode00: the offsets" in found["text"]
+
+
+@pytest.mark.parametrize(("start", "expired"), [(5, True), (4, False)])
+def test_a_new_replica_may_lack_expired_messages(status: Status, start: int, expired: bool) -> None:
+    group = ScriptedGroup()
+    orders = {"Orders": {"readQueueNums": 1, "writeQueueNums": 1, "perm": 6}}
+    answer(group, N0.address, RequestCode.GET_ALL_TOPIC_CONFIG, {"topicConfigTable": orders})
+    for code, offset in ((RequestCode.GET_MIN_OFFSET, start), (RequestCode.GET_MAX_OFFSET, 5)):
+        group.pool.on(
+            str(N0.address),
+            code,
+            lambda ask, at=offset: Command.answer(ask, ext={"offset": 0 if int(ask.ext["queueId"]) else at}),
+        )
+    found = status(group, PEER_SET)
+    assert ("queues-differ" not in found["kinds"]) == ("would count from 0" in found["text"]) == expired
 
 
 def test_closed_topics_are_listed(status: Status) -> None:
@@ -202,17 +259,6 @@ def test_an_isolated_master(status: Status) -> None:
     found = status(group, PEER_SET)
     assert found["kinds"] == {"master-not-registered": SEND}
     assert "isolated" in found["text"]
-
-
-@pytest.mark.parametrize(("topic", "expected"), [("Orders", {"routes-differ": []}), ("Deleted", {})])
-def test_a_topic_that_one_nameserver_lacks(status: Status, topic: str, expected: dict[str, list[str]]) -> None:
-    group = ScriptedGroup()
-    group.serve_table(OTHER_NAMESRV)
-    answer(group, NAMESRV, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, {"topicList": [topic]})
-    answer(group, OTHER_NAMESRV, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, {"topicList": []})
-    orders = {"Orders": {"readQueueNums": 1, "writeQueueNums": 1, "perm": 6}}
-    answer(group, N0.address, RequestCode.GET_ALL_TOPIC_CONFIG, {"topicConfigTable": orders})
-    assert status(group, PEER_SET, "--namesrv", f"{NAMESRV};{OTHER_NAMESRV}")["kinds"] == expected
 
 
 def master_and_slave(settings: Mapping[str, str] = {}, *, connected: int | None = None) -> ScriptedGroup:

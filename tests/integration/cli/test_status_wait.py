@@ -41,6 +41,8 @@ def group() -> ScriptedGroup:
     group = ScriptedGroup()
     for peer in PEERS:
         serve_topics(group, peer, "orders")
+    listed = partial(Command.answer, body=b'{"topicList": ["orders"]}')
+    group.pool.on(NAMESRV, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, listed)
     return group
 
 
@@ -48,6 +50,8 @@ def group() -> ScriptedGroup:
 def status(group: ScriptedGroup, run_rmqkit: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.setattr("rmqkit.cluster.problems.CONFIRM_AFTER_S", 0)
     monkeypatch.setattr("rmqkit.cluster.status.BEHIND_AFTER_S", 0)
+    monkeypatch.setattr("rmqkit.cluster.copies.COPIED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.cluster.copies.PUSHED_WITHIN_S", 0)
     monkeypatch.setattr("rmqkit.cli.status.ChannelPool", lambda **_: nullcontext(group.pool))
     (tmp_path / "cluster.yaml").write_text(SPEC, encoding="utf-8")
     return partial(run_rmqkit, "status", tmp_path / "cluster.yaml")
@@ -90,7 +94,7 @@ def test_without_a_file_it_waits_for_topics_except_those_of_a_newer_version(
         (lambda group: group.votes.update(n2=None), "n2 follows nobody"),
         (lambda group: group.positions.update(n2=400), "n2 is 600 bytes behind"),
         (lambda group: group.registered.pop(3), "n2 is not registered at 127.0.0.1:9876"),
-        (lambda group: serve_topics(group, N2), "n2 lacks 1 topic, such as orders"),
+        (lambda group: serve_topics(group, N2), "topics of n2 differ from the leader's: orders (missing)"),
     ],
 )
 def test_the_timeout_says_why_no_host_may_stop(

@@ -1,0 +1,155 @@
+"""`rmqkit status` compares what is not in the log, and raises no false alarm under traffic."""
+
+from __future__ import annotations
+
+import itertools
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from rmqkit.cli import main
+from rmqkit.cluster import Cluster, copies
+from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.topics import create_topic, delete_consumer_group
+from rmqkit.faults import create_fault, inject
+from rmqkit.fixtures.helpers import RmqProducer
+from rmqkit.waiting import Pending, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
+
+Status = Callable[..., str]
+
+
+@pytest.fixture
+def status(capsys: pytest.CaptureFixture[str]) -> Status:
+    def run(cluster: Cluster, *options: str, code: int = 0) -> str:
+        capsys.readouterr()
+        actual = main(["status", "--namesrv", cluster.namesrv_addr, *options])
+        text = capsys.readouterr().out
+        assert actual == code, text
+        return " ".join(text.split())
+
+    return run
+
+
+@contextmanager
+def traffic(cluster: Cluster, topic: str) -> Iterator[None]:
+    """Send messages and commit offsets all the time."""
+    done = threading.Event()
+    leader = cluster.broker(cluster.leader())
+    leader.create_subscription_group(topic)
+
+    def run() -> None:
+        with RmqProducer(cluster.nameservers) as producer:
+            while not done.wait(0.005):
+                producer.send_acked(topic, b"order")
+                leader.update_consumer_offset(topic, 0, leader.max_offset(topic, 0), consumer_group=topic)
+
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(run)
+        try:
+            yield
+        finally:
+            done.set()
+        running.result()
+    delete_consumer_group(cluster, topic)
+
+
+def test_followers_differ_until_they_have_copied(healthy_cluster: Cluster, rmq_topic: str, status: Status) -> None:
+    cluster = healthy_cluster
+    leader = cluster.broker(cluster.leader())
+    numbers = itertools.count(9)
+    healthy = cluster.wait_ready()
+
+    def expect(kind: str, change: Callable[[int], object]) -> None:
+        def is_seen() -> bool | Pending:
+            change(next(numbers))
+            problems = copies.compare_copies(cluster.pool, healthy).problems
+            return any(each.kind == kind and rmq_topic in each.cause for each in problems) or Pending(f"{problems}")
+
+        wait_until(is_seen, label=f"{kind} is found before the next copy", timeout_s=60)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(copies, "COPIED_WITHIN_S", 0)
+        expect("topics-differ", lambda n: leader.create_topic(rmq_topic, queues=n))
+        expect("groups-differ", lambda n: leader.create_subscription_group(rmq_topic, retryQueueNums=n))
+        expect("offsets-differ", lambda n: leader.update_consumer_offset(rmq_topic, 0, n, consumer_group=rmq_topic))
+    with traffic(cluster, rmq_topic):
+        assert "not compared" not in status(cluster, "--wait")
+        assert 'rmqkit_group_differences{broker_group="RaftNode00"} 0' in status(cluster, "--prometheus")
+
+
+def test_hidden_queues_and_a_missing_route(
+    healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, status: Status, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = healthy_cluster
+    rmq_producer.send_many(rmq_topic, 16)
+    create_topic(cluster, rmq_topic, queues=4, force=True)
+    text = status(cluster, "--wait")
+    assert "hides 8 unread messages in queues 4 to 7" in text
+    assert f"-t {rmq_topic} -r 8 -w 4" in text
+    assert 'rmqkit_group_hidden_messages{broker_group="RaftNode00"} 8' in status(cluster, "--prometheus")
+
+    monkeypatch.setattr(copies, "PUSHED_WITHIN_S", 0)
+    cluster.nameserver().delete_topic(rmq_topic)
+    assert f"no route, or other queues than the leader, for {rmq_topic}" in status(cluster, code=1)
+    create_topic(cluster, rmq_topic, queues=8)
+    status(cluster, "--wait")
+
+
+def in_store(cluster: Cluster, peer: Peer, store: str, script: str) -> None:
+    command = ["sh", "-ec", f'cd "$0"; {script}', store]
+    if isinstance(cluster.backend, DockerBackend):
+        run_beside(cluster, peer, command, writable=True)
+    else:
+        subprocess.run(command, check=True, timeout=30)
+
+
+@pytest.mark.long
+def test_damage_from_a_power_failure_is_named_and_repaired(rmq_fresh_cluster: Cluster, status: Status) -> None:
+    cluster = rmq_fresh_cluster
+    with RmqProducer(cluster.nameservers) as producer:
+        for topic in ("orders", "clicks"):
+            create_topic(cluster, topic, queues=1)
+            producer.send_many(topic, 10)
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    cluster.broker(leader).update_consumer_offset("orders", 0, 7, consumer_group="billing")
+    status(cluster, "--wait")
+    store = cluster.broker(follower).config()["storePathRootDir"]
+
+    cluster.kill(follower)
+    files = "consumerOffset.json consumerOffset.json.bak delayOffset.json delayOffset.json.bak"
+    in_store(cluster, follower, store, f"for file in {files}; do head -c 99 /dev/zero >config/$file; done")
+    cluster.start_process(follower)
+    wait_until(lambda: not cluster.state(follower).running or Pending("running"), label="the start fails", timeout_s=60)
+    assert "delayOffset.json may be unreadable" in status(cluster, code=1)
+    in_store(cluster, follower, store, f"cd config; rm -f {files}")
+
+    in_store(
+        cluster, follower, store, f"dd if=/dev/zero of=consumequeue/orders/0/{0:020} bs=20 seek=8 count=2 conv=notrunc"
+    )
+    cluster.start_process(follower)
+    cluster.wait_ready()
+    cluster.wait_caught_up()
+    assert "orders/0 (ends at 8, not 10)" in status(cluster, code=1)
+    with traffic(cluster, "orders"):
+        assert f"these queues of {follower} differ" in status(cluster, "--wait", "--timeout=3", code=1)
+        assert f'in_sync{{broker_group="RaftNode00",peer="{follower}"}} 0' in status(cluster, "--prometheus")
+    cluster.kill(follower)
+    in_store(cluster, follower, store, "rm -r consumequeue")
+    cluster.start_process(follower)
+    status(cluster, "--wait")
+    assert cluster.broker(follower).consumer_offsets()["orders", "billing"] == {0: 7}
+
+    # The next leader has the messages and the route of a topic, but not the topic, as if it had never copied it.
+    cluster.broker(leader).delete_topic("clicks")
+    assert "warning: RaftNode00: the leader lacks topics" in status(cluster, "--wait")
+    with inject(cluster, create_fault("transfer")):
+        cluster.wait_ready()
+        assert "clicks (--queues 1); up to 10 messages are hidden" in status(cluster, code=1)

@@ -22,7 +22,7 @@ FAULTS = [
     ),
     {"fault": "restart", "target": "leader"},
 ]
-SECONDS_PER_STEP = 16
+SECONDS_PER_STEP = 20
 """A gap, a fault and the recovery, on average."""
 
 

@@ -47,7 +47,7 @@ def unusual(kind: type) -> tuple[Any, list[str]]:
     values, argv = {}, []
     for number, field in enumerate(fields(kind)):
         name, (hint, _) = option_name(field.name), declared_options(kind)[field.name]
-        if hint is bool:
+        if hint in (bool, bool | None):
             values[field.name] = not field.default
             argv.append(name.replace("--", "--no-") if field.default else name)
             continue

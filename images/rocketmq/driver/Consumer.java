@@ -40,22 +40,17 @@ final class Consumer {
     private final String name;
     private final Output output;
     private final DefaultMQPushConsumer consumer;
-    private final boolean counting;
     private final boolean asking;
     private final AtomicLong tokens = new AtomicLong();
     private final Map<Long, Waiting> open = new ConcurrentHashMap<>();
     /** The offset to commit for each queue. */
     private final Map<MessageQueue, Long> taken = new ConcurrentHashMap<>();
-    private final AtomicLong count = new AtomicLong();
-    private volatile long firstNanos;
-    private volatile long lastNanos;
     private volatile boolean closing;
 
     Consumer(Command command, Output output) throws Exception {
         this.output = output;
         name = command.text("name");
-        counting = command.flag("countOnly");
-        asking = !counting && !command.flag("autoAck");
+        asking = !command.flag("autoAck");
         consumer = new DefaultMQPushConsumer(command.text("group"));
         consumer.setNamesrvAddr(command.text("namesrv"));
         consumer.setInstanceName(name);
@@ -92,14 +87,6 @@ final class Consumer {
     }
 
     private boolean all(List<MessageExt> messages, String brokerName) {
-        if (counting) {
-            long now = System.nanoTime();
-            if (count.getAndAdd(messages.size()) == 0) {
-                firstNanos = now;
-            }
-            lastNanos = now;
-            return true;
-        }
         boolean good = true;
         for (MessageExt message : messages) {
             good &= one(message, brokerName);
@@ -191,10 +178,6 @@ final class Consumer {
                 System.err.println("could not commit " + queue + "; the client tries again at shutdown: " + e);
             }
         }
-    }
-
-    Map<String, Object> counted() {
-        return Command.fields("count", count.get(), "firstNanos", firstNanos, "lastNanos", lastNanos);
     }
 
     /** Returns this member's queues as {topic, brokerName, queueId}, without those of the retry topic. */

@@ -97,9 +97,6 @@ public final class Main {
             case "assignment":
                 done(id, Command.fields("queues", consumer(command).assignment()));
                 break;
-            case "counted":
-                done(id, consumer(command).counted());
-                break;
             default:
                 throw new IllegalArgumentException("unknown command: " + verb);
         }

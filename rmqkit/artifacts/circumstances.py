@@ -57,6 +57,7 @@ def read_circumstances(
     return Circumstances(
         release=release[0] if release else "",
         mode=cluster.spec.mode if cluster.spec else cluster.peer_set.replication.name,
+        fixes="rmqkitFixes" in config or bool(cluster.spec and cluster.spec.fixes),
         config={key: config[key] for signature in signatures for key in signature.config if key in config},
         logged=dict(logged),
         logged_by_group={group: dict(texts | of_all_groups) for group, texts in by_group.items()},
@@ -140,16 +141,13 @@ def _allowed(
     # Some clients do not report the broker that answered.
     leaders = {name for name, peer in members.items() if peer.address == ack.address} or set(members)
     copies = 1 if mode.no_election_reason else mode.acknowledged_copies(len(members))  # slaves give nothing back
+    flush_ns = _MARGIN_NS if mode.has_raft else _ASYNC_FLUSH_NS
     for fault in faults:
         hit = members.keys() & set(fault.brokers)
         elected = _elects(fault, members.keys(), elections)
         if (hit or elected) and _is_during(ack.end_ns, fault) and (setting := mode.single_copy_setting(config)):
             return f"had been acknowledged around a fault; with {setting}, a master need not wait for a slave"
-        age_ns = fault.start_ns - ack.end_ns
-        if fault.kind == "power-cut" and len(hit) >= copies and hit & leaders and age_ns > -_MARGIN_NS:
-            text = "had been acknowledged just before a power failure; {} does not wait for the disk"
-            if mode.has_raft and age_ns < _MARGIN_NS:
-                return text.format("DLedger")
-            if not mode.has_raft and config.get("flushDiskType") == "ASYNC_FLUSH" and age_ns < _ASYNC_FLUSH_NS:
-                return text.format("flushDiskType=ASYNC_FLUSH")
+        unsynced = config.get("flushDiskType") == "ASYNC_FLUSH" and -_MARGIN_NS < fault.start_ns - ack.end_ns < flush_ns
+        if fault.kind == "power-cut" and len(hit) >= copies and hit & leaders and unsynced:
+            return "had been acknowledged just before a power failure; ASYNC_FLUSH does not wait for the disk"
     return ""

@@ -10,7 +10,6 @@ from functools import cache
 
 from rmqkit.errors import installed_paths
 from rmqkit.resources import known_bugs_file
-from rmqkit.spec.versions import in_ranges
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +58,8 @@ class KnownBug:
     """A bug. A run matches it if its release and mode are affected, and one signature in ``match`` holds.
 
     ``releases`` are ranges without their end, such as ``..5.2.0`` or ``5.4.0..``. Without ``releases`` or ``modes``,
-    any will do. ``test`` is the scenario. Only the page uses ``section``, ``seen_on``, and two texts in Markdown:
+    any will do. ``test`` is the scenario. ``our_fix`` is the class in rmqkit's fixes that removes the bug. Only the
+    page uses ``section``, ``seen_on``, ``compose`` (whether our Compose files prevent it), and two texts in Markdown:
     ``details`` continues the workaround, and ``report`` describes a bug that we found to RocketMQ's maintainers.
     """
 
@@ -71,6 +71,8 @@ class KnownBug:
     issues: Sequence[str] = ()
     loses_data: bool = False
     fixed_in: str = ""
+    our_fix: str = ""
+    compose: str = "no"
     releases: Sequence[str] = ()
     modes: Sequence[str] = ()
     test: str = ""
@@ -89,10 +91,6 @@ class KnownBug:
     @property
     def link(self) -> str:
         return installed_paths("docs/known-bugs.md") + self.anchor
-
-    def affects(self, number: tuple[int, ...] | None) -> bool:
-        """Return whether a release has the bug. An unknown release has only the bugs of all releases."""
-        return in_ranges(number, self.releases)
 
 
 @cache

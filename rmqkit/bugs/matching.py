@@ -16,7 +16,7 @@ from rmqkit.checks.availability import FaultInterval
 from rmqkit.errors import MachineError, installed_paths, plural
 from rmqkit.history import History, query
 from rmqkit.history.history import group_of_broker
-from rmqkit.spec.versions import release
+from rmqkit.spec.versions import in_ranges, release
 
 _EFFECTS_OF_A_LOSS = ("vanished", "misplaced")
 """A consumer may have received a message before it was lost, and another message then takes its offset."""
@@ -49,6 +49,7 @@ class Circumstances:
 
     release: str = ""
     mode: str = ""
+    fixes: bool = False
     config: Mapping[str, str] = field(default_factory=dict)
     logged: Mapping[str, int] = field(default_factory=dict)
     logged_by_group: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
@@ -184,7 +185,7 @@ def _explains(signature: Signature, loss: Loss, history: History) -> bool:
 
 def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circumstances, group: str) -> list[str] | None:
     """Describe the conditions on the cluster, its faults and its logs. Returns None if one does not hold."""
-    is_affected = bool(run.release) and bug.affects(release(run.release))
+    is_affected = bool(run.release) and in_ranges(release(run.release), bug.releases)
     injected = [fault for fault in fault_intervals(history.fault_events) if may_affect(fault, group)]
     kinds = {fault.kind for fault in injected if _most_hit(fault, group) >= signature.together}
     faults = sorted(kinds.intersection(signature.faults or signature.lost_during))
@@ -192,6 +193,7 @@ def _reasons(bug: KnownBug, signature: Signature, history: History, run: Circums
     logged = [text for text, n in texts.items() if re.fullmatch(signature.log, text) and n >= signature.log_times]
     if (
         (bug.releases and not is_affected)
+        or (bug.our_fix and run.fixes)
         or (bug.modes and run.mode not in bug.modes)
         or ((signature.faults or signature.together) and not faults)
         or any(fault.kind in signature.without_faults for fault in injected)

@@ -56,6 +56,8 @@ HIDDEN, GONE, ON_ONE = Loss("not dispatched", ("n0",)), Loss("data loss"), Loss(
 OURS = {"brokerRole": "SLAVE", "recheckReputOffsetFromCq": "true", "allAckInSyncStateSet": "true"}
 ELECTED = "[ChangeRoleToLeader] from term: 1"
 SECOND = 10**9
+AT_THE_CUT = replace(GONE, during=("power-cut",))
+SYNCED = {"target": "n0,n1", "config": {"flushDiskType": "SYNC_FLUSH"}}
 
 
 def history_of(faults: Sequence[str], target: str = "n0") -> History:
@@ -84,6 +86,16 @@ def match(
     ("run", "loss", "more", "expected"),
     [
         ("4.9.8 dledger power-cut", HIDDEN, {}, "queues-not-rebuilt"),
+        ("4.9.8 dledger power-cut", HIDDEN, {"fixes": True}, ""),
+        ("4.9.8 dledger power-cut", AT_THE_CUT, SYNCED, "sync-flush-ignored"),
+        ("4.9.8 dledger power-cut", AT_THE_CUT, {**SYNCED, "target": "n0"}, ""),
+        ("4.9.8 dledger power-cut", AT_THE_CUT, {**SYNCED, "fixes": True, "logged": {ELECTED: 2}}, ""),
+        (
+            "4.9.8 dledger kill",
+            GONE,
+            {"findings": "offset-moved-back", "elected": "n1", "fixes": True},
+            "offsets-go-back",
+        ),
         ("5.2.0 dledger power-cut", HIDDEN, {}, ""),
         ("main dledger power-cut", HIDDEN, {}, ""),
         ("4.9.8 single power-cut", HIDDEN, {}, ""),
@@ -133,7 +145,8 @@ def test_an_allowed_loss_is_not_blamed_on_a_bug() -> None:
         ("single", "flushDiskType=ASYNC_FLUSH", "kill n0", 99, False),
         ("single", "flushDiskType=SYNC_FLUSH", "power-cut n0", 99, False),
         ("master-slave", "flushDiskType=ASYNC_FLUSH", "power-cut n1", 99, False),
-        ("dledger", "flushDiskType=SYNC_FLUSH", "power-cut n0,n1,n2", 99, True),
+        ("dledger", "flushDiskType=SYNC_FLUSH", "power-cut n0,n1,n2", 99, False),
+        ("dledger", "flushDiskType=ASYNC_FLUSH", "power-cut n0,n1,n2", 99, True),
         ("dledger", "flushDiskType=ASYNC_FLUSH", "power-cut n0,n1,n2", 95, False),
         ("dledger", "flushDiskType=ASYNC_FLUSH", "power-cut n0", 99, False),
         ("dledger", "allAckInSyncStateSet=false", "kill n0", 99, False),

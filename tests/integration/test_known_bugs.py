@@ -21,7 +21,7 @@ ENOUGH = Thresholds(min_acked_before=5, min_acked_after=5, min_replicas=3)
 SCENARIO = """
 import contextlib
 import pytest
-from known_bug import BugFinding, BugStatus, red_and_green
+from known_bug import BugFinding, BugStatus, TriggerMissedError, red_and_green
 
 @pytest.fixture
 def new_cluster():
@@ -30,7 +30,11 @@ def new_cluster():
 @red_and_green("1.0.0", "2.0.0")
 def test_it(version, check):
     hits = iter({red!r} if version == "1.0.0" else {green!r})
-    seen = lambda: BugStatus.REPRODUCED if next(hits) else BugStatus.NOT_SEEN
+    def seen():
+        hit = next(hits)
+        if hit is None:
+            raise TriggerMissedError("too late")
+        return BugStatus.REPRODUCED if hit else BugStatus.NOT_SEEN
     check(lambda cluster: BugFinding("offsets-go-back", seen(), {evidence!r}))
 """
 EVIDENCE = ("n0 said so",)
@@ -51,13 +55,23 @@ def frame(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
         ([False] * 99, [False], EVIDENCE, {"passed": 1, "failed": 1}, "*on 1.0.0, REPRODUCED was expected*NOT SEEN*"),
         ([True], [True, False], EVIDENCE, {"passed": 1, "failed": 1}, "*on 2.0.0, NOT SEEN was expected*REPRODUCED*"),
         ([True], [False], (), {"failed": 2}, "*without evidence*"),
+        ([True], [None, False], EVIDENCE, {"passed": 2}, "2.0.0 (attempt 2): *: NOT SEEN"),
+        ([True], [None] * 99, EVIDENCE, {"passed": 1, "failed": 1}, "*on 2.0.0, * missed the trigger"),
     ],
-    ids=["as known", "race missed twice", "not reproduced", "not fixed", "without evidence"],
+    ids=[
+        "as known",
+        "race missed twice",
+        "not reproduced",
+        "not fixed",
+        "without evidence",
+        "trigger missed",
+        "no trigger",
+    ],
 )
 def test_an_unexpected_result_fails(
     frame: pytest.Pytester,
     red: list[bool],
-    green: list[bool],
+    green: list[bool | None],
     evidence: tuple[str, ...],
     outcomes: dict[str, int],
     expected: str,
@@ -111,6 +125,15 @@ def test_the_command_of_each_report_selects_a_reproduction_and_a_control() -> No
         if bug.report:
             cases = re.findall(rf"/{bug.test}::\w+\[.*\b(red|green)\b", collected)
             assert set(cases) == {"red", "green"}, bug.id
+
+
+def test_every_fix_has_a_bug_whose_scenario_runs_with_the_fixes() -> None:
+    agent = (ROOT / "images/rocketmq/fixes/Agent.java").read_text(encoding="utf-8")
+    (names,) = re.findall(r"FIXES = \{(.*?)\}", agent, re.DOTALL)
+    fixed = [bug for bug in known_bugs().values() if bug.our_fix]
+    assert {bug.our_fix for bug in fixed} == set(re.findall(r"\w+", names))
+    for bug in fixed:
+        assert "WITH_FIXES" in (FOLDER / bug.test).read_text(encoding="utf-8"), bug.id
 
 
 def test_every_scenario_belongs_to_a_bug_and_expects_both_results() -> None:

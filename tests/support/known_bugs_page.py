@@ -49,6 +49,8 @@ def _row(bug: KnownBug) -> dict[str, str]:
         "Problem": problem,
         "Seen on": bug.seen_on,
         "Fixed in": _linked(bug.fixed_in),
+        "Our fix": f"`{bug.our_fix}`" if bug.our_fix else "",
+        "Our Compose files prevent it": bug.compose,
         "Workaround": workaround,
         "Recognized": "yes" if bug.match else "no",
     }
@@ -57,7 +59,9 @@ def _row(bug: KnownBug) -> dict[str, str]:
 def _report(bug: KnownBug) -> str:
     workaround = textwrap.fill(f"**Workaround:** {_workaround(bug)}", 120, break_on_hyphens=False)
     command = f"```bash\n.venv/bin/python -m pytest --all tests/brokers/known_bugs/{bug.test}\n```"
-    return "\n\n".join([f"### {bug.title}", bug.report.strip(), workaround, command])
+    tested = f"\n\n**This fix is tested** on 4.9.8, as `{bug.our_fix}` in [rmqkit's fixes](fixes.md)."
+    report = bug.report.strip() + (tested if bug.our_fix else "")
+    return "\n\n".join([f"### {bug.title}", report, workaround, command])
 
 
 def _workaround(bug: KnownBug) -> str:

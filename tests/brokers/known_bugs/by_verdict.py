@@ -31,10 +31,10 @@ MIN_MESSAGE_BYTES = 100
 
 
 def send_acked(
-    cluster: Cluster, topic: str, history: History, count: int = MIN_ACKED, *, body: bytes = b"Test"
+    cluster: Cluster, topic: str, history: History, count: int = MIN_ACKED, *, body: bytes = b"Test", rate: float = 100
 ) -> None:
     """Send until this many messages are acknowledged."""
-    with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=100, body=body) as traffic:
+    with SteadyTraffic(cluster.nameservers, topic=topic, history=history, rate=rate, body=body) as traffic:
         traffic.wait_acknowledged(count, timeout_s=cluster.timeout_s)
 
 

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 import pytest
-from known_bug import BugFinding, BugStatus, Check, assert_recognized
+from known_bug import FIXES, BugFinding, BugStatus, Check, TriggerMissedError, assert_recognized
 
 from rmqkit import start_cluster
 from rmqkit.artifacts.collect import copy_logs
@@ -65,12 +65,12 @@ def new_cluster(
     if spec_overrides.get("mode", DLEDGER.name) == DLEDGER.name:
         # RocketMQ's default. rmqkit's brokers use SLAVE, which prevents some of the bugs.
         config = {"brokerRole": "ASYNC_MASTER", **config}
-    options = {"timing": STOCK, "config": config, **spec_overrides}
+    options = {"timing": STOCK, "config": config, "fixes": version.endswith(FIXES), **spec_overrides}
 
     @contextmanager
     def start() -> Iterator[Cluster]:
         with start_cluster(
-            version=version, backend=rmq_backend, timeout_s=rmq_settings.timeout_s, **options
+            version=version.removesuffix(FIXES), backend=rmq_backend, timeout_s=rmq_settings.timeout_s, **options
         ) as cluster:
             try:
                 yield cluster
@@ -95,14 +95,18 @@ def check(
 ) -> Check:
     """Run a scenario on a new cluster, and compare its finding with the expected result for this release.
 
-    Many bugs depend on a race, so a scenario that misses an expected bug is repeated. Nothing else is: a bug that
-    shows where it should not, or an error, fails the test at once.
+    Many bugs depend on a race, so a scenario that misses its trigger or an expected bug is repeated. Nothing else is:
+    a bug that shows where it should not, or an error, fails the test at once.
     """
 
     def check_scenario(scenario: Callable[..., BugFinding], *args: object, **kwargs: object) -> None:
         for attempt in range(1, MOST_ATTEMPTS + 1):
             with new_cluster() as cluster:
-                finding = scenario(cluster, *args, **kwargs)
+                try:
+                    finding = scenario(cluster, *args, **kwargs)
+                except TriggerMissedError as missed:
+                    record_property(FINDING, f"{version} (attempt {attempt}) missed the trigger: {missed}")
+                    continue
                 record_property(FINDING, f"{version}{f' (attempt {attempt})' if attempt > 1 else ''}: {finding}")
                 assert finding.evidence, "a finding without evidence says nothing"
                 if finding.seen is BugStatus.NOT_SEEN and expected is BugStatus.REPRODUCED and attempt < MOST_ATTEMPTS:
@@ -110,5 +114,6 @@ def check(
                 assert finding.seen is expected, f"on {version}, {expected} was expected of {finding}"
                 assert_recognized(cluster, finding)
                 return
+        pytest.fail(f"on {version}, the last of {MOST_ATTEMPTS} attempts missed the trigger")
 
     return check_scenario

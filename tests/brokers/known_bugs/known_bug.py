@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,11 +17,21 @@ from rmqkit.bugs.matching import match_bugs
 from rmqkit.checks import Verdict
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.status import GroupStatus
 from rmqkit.faults import Fault
 from rmqkit.history import History
 from rmqkit.runs.execution import find_lost
+from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import Pending, wait_until
+
+FIXES = "+fixes"
+WITH_FIXES = f"4.9.8{FIXES}"
+"""In place of a version: 4.9.8 with rmqkit's fixes (docs/fixes.md)."""
+
+
+class TriggerMissedError(Exception):
+    """A scenario did not reach the state that triggers its bug, so it proves nothing, and is repeated."""
 
 
 class BugStatus(StrEnum):
@@ -73,13 +84,13 @@ Check = Callable[..., None]
 """The fixture ``check``: takes a scenario, and the arguments that the scenario needs after the cluster."""
 
 
-def red_and_green(affected: str, fixed: str) -> pytest.MarkDecorator:
-    """Run the test twice. The bug must be reproduced on the ``affected`` version, and not on the ``fixed`` one."""
+def red_and_green(affected: str, *fixed: str) -> pytest.MarkDecorator:
+    """Run the test on each version. The bug must be reproduced on the ``affected`` one, and not on the others."""
     return pytest.mark.parametrize(
         ("version", "expected"),
         [
             pytest.param(affected, BugStatus.REPRODUCED, id=f"{affected}-red"),
-            pytest.param(fixed, BugStatus.NOT_SEEN, id=f"{fixed}-green"),
+            *(pytest.param(version, BugStatus.NOT_SEEN, id=f"{version}-green") for version in fixed),
         ],
     )
 
@@ -92,6 +103,30 @@ def raw_fault(cluster: Cluster, fault: Fault) -> Iterator[None]:
         yield
     finally:
         undo()
+
+
+def has_fixes(cluster: Cluster) -> bool:
+    assert cluster.spec is not None
+    return cluster.spec.fixes
+
+
+def in_store(cluster: Cluster, peer: Peer, script: str) -> bytes:
+    """Run a shell script in the store of a peer, which may be down, and return its output."""
+    with tempfile.TemporaryFile() as output:
+        run_beside(cluster, peer, ["sh", "-c", f"cd {STORE_DIR} && {script}"], output=output, writable=True)
+        output.seek(0)
+        return output.read()
+
+
+def times_logged(cluster: Cluster, peer: Peer, text: str) -> int:
+    assert cluster.backend is not None
+    files = cluster.backend.log_files(cluster.process_id_of(peer))
+    return sum(file.read().count(text.encode()) for _, file in files)
+
+
+def term_of(cluster: Cluster, peer: Peer) -> int:
+    other = next(each for each in cluster.peers if each != peer)
+    return cluster.raft(peer).term(other_peer_id=other.id)
 
 
 ONCE_A_MINUTE = {"registerNameServerPeriod": "60000"}

@@ -8,6 +8,7 @@ The test blocks the old leader's traffic to the NameServer until the successor i
 delivers the request. Existing clients keep their route, so the test uses new clients.
 
 If a periodic registration of the old leader is delayed too, even 5.3.2 loses broker 0. The test avoids that case.
+With the fixes, brokers register every five seconds, so the block begins only at the unregistration.
 
 Seen on 4.9.8:
     n2 was stopped; n1 was elected, and broker 0 of the NameServer, before its goodbye came
@@ -26,13 +27,22 @@ from contextlib import ExitStack
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped, ports_towards, unsent_from
-from known_bug import ONCE_A_MINUTE, BugFinding, Check, StatusWatcher, red_and_green, wait_registered_for
+from known_bug import (
+    ONCE_A_MINUTE,
+    WITH_FIXES,
+    BugFinding,
+    Check,
+    StatusWatcher,
+    has_fixes,
+    red_and_green,
+    wait_registered_for,
+)
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
-from rmqkit.history import History
+from rmqkit.history import History, query
 from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
@@ -40,6 +50,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 MAX_OUTAGE_S = 5.0
 """The successor leads already: from then on nothing is to be missing."""
+UNREGISTRATION = """-m string --algo bm --string '"code":104,'"""
 
 
 @pytest.fixture
@@ -85,13 +96,17 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
     topic, history = f"goodbye-{secrets.token_hex(4)}", History()
     leader = cluster.leader()
     assert cluster.spec is not None
-    wait_registered_for(cluster, leader, seconds=45)
+    if has_fixes(cluster):
+        packets = f"-p tcp {UNREGISTRATION}"
+    else:
+        packets = "-p tcp"
+        wait_registered_for(cluster, leader, seconds=45)
     uid = next(peer.uid for _, peer in cluster.spec.all_peers() if peer.id == leader.id)
     nameserver_port = cluster.spec.nameservers[0].port
     ports = ports_towards(cluster, uid=uid, port=nameserver_port)
     assert ports, f"{leader} has no connection to the NameServer"
     with ExitStack() as lasting:
-        with dropped(cluster, [f"-p tcp --sport {port} --dport {nameserver_port}" for port in ports]):
+        with dropped(cluster, [f"{packets} --sport {port} --dport {nameserver_port}" for port in ports]):
             history.add_fault_event("stop", "injected", str(leader))
             cluster.terminate(leader)
             successor = wait_succeeded(cluster, leader)
@@ -107,6 +122,8 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
         watch = keep_watching(cluster, ports)
     group = watch.poll()
     assert group.serving == (successor,), f"{successor} does not serve any more: {group.summary}"
+    if has_fixes(cluster):  # the next registration would end an outage before the verdict notices it
+        assert not query(history, "FROM sends WHERE cause = 'no-master'")[1], f"{successor} was unregistered"
     return finding_from(
         "successor-unregistered",
         history,
@@ -118,6 +135,6 @@ def stop_the_leader(cluster: Cluster) -> BugFinding:
     )
 
 
-@red_and_green("4.9.8", "5.3.2")
+@red_and_green("4.9.8", "5.3.2", WITH_FIXES)
 def test_a_stopped_leader_unregisters_its_successor(check: Check) -> None:
     check(stop_the_leader)

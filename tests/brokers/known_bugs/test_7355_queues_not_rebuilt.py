@@ -12,7 +12,7 @@ In the test, one queue gets a few messages and another gets many. A follower los
 leader. On 4.9.8, nothing is lost if its consume queues are deleted before the restart, because it rebuilds them all.
 
 Seen on 4.9.8:
-    after its power failure, n0 had 0 of 54 messages in the queue
+    after its power failure, n0 had 0 of 54 messages in the queue on its disk
     verdict: FAILED
     acknowledged-lost: n0 lacks 54 of 78 acknowledged messages
     acknowledged-lost: n1 lacks 23 of 78 acknowledged messages
@@ -22,15 +22,25 @@ Seen on 4.9.8:
 from __future__ import annotations
 
 import secrets
+import struct
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from by_verdict import finding_from, judge_topic, send_acked
-from known_bug import BugFinding, BugStatus, Check, raw_fault
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    TriggerMissedError,
+    in_store,
+    raw_fault,
+)
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Kill, PowerCut, TransferLeadership, inject
@@ -42,8 +52,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 FEW = 50
 MANY = 600
 """More than 409: this queue is flushed within a second."""
-MOST_CUTS = 3
-"""Linux may write the short queue to the disk before the power failure. Then it is tried again."""
+MOST_CUTS = 4
+"""Linux or the fixes may write the short queue to the disk before the power failure. Then it is tried again."""
 
 
 @pytest.fixture
@@ -58,6 +68,12 @@ def config() -> Mapping[str, str]:
     return {"brokerRole": "SLAVE", "flushConsumeQueueThoroughInterval": "600000"}
 
 
+def positions_on_disk(cluster: Cluster, peer: Peer, topic: str) -> list[int]:
+    """Return the log positions in the topic's queue, as a peer that is down has them."""
+    entries = in_store(cluster, peer, f"find consumequeue -type f -path '*/{topic}/*' -exec head -c 200000 {{}} +")
+    return [position for position, size, _tag in struct.iter_unpack(">qiq", entries) if size]
+
+
 def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFinding:
     few, many, history = f"few-{secrets.token_hex(4)}", f"many-{secrets.token_hex(4)}", History()
     for topic in (few, many):
@@ -65,14 +81,18 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     follower = cluster.followers()[0]
     for _ in range(MOST_CUTS):
         send_acked(cluster, few, history, FEW)
-        send_acked(cluster, many, History(), MANY)
+        end_of_few = cluster.broker(cluster.leader()).runtime_info().committed_position
+        send_acked(cluster, many, History(), MANY, rate=200)
         with raw_fault(cluster, PowerCut(str(follower))):
             history.add_fault_event("power-cut", "injected", str(follower))
+            kept = len(positions_on_disk(cluster, follower, few))
+            resumes_at = max(positions_on_disk(cluster, follower, many), default=0)
         history.add_fault_event("power-cut", "undone", str(follower))
         cluster.wait_caught_up()
-        kept = cluster.broker(follower).max_offset(few, 0)
-        if kept < history.send_count:
+        if kept < cluster.broker(cluster.leader()).max_offset(few, 0) and resumes_at > end_of_few:
             break
+    else:
+        raise TriggerMissedError("no power failure left a gap")
     if rebuild:
         with raw_fault(cluster, Kill(str(follower))):
             run_beside(cluster, follower, ["rm", "-r", f"{STORE_DIR}/consumequeue"], writable=True)
@@ -87,7 +107,7 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
         history,
         verdict,
         "acknowledged-lost",
-        f"after its power failure, {follower} had {kept} of {sent} messages in the queue",
+        f"after its power failure, {follower} had {kept} of {sent} messages in the queue on its disk",
         allowed=("divergent",),
     )
 
@@ -97,6 +117,7 @@ def cut_the_power_of_a_follower(cluster: Cluster, *, rebuild: bool) -> BugFindin
     [
         pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-red"),
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-rebuilt-green"),
+        pytest.param(WITH_FIXES, False, BugStatus.NOT_SEEN, id="4.9.8+fixes-green"),
         pytest.param("5.3.2", False, BugStatus.NOT_SEEN, id="5.3.2-green"),
     ],
 )

@@ -18,15 +18,20 @@ from typing import Any
 
 import pytest
 from by_verdict import judge_topic, send_acked
-from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    in_store,
+    raw_fault,
+)
 
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import PowerCut
 from rmqkit.history import History
-from rmqkit.spec.broker_conf import STORE_DIR
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -34,29 +39,31 @@ QUEUES = 4
 
 
 @pytest.fixture
-def spec_overrides() -> Mapping[str, Any]:
-    """One broker with its own disk."""
-    return {"mode": "single", **PowerCut.spec_overrides}
+def spec_overrides(mode: str) -> Mapping[str, Any]:
+    """A separate disk for each broker. With the fast timing, followers copy the topic before Linux writes it."""
+    return {"mode": mode, "timing": "fast", **PowerCut.spec_overrides}
 
 
 @pytest.fixture
 def config() -> Mapping[str, str]:
-    """Every message is flushed before it is acknowledged, so that only the topic can be lost."""
+    """Every message is flushed before the power fails, so that only the topic can be lost."""
     return {"flushDiskType": "SYNC_FLUSH"}
 
 
 def cut_the_power(cluster: Cluster) -> BugFinding:
     topic, history = f"forgotten-{secrets.token_hex(4)}", History()
-    (broker,) = cluster.peers
-    create_topic(cluster, topic, queues=QUEUES, wait=False)
+    create_topic(cluster, topic, queues=QUEUES)
     send_acked(cluster, topic, history)
-    # This puts the new file's name on disk, which would otherwise take up to five seconds.
-    run_beside(cluster, broker, ["sync", f"{STORE_DIR}/config"])
+    cluster.wait_caught_up()
+    for peer in cluster.peers:
+        # The folder config has the new file's name, which would otherwise take up to five seconds to reach the disk.
+        in_store(cluster, peer, "find . ! -path './config/*' ! -name lost+found -exec sync {} + -o -prune")
     with raw_fault(cluster, PowerCut("all", flush_config=False)):
         pass
     cluster.wait_ready()
+    broker = cluster.leader()
     forgotten = topic not in cluster.broker(broker).topic_configs()
-    create_topic(cluster, topic, queues=QUEUES, wait=False)
+    create_topic(cluster, topic, queues=QUEUES)
     verdict = judge_topic(cluster, topic, history, Thresholds(fault_required=False))
     assert verdict.status is VerdictStatus.PASSED, f"something else, too: {verdict}"
     return BugFinding(
@@ -69,6 +76,14 @@ def cut_the_power(cluster: Cluster) -> BugFinding:
     )
 
 
-@red_and_green("4.9.8", "5.5.0")
+@pytest.mark.parametrize(
+    ("version", "mode", "expected"),
+    [
+        pytest.param("4.9.8", "single", BugStatus.REPRODUCED, id="4.9.8-single-red"),
+        pytest.param("5.5.0", "single", BugStatus.NOT_SEEN, id="5.5.0-single-green"),
+        pytest.param("4.9.8", "dledger", BugStatus.REPRODUCED, id="4.9.8-dledger-red"),
+        pytest.param(WITH_FIXES, "dledger", BugStatus.NOT_SEEN, id="4.9.8+fixes-dledger-green"),
+    ],
+)
 def test_a_broker_forgets_its_topics_in_a_power_failure(check: Check) -> None:
     check(cut_the_power)

@@ -9,7 +9,7 @@ timeout then starts a new term immediately, even on a fully isolated follower
 Once reconnected, the follower rejects the leader's heartbeats, because their term is lower. The other peers reject its
 vote requests because of its shorter log, before they check the term (handleVote). The leader still has a majority, and
 ignores the higher term (sendHeartbeats). This lasts until another leader is elected. In DLedger 0.3.2, which has a fix,
-the leader steps down.
+the leader steps down. It also does with rmqkit's fixes.
 
 The test freezes the leader until one follower requests votes. The request to the leader is blocked, so the vote is
 still running when the leader resumes. The test then isolates this follower under traffic.
@@ -28,7 +28,15 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from known_bug import BugFinding, BugStatus, Check, raw_fault
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    TriggerMissedError,
+    raw_fault,
+    term_of,
+)
 
 from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
@@ -83,7 +91,8 @@ def follow_during_a_vote(cluster: Cluster, leader: Peer, follower: Peer, other: 
         wait_names(cluster, follower, leader.id)
         time.sleep(VOTE_S)
     cluster.wait_ready()
-    assert cluster.leader() == leader, "another leader was elected: the result of the vote is gone"
+    if cluster.leader() != leader:
+        raise TriggerMissedError("another leader was elected: the result of the vote is gone")
 
 
 def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
@@ -91,10 +100,15 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     leader, (other, follower) = cluster.leader(), cluster.followers()
     if voted:
         follow_during_a_vote(cluster, leader, follower, other)
+    term = term_of(cluster, follower)
     result = run_schedule(cluster, Schedule((Step(Isolate(target=follower.id), gap_s=1, hold_s=ISOLATED_S),)))
     evidence = [f"verdict: {result.verdict.status}", *(doubt.text for doubt in result.verdict.doubts)]
     if not result.unread:
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
+        new_term = term_of(cluster, follower)
+        if voted and new_term == term:
+            raise TriggerMissedError(f"{follower} stayed in term {term}")
+        evidence.append(f"{follower} was isolated in term {term}, and has caught up in term {new_term}")
         return BugFinding("never-rejoins", BugStatus.NOT_SEEN, tuple(evidence))
     assert result.verdict.status is VerdictStatus.INCONCLUSIVE, str(result.verdict)
     assert f"cannot follow {leader}, the leader of term" in result.unread[follower.id]
@@ -118,6 +132,7 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     [
         pytest.param("4.9.8", True, BugStatus.REPRODUCED, id="4.9.8-after-a-vote-red"),
         pytest.param("4.9.8", False, BugStatus.NOT_SEEN, id="4.9.8-without-a-vote-green"),
+        pytest.param(WITH_FIXES, True, BugStatus.NOT_SEEN, id="4.9.8+fixes-after-a-vote-green"),
     ],
 )
 def test_an_isolated_follower_never_follows_again(voted: bool, check: Check) -> None:

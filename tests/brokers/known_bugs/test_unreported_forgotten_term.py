@@ -10,7 +10,7 @@ In the test, both followers lose power while the leader receives messages that i
 killed, and the followers elect a new one, which acknowledges messages. That one is killed too, and the old leader
 returns.
 
-The control flushes the followers' term files first, so the new leader has a later term.
+The control flushes the followers' term files first, so the new leader has a later term. The fixes flush them, too.
 
 Seen on 4.9.8; not seen if the term was flushed:
     n1 leads in term 1
@@ -29,20 +29,27 @@ from typing import Any
 
 import pytest
 from by_verdict import send_acked
-from known_bug import BugFinding, BugStatus, Check, raw_fault
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    has_fixes,
+    in_store,
+    raw_fault,
+    term_of,
+)
 from test_2178_lagging_peer_leads import wait_led
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import PowerCut
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
 from rmqkit.runs.execution import replica_addresses
-from rmqkit.spec.broker_conf import STORE_DIR
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -53,6 +60,8 @@ RENAMED = "dledger-*"
 then the old file."""
 MOST_CUTS = 6
 """If both followers ask for votes at once, the next election has a later term. Then their power is cut again."""
+CUTS_WITH_FIXES = 2
+"""The second one comes right after an election, long before Linux would write the term by itself."""
 
 
 @pytest.fixture
@@ -69,7 +78,7 @@ def config() -> Mapping[str, str]:
 
 def flush(cluster: Cluster, peers: list[Peer], files: str) -> None:
     for peer in peers:
-        run_beside(cluster, peer, ["sh", "-c", f"cd {STORE_DIR} && sync {files}"])
+        in_store(cluster, peer, f"sync {files}")
 
 
 def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFinding:
@@ -78,7 +87,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     send_acked(cluster, topic, history)
     cluster.wait_caught_up()
     old, followers = cluster.leader(), list(cluster.followers())
-    term = cluster.raft(old).term(other_peer_id=followers[0].id)
+    term = term_of(cluster, old)
     cut = PowerCut(",".join(peer.id for peer in followers))
     evidence = [f"{old} leads in term {term}"]
     with RmqProducer(cluster.nameservers) as producer:
@@ -90,10 +99,13 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
                 producer.send_oneway(topic, b"never acknowledged")
             producer.send(topic, b"the last one")  # when this send times out, the leader has all earlier ones
             cluster.kill(old)
-    for _ in range(MOST_CUTS):
+    last_term = term
+    for cuts in range(1, MOST_CUTS + 1):
         new = wait_led(cluster, followers, followers)
-        new_term = cluster.raft(new).term(other_peer_id=old.id)
-        if flush_term or new_term <= term:
+        new_term = term_of(cluster, new)
+        assert not has_fixes(cluster) or new_term > last_term, f"{new} has forgotten term {last_term}"
+        last_term = new_term
+        if flush_term or new_term <= term or cuts == (CUTS_WITH_FIXES if has_fixes(cluster) else MOST_CUTS):
             break
         flush(cluster, followers, RENAMED)
         with raw_fault(cluster, cut):
@@ -128,6 +140,7 @@ def let_an_old_leader_return(cluster: Cluster, *, flush_term: bool) -> BugFindin
     [
         pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-red"),
         pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-flushed-green"),
+        pytest.param(WITH_FIXES, False, BugStatus.NOT_SEEN, id="4.9.8+fixes-green"),
     ],
 )
 def test_messages_acknowledged_after_a_power_failure_can_be_lost(check: Check, *, flush_term: bool) -> None:

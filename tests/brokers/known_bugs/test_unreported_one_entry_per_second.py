@@ -12,7 +12,15 @@ from contextlib import suppress
 
 import pytest
 from by_verdict import send_acked
-from known_bug import BugFinding, BugStatus, Check
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    TriggerMissedError,
+    term_of,
+    times_logged,
+)
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.readiness import probe_write
@@ -34,6 +42,7 @@ def lose_the_quorum(cluster: Cluster, *, sends_in_time: bool) -> BugFinding:
     topic, history = f"late-{secrets.token_hex(4)}", History()
     create_topic(cluster, topic, queues=1)
     leader, (slow, other) = cluster.leader(), cluster.followers()
+    term = term_of(cluster, leader)
     freeze(cluster, slow)
     send_acked(cluster, topic, history, LATE_ANSWERS)
     time.sleep(FORGOTTEN_AFTER_S)
@@ -43,6 +52,8 @@ def lose_the_quorum(cluster: Cluster, *, sends_in_time: bool) -> BugFinding:
         send_acked(cluster, topic, history)
         cluster.wait_caught_up()
 
+    if term_of(cluster, leader) != term:
+        raise TriggerMissedError("a new term began, in which the leader repeats nothing")
     cluster.kill(slow)
     cluster.kill(other)
     assert isinstance(probe_write(cluster.pool, leader), Pending), "a message was acknowledged without a quorum"
@@ -55,17 +66,24 @@ def lose_the_quorum(cluster: Cluster, *, sends_in_time: bool) -> BugFinding:
     cluster.start_process(slow)
     with suppress(WaitTimeoutError):  # with the bug, this wait times out
         wait_until(lambda: probe_write(cluster.pool, leader), label="a write", timeout_s=SERVED_WITHIN_S, interval_s=1)
-        return BugFinding("one-entry-per-second", BugStatus.NOT_SEEN, (f"{leader} serves again",))
+        repeated = times_logged(cluster, slow, "[PushFallBehind]")
+        if not sends_in_time and repeated < 2 * SERVED_WITHIN_S:
+            raise TriggerMissedError(f"{leader} repeated only {repeated} entries")
+        evidence = f"{leader} serves again; {slow} has answered {repeated} repeated entries"
+        return BugFinding("one-entry-per-second", BugStatus.NOT_SEEN, (evidence,))
     status = cluster.status().groups[0]
     assert status.reported_leader == leader, status.summary
     evidence = f"{SERVED_WITHIN_S} s after the start of {slow}, {leader} leads, but refuses messages"
     return BugFinding("one-entry-per-second", BugStatus.REPRODUCED, (evidence,))
 
 
-@pytest.mark.parametrize("version", ["4.9.8"])
 @pytest.mark.parametrize(
-    ("sends_in_time", "expected"),
-    [pytest.param(False, BugStatus.REPRODUCED, id="idle-red"), pytest.param(True, BugStatus.NOT_SEEN, id="sent-green")],
+    ("version", "sends_in_time", "expected"),
+    [
+        pytest.param("4.9.8", False, BugStatus.REPRODUCED, id="4.9.8-idle-red"),
+        pytest.param("4.9.8", True, BugStatus.NOT_SEEN, id="4.9.8-sent-green"),
+        pytest.param(WITH_FIXES, False, BugStatus.NOT_SEEN, id="4.9.8+fixes-idle-green"),
+    ],
 )
 def test_late_answers_of_a_follower_prolong_a_loss_of_the_quorum(sends_in_time: bool, check: Check) -> None:
     check(lose_the_quorum, sends_in_time=sends_in_time)

@@ -16,7 +16,15 @@ from collections.abc import Mapping
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
-from known_bug import BugFinding, BugStatus, Check
+from known_bug import (
+    WITH_FIXES,
+    BugFinding,
+    BugStatus,
+    Check,
+    TriggerMissedError,
+    has_fixes,
+    times_logged,
+)
 
 from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
@@ -71,6 +79,8 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
         history.add_fault_event("transfer", "undone", str(follower))
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         assert traffic.wait_all_served(timeout_s=60)
+    if has_fixes(cluster) and not times_logged(cluster, leader, "its check of transactions ends"):
+        raise TriggerMissedError(f"{leader} did not check the transaction as a slave")
     return finding_from(
         "open-transaction",
         history,
@@ -90,3 +100,10 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
 )
 def test_an_open_transaction_delays_the_next_change_of_role(decision: Decision, check: Check) -> None:
     check(transfer_there_and_back, decision)
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"), [pytest.param(WITH_FIXES, BugStatus.NOT_SEEN, id="4.9.8+fixes-green")]
+)
+def test_the_fixes_end_the_check_of_a_former_leader(check: Check) -> None:
+    check(transfer_there_and_back, Decision.UNKNOWN)

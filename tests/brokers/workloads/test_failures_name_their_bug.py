@@ -55,7 +55,7 @@ def test_a_loss_with_asynchronous_flush_is_not_a_bug(tmp_path: Path, capsys: pyt
     summary = tmp_path / "run" / "summary.json"
     assert json.loads(summary.read_text())["options"]["mode"] == "single"
     assert main(["report", str(summary.parent)]) == 1
-    assert "flushDiskType=ASYNC_FLUSH does not wait for the disk" in capsys.readouterr().out
+    assert "ASYNC_FLUSH does not wait for the disk" in capsys.readouterr().out
 
 
 @pytest.mark.long

@@ -406,3 +406,13 @@ def test_a_cluster_is_chosen_by_its_exact_name(monkeypatch: pytest.MonkeyPatch) 
     with pytest.raises(NotFoundError, match="there is no running cluster 'b'") as caught:
         choose_cluster("b")
     assert caught.value.hint == "running clusters: ab, a"
+
+
+@pytest.mark.parametrize("command", ["up", "chaos"])
+@pytest.mark.parametrize(("version", "mode"), [("5.5.1", "dledger"), ("4.9.8", "master-slave")])
+def test_the_fixes_are_refused_where_they_do_not_fit(
+    run_rmqkit: Callable[..., Result], command: str, version: str, mode: str
+) -> None:
+    code, _, err = run_rmqkit(command, "--fixes", "--backend", "process", "--version", version, "--mode", mode)
+    assert code == EXIT_USAGE
+    assert f"no fixes for version {version} in the mode {mode}" in err

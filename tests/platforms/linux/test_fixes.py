@@ -1,0 +1,116 @@
+"""The main promises of rmqkit's fixes (docs/fixes.md). Each fix also has a scenario in tests/brokers/known_bugs."""
+
+from __future__ import annotations
+
+import subprocess
+import zipfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack
+from pathlib import Path
+
+import pytest
+
+from rmqkit import start_cluster
+from rmqkit.artifacts.circumstances import read_circumstances
+from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.backends.distribution import compile_fixes, find_distribution
+from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.cluster import wait_exited
+from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
+from rmqkit.faults import PowerCut, Stop, inject
+from rmqkit.history import History
+from rmqkit.load import SteadyTraffic, read_back
+from rmqkit.runs.execution import replica_addresses
+from rmqkit.timing import STOCK
+
+VERSION = "4.9.8"
+RATES = {"Quiet": 20, "Busy": 300}
+"""RocketMQ flushes a queue after 409 messages, so a power failure cuts these two at different times."""
+
+
+def new_cluster(machine: ProcessBackend, *, fixes: bool) -> AbstractContextManager[Cluster]:
+    return start_cluster(version=VERSION, backend=machine, timing=STOCK, fixes=fixes, **PowerCut.spec_overrides)
+
+
+@pytest.fixture(scope="class")
+def cluster(machine: ProcessBackend) -> Iterator[Cluster]:
+    with new_cluster(machine, fixes=True) as started:
+        yield started
+
+
+def term(cluster: Cluster) -> int:
+    return cluster.raft(cluster.leader()).term(other_peer_id=cluster.followers()[0].id)
+
+
+def cut_the_power(cluster: Cluster) -> None:
+    histories = {topic: History() for topic in RATES}
+    for topic in RATES:
+        create_topic(cluster, topic, queues=1, wait=False)
+    wait_topic_everywhere(cluster, "Busy")
+    old_term = term(cluster)
+    with ExitStack() as sending:
+        _quiet, busy = (
+            sending.enter_context(SteadyTraffic(cluster.nameservers, topic=topic, history=histories[topic], rate=rate))
+            for topic, rate in RATES.items()
+        )
+        busy.wait_acknowledged(700, timeout_s=cluster.timeout_s)
+        switch_on = PowerCut("all", flush_config=False).apply(cluster, cluster.peers)
+    switch_on()
+    cluster.wait_ready()
+    cluster.wait_caught_up()
+    for topic, history in histories.items():
+        read_back(cluster.pool, replica_addresses(cluster.peers), topic=topic, history=history)
+        verdict = judge(history, Thresholds(fault_required=False, min_replicas=3))
+        assert verdict.status is VerdictStatus.PASSED, f"messages of {topic} are missing: {verdict}"
+    assert term(cluster) > old_term
+
+
+def stop_the_leader(cluster: Cluster) -> None:
+    old = cluster.leader()
+    create_topic(cluster, "Newest", queues=1, wait=False)
+    cluster.broker(old).update_consumer_offset("Newest", 0, 7, consumer_group="billing")
+    with inject(cluster, Stop(old.id)):
+        wait_exited(cluster, old)
+        (new,) = wait_leaders(cluster, [old.group])
+        assert f"handed the leadership over to {new.id}" in "".join(cluster.logs(old, tail=None)), "no handover"
+        assert "Newest" in cluster.broker(new).topic_configs()
+        assert cluster.broker(new).consumer_offsets()["Newest", "billing"] == {0: 7}
+
+
+@pytest.mark.cluster
+class TestWithTheFixes:
+    def test_a_power_failure_of_all_brokers_loses_nothing_and_begins_a_new_term(self, cluster: Cluster) -> None:
+        cut_the_power(cluster)
+
+    def test_a_stopped_leader_hands_over_its_topics_and_offsets(self, cluster: Cluster) -> None:
+        stop_the_leader(cluster)
+
+    def test_a_failed_run_would_know_of_the_fixes(self, cluster: Cluster) -> None:
+        assert read_circumstances(cluster, History()).fixes
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+@pytest.mark.parametrize(("scenario", "failure"), [(cut_the_power, "missing"), (stop_the_leader, "no handover")])
+def test_these_tests_fail_without_the_fixes(
+    machine: ProcessBackend, scenario: Callable[[Cluster], None], failure: str
+) -> None:
+    with new_cluster(machine, fixes=False) as stock, pytest.raises(AssertionError, match=failure):
+        scenario(stock)
+
+
+def test_a_fix_without_its_target_stops_the_start(machine: ProcessBackend, tmp_path: Path) -> None:
+    distribution = find_distribution(machine.cache, VERSION)
+    java, lib = machine.java_for(distribution), distribution.home / "lib"
+    agent = compile_fixes(distribution, cache=machine.cache, java=java)
+    command = [str(java.executable), f"-javaagent:{agent}", "-cp", f"{tmp_path}:{lib}/*", "-version"]
+    with zipfile.ZipFile(next(lib.glob("rocketmq-broker-*.jar"))) as jar:
+        target = Path(jar.extract("org/apache/rocketmq/broker/BrokerController.class", tmp_path))
+    subprocess.run(command, check=True)
+
+    target.write_bytes(target.read_bytes().replace(b"unregisterBrokerAll", b"unregisterBrokerNow"))
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert refused.returncode == 64
+    assert "NoHandover needs exactly one method" in refused.stderr
+    assert "RMQ_FIXES=false" in refused.stderr

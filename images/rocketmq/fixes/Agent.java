@@ -24,7 +24,7 @@ import net.bytebuddy.pool.TypePool;
 public final class Agent implements ClassFileTransformer {
     /** Names, because loading a fix could load the classes of RocketMQ before they are patched. */
     static final String[] FIXES = {
-        "UnsyncedFiles", "QueueGaps", "IgnoredSyncFlush", "NoHandover",
+        "UnsyncedFiles", "QueueGaps", "IgnoredSyncFlush", "TornEntry", "NoHandover",
         "StaleMetadata", "LateAnswers", "IsolatedFollower", "OpenTransaction",
     };
 

@@ -5,13 +5,15 @@ import io.openmessaging.storage.dledger.store.file.DLedgerMmapFileStore;
 import io.openmessaging.storage.dledger.store.file.MmapFile;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Paths;
 import java.util.concurrent.atomic.AtomicBoolean;
 import net.bytebuddy.asm.Advice;
 import org.apache.rocketmq.store.DispatchRequest;
 
 /**
  * A power failure can leave only the beginning of the log's last entry. DLedger checks just its header, and copies it to the
- * other brokers, none of which can then become the master. This fix drops such an entry at the start.
+ * other brokers, none of which can then become the master. This fix drops it after an unclean stop.
  *
  * <p>It leaves damage before an intact entry alone, because cutting the log there could lose acknowledged messages.
  */
@@ -38,6 +40,9 @@ public final class TornEntry {
     }
 
     public static boolean eraseIfTorn(DLedgerEntry entry) throws IOException {
+        if (!Files.exists(Paths.get(Broker.store.getMessageStoreConfig().getStorePathRootDir(), "abort"))) {
+            return false; // the last stop was clean
+        }
         MmapFile file = Broker.log.findMappedFileByOffset(entry.getPos());
         int start = (int) (entry.getPos() - file.getFileFromOffset());
         DispatchRequest message =

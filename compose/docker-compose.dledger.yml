@@ -78,7 +78,7 @@ x-nameserver-environment: &nameserver-environment
   RMQ_CLUSTER_ADDRESSES: &addresses "${RMQ_NAMESRV_ADDR:-${RMQ_NAMESRV0_HOST:-127.0.0.1}:${RMQ_NAMESRV0_PORT:-9876}};${RMQ_N0_HOST:-127.0.0.1};${RMQ_N1_HOST:-127.0.0.1};${RMQ_N2_HOST:-127.0.0.1}"
 
 # Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.
-# To add keys, put them in a second Compose file and pass it with another `-f`.
+# To add keys, set RMQ_BROKER_CONFIG=key=value;key=value in `.env`.
 x-broker-environment: &broker-environment
   RMQ_HEAP: ${RMQ_BROKER_HEAP:-512m}
   RMQ_DIRECT: ${RMQ_BROKER_DIRECT:-}
@@ -86,6 +86,10 @@ x-broker-environment: &broker-environment
   RMQ_ALLOW_VULNERABLE: ${RMQ_ALLOW_VULNERABLE:-false}
   RMQ_CLUSTER_ADDRESSES: *addresses
   RMQ_TIMING: ${RMQ_TIMING:-stock}
+  # Without both of these, a power failure loses messages: see docs/fixes.md.
+  RMQ_FIXES: ${RMQ_FIXES:-true}
+  RMQ_REBUILD_QUEUES: ${RMQ_REBUILD_QUEUES:-true}
+  RMQ_BROKER_CONFIG: ${RMQ_BROKER_CONFIG:-}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
   RMQ_CONF_brokerName: ${RMQ_GROUP:-RaftNode00}
   # All NameServers, separated by ';'. A broker registers with each one.
@@ -100,7 +104,10 @@ x-broker-environment: &broker-environment
   RMQ_CONF_brokerRole: SLAVE
   RMQ_CONF_sendMessageThreadPoolNums: ${RMQ_SEND_THREADS:-auto}
   RMQ_CONF_fileReservedTime: ${RMQ_RETENTION_HOURS:-72}
-  RMQ_CONF_flushDiskType: ${RMQ_FLUSH:-ASYNC_FLUSH}
+  RMQ_CONF_autoCreateTopicEnable: ${RMQ_AUTO_CREATE_TOPICS:-true}
+  # By RocketMQ's default, a disk that is 85% full loses its oldest messages, even if nobody has read them.
+  RMQ_CONF_cleanFileForciblyEnable: ${RMQ_DELETE_UNEXPIRED:-false}
+  RMQ_CONF_flushDiskType: ${RMQ_FLUSH:-SYNC_FLUSH}
 
 services:
   namesrv0:

@@ -161,6 +161,8 @@ class BrokerSettings:
     memory_limit: str = ""
     java_opts: str = ""
     timing: str = STOCK
+    fixes: bool = True
+    rebuild_queues: bool = True
     config: Mapping[str, str] = field(default_factory=Config)
 
     def __post_init__(self) -> None:
@@ -175,6 +177,10 @@ class BrokerSettings:
         if not 1024 <= self.nofile <= 2**30:
             raise SpecError(f"nofile={self.nofile} is not a valid open-file limit", field="nofile", hint="give 655350")
         object.__setattr__(self, "config", validate_config("config", self.config, owned=DERIVED_KEYS))
+
+    def repair_variables(self) -> dict[str, str]:
+        """Return the image's variables for the repairs of DLedger (docs/fixes.md). Other modes ignore them."""
+        return {"RMQ_FIXES": str(self.fixes).lower(), "RMQ_REBUILD_QUEUES": str(self.rebuild_queues).lower()}
 
 
 def _check_jvm(section: NameServerSettings | BrokerSettings, **sizes: str) -> None:
@@ -420,7 +426,6 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         image=deployment.image,
         config={**layout.PRODUCTION_CONFIG, **deployment.brokers.config},
         nameserver_config=deployment.nameservers.config,
-        restart=True,
         long_names=True,
         timing=deployment.brokers.timing,
         acl=deployment.acl,

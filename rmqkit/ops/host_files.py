@@ -57,7 +57,9 @@ KEY_COMMENTS: Final[Mapping[str, str]] = {
     "aclEnable": "Requests need an account in conf/plain_acl.yml. Make that file readable only by this user.",
     "sendMessageThreadPoolNums": "Threads that handle sends: one per core of this machine.",
     "fileReservedTime": "Hours for which messages are kept, consumed or not.",
-    "flushDiskType": "With SYNC_FLUSH, a send waits for the disk. DLedger ignores this key.",
+    "flushDiskType": "With SYNC_FLUSH, a send waits for the disk. Without rmqkit's image, DLedger ignores this key.",
+    "autoCreateTopicEnable": "Whether a send creates its topic, even a misspelled one.",
+    "cleanFileForciblyEnable": "Whether a disk that is 85% full loses its oldest messages, even unread ones.",
 }
 
 
@@ -138,6 +140,7 @@ def _host_values(plan: DeploymentPlan, host: HostSpec) -> dict[str, str]:
         "RMQ_BROKER_JAVA_OPTS": plan.deployment.brokers.java_opts,
         "RMQ_NAMESRV_JAVA_OPTS": plan.deployment.nameservers.java_opts,
         "RMQ_TIMING": plan.deployment.brokers.timing,
+        **plan.deployment.brokers.repair_variables(),
     }
     for service, name in plan.host_of.items():
         values[variable_prefix(service)] = str(int(name == host.name))

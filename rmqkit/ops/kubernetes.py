@@ -100,6 +100,7 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
             "RMQ_HEAP": f"{heap}m",
             "RMQ_DIRECT": f"{direct}m",
             **_java_opts(plan, broker=True),
+            **plan.deployment.brokers.repair_variables(),
             **({"RMQ_TIMING": timing} if (timing := plan.deployment.brokers.timing) != STOCK else {}),
             **{f"RMQ_CONF_{key}": value for key, value in plan.broker_config(host, group, peer).items()},
         },
@@ -124,9 +125,8 @@ def _proxy(plan: DeploymentPlan) -> Workload:
     config = proxy_config(plan.spec, (PROXY_PORT, PROXY_PORT - 1))
     if plan.spec.tls is not None:
         config |= {"tlsTestModeEnable": "false", "tlsCertPath": CERTIFICATE_PATH, "tlsKeyPath": KEY_PATH}
-    jvm = {key: value for key, value in broker.environment.items() if not key.startswith(("RMQ_CONF_", "RMQ_TIMING"))}
     heap, direct = (min(size(broker.host), PROXY_MAX_MB) for size in (plan.broker_heap_mb, plan.broker_direct_mb))
-    jvm |= {"RMQ_HEAP": f"{heap}m", "RMQ_DIRECT": f"{direct}m"}
+    jvm = {"RMQ_HEAP": f"{heap}m", "RMQ_DIRECT": f"{direct}m", **_java_opts(plan, broker=True)}
     return Workload(
         name=layout.ROLE_PROXY,
         role=layout.ROLE_PROXY,

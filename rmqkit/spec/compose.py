@@ -53,7 +53,7 @@ TLS_FILES = {
 }
 
 HOST = VariableDoc(_ADDRESSES, "address for clients and other brokers (brokerIP1)")
-PORT = VariableDoc(_ADDRESSES, "client port; a broker also uses nearby ports, so keep these 10 apart")
+PORT = VariableDoc(_ADDRESSES, "client port; a broker also opens this port minus 2, and reserves this port plus 1")
 RAFT_HOST = VariableDoc(_ADDRESSES, "address for Raft traffic, if it differs from the broker's address")
 RAFT_PORT = VariableDoc(_ADDRESSES, "port for Raft traffic")
 NAMESRV_HOST = VariableDoc(_ADDRESSES, "address at which brokers reach this NameServer")
@@ -78,7 +78,8 @@ TIMING = VariableDoc(_RESOURCES, "timing profile: stock, or e.g. 500ms for faste
 MEMORY = VariableDoc(_RESOURCES, "memory limit including page cache, e.g. 16g; 0 means no limit")
 SEND_THREADS = VariableDoc(_RESOURCES, "threads that handle sends; auto means one per core")
 RETENTION = VariableDoc(_RESOURCES, "hours for which messages are kept, consumed or not (fileReservedTime)")
-FLUSH = VariableDoc(_RESOURCES, "ASYNC_FLUSH, or SYNC_FLUSH to wait for the disk (flushDiskType); DLedger ignores it")
+FLUSH = VariableDoc(_RESOURCES, "SYNC_FLUSH waits for the disk, ASYNC_FLUSH does not; DLedger needs the fixes for it")
+REPAIRS = VariableDoc(_RESOURCES, "repairs without which DLedger loses messages in a power failure (docs/fixes.md)")
 RESTART_POLICY = VariableDoc(_RESOURCES, "restart policy; use `no` for failover drills")
 STOP_TIME = VariableDoc(_RESOURCES, "how long Docker waits for a clean stop")
 OPEN_FILES = VariableDoc(_RESOURCES, "open file limit (production: 655350); at most Docker's own limit")
@@ -276,8 +277,7 @@ class _Renderer:
             anchor = self._anchor(group)
             tree[f"x-{anchor}"] = Commented(
                 Anchor(anchor, self._group_environment(group)),
-                "Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.\n"
-                "To add keys, put them in a second Compose file and pass it with another `-f`.",
+                "Shared by all brokers of the group. RMQ_CONF_<key>=<value> becomes a line of broker.conf.",
             )
         services: dict[str, Node] = {server.name: self._nameserver(server) for server in self.spec.nameservers}
         services |= {name: self._broker(name, group, peer) for name, (group, peer) in self.spec.brokers().items()}
@@ -311,7 +311,7 @@ class _Renderer:
                 "host", "A broker advertises one address, which both clients and other brokers must be able to reach."
             ),
             "restart": Commented(
-                self.value("RMQ_RESTART", "unless-stopped" if self.spec.restart else "no", RESTART_POLICY),
+                self.value("RMQ_RESTART", "unless-stopped", RESTART_POLICY),
                 "Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,\n"
                 "set RMQ_RESTART=no so that the other brokers have time to elect a new leader.",
             ),
@@ -383,8 +383,6 @@ class _Renderer:
         for key in per_peer + own:
             environment[f"RMQ_CONF_{key}"] = self._broker_value(group, peer, key, config[key])
         environment |= {f"RMQ_CONF_{key}": escape_dollars(value) for key, value in peer.config.items()}
-        if self.spec.own_clocks:
-            environment["RMQ_FAKETIME"] = "yes"
         started = Commented(
             {server.name: {"condition": "service_started", "required": False} for server in self.spec.nameservers},
             "Start local NameServers first: a broker that finds none does not register until 10 s later.",
@@ -410,8 +408,6 @@ class _Renderer:
         environment: dict[str, Node] = {
             "RMQ_ALLOW_VULNERABLE": self.value("RMQ_ALLOW_VULNERABLE", "false", ALLOW_VULNERABLE)
         }
-        if self.spec.timer_slack_ms:
-            environment["RMQ_TIMER_SLACK_MS"] = str(self.spec.timer_slack_ms)
         # Other clusters do without this list, or Compose would restart every process when a group is added.
         if all(peer.host in (LOOPBACK, "localhost") for _, peer in self.spec.all_peers()):
             addresses = [self._namesrv_addr()]
@@ -435,9 +431,10 @@ class _Renderer:
             "RMQ_DIRECT": self.value("RMQ_BROKER_DIRECT", "", BROKER_DIRECT),
             "RMQ_JAVA_OPTS": self._java_opts("RMQ_BROKER_JAVA_OPTS", broker=True),
             **self._common_environment(),
+            "RMQ_TIMING": self.value("RMQ_TIMING", self.spec.timing, TIMING),
         }
-        if not MODES[self.spec.mode].no_election_reason:
-            environment["RMQ_TIMING"] = self.value("RMQ_TIMING", self.spec.timing, TIMING)
+        if MODES[self.spec.mode].has_raft:
+            environment |= {name: self.value(name, "true", REPAIRS) for name in ("RMQ_FIXES", "RMQ_REBUILD_QUEUES")}
         for key, value in broker_config(self.spec, group, first).items():
             if key not in _PER_PEER_KEYS:
                 text = self._broker_value(group, first, key, value)

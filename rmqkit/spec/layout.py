@@ -59,7 +59,9 @@ PRODUCTION_CONFIG: Final[Mapping[str, str]] = {
     "sendMessageThreadPoolNums": "auto",
     # RocketMQ's defaults, so that each has a variable in the Compose files.
     "fileReservedTime": "72",
-    "flushDiskType": "ASYNC_FLUSH",
+    "autoCreateTopicEnable": "true",
+    # By default, a disk that is 85% full loses its oldest messages, even unread ones.
+    "cleanFileForciblyEnable": "false",
 }
 
 TEST_CONFIG: Final[Mapping[str, str]] = {

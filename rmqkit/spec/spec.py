@@ -225,7 +225,6 @@ class ClusterSpec:
     timer_slack_ms: int = 0
     timing: str = STOCK
     fixes: bool = False
-    restart: bool = False
     store: str = "volume"
     own_clocks: bool = False
     long_names: bool = False
@@ -311,11 +310,6 @@ class ClusterSpec:
                 f"rmqkit has no fixes for version {self.version} in the mode {self.mode}",
                 hint=f"use version {' or '.join(FIXED_RELEASES)} in the mode dledger, or leave the fixes out",
             )
-        if self.restart:
-            raise SpecError(
-                "restart=True in a local cluster: a killed peer would be back within 2 s, often as the leader again",
-                hint="leave restart off in test clusters; use the host topology for production",
-            )
         hosts = {server.host for server in self.nameservers} | {peer.host for _, peer in self.all_peers()}
         if hosts != {self.advertise}:
             raise SpecError(
@@ -377,7 +371,6 @@ class ClusterSpec:
             "nameservers": (NameServerSpec(uid=layout.NAMESERVER_UID, controller_port=controller_port),),
             "groups": (GroupSpec(peers=peers),),
             "config": layout.PRODUCTION_CONFIG,
-            "restart": True,
         }
         return cls(**(fields | changes))
 

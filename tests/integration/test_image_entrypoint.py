@@ -280,6 +280,8 @@ def test_every_variable_that_reaches_a_container_is_checked_before_anything_is_w
         ("RMQ_RETENTION_HOURS", "7d", "is not a number of hours"),
         ("RMQ_RETENTION_HOURS", "0", "is not a number of hours"),
         ("RMQ_FLUSH", "sync_flush", "is not ASYNC_FLUSH or SYNC_FLUSH"),
+        ("RMQ_BROKER_CONFIG", "maxMessageSize=1024,deleteWhen=03", "is not a list like key=value;key=value"),
+        ("RMQ_BROKER_CONFIG", "fileReservedTime=1", "sets fileReservedTime, which is already set"),
         ("RMQ_BROKER_HEAP", "8m", "is not a size"),
         ("RMQ_BROKER_DIRECT", "8192", "is not a size"),
         ("RMQ_BROKER_JAVA_OPTS", "-Dtls.server.mode=enforce -Da=b", "tls.server.mode='enforce' is not"),
@@ -308,6 +310,13 @@ def test_the_heap_must_fit_into_the_memory_limit(rmq: Rmq, tmp_path: Path, file:
     assert rmq("broker", RMQ_HEAP="512m").returncode == 0
     (tmp_path / file).write_text(f"{unlimited}\n")
     assert rmq("broker", RMQ_HEAP="1g").returncode == 0
+
+
+@pytest.mark.parametrize("mode", ["dledger", "controller"])
+def test_one_variable_adds_keys_to_the_safe_defaults(rmq: Rmq, mode: str) -> None:
+    keys = ["messageDelayLevel=1s 5s", "maxMessageSize=1024"]
+    done = rmq("conf", "broker", **service_environment(mode, "n0", RMQ_BROKER_CONFIG=";".join(keys)))
+    assert {*keys, "cleanFileForciblyEnable=false"} <= set(done.stdout.splitlines())
 
 
 def test_unusual_values_are_accepted(rmq: Rmq) -> None:

@@ -60,7 +60,10 @@ def doc_runner(three_hosts: tuple[Host, ...], tmp_path_factory: pytest.TempPathF
     """The running deployment of the document, scaled down for one small machine."""
     with DocRunner.at(tmp_path_factory.mktemp("production"), three_hosts) as runner:
         (text,) = blocks("Step by step", "yaml", of=DOCUMENT)
-        runner.spec.write_text(runner.localize(text) + yaml.safe_dump(dict(SMALL)), encoding="utf-8")
+        text, _, brokers = runner.localize(text).partition("brokers:")
+        config = SMALL["brokers"]["config"] | yaml.safe_load(brokers)["config"]
+        small = {**SMALL, "brokers": SMALL["brokers"] | {"config": config}}
+        runner.spec.write_text(text + yaml.safe_dump(small), encoding="utf-8")
         runner.edit("cores: 16, memory: 32g", "cores: 2, memory: 4g")
         runner.check_output(RENDER)
         for host in three_hosts:

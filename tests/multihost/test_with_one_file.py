@@ -108,10 +108,10 @@ def resumed_at_s(progress: str, rate: str) -> float:
 
 
 def test_load_and_status_cope_with_dead_hosts(running: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    (command,) = commands("Test a dead host", of="compose.md")
+    _, command = commands("Test a dead host", of="compose.md")[0].splitlines()
     with Cluster.attach(namesrv_addr(three_hosts), timeout_s=180) as cluster:
         cluster.wait_ready()
-        create_topic(cluster, "orders")
+        create_topic(cluster, "load-test")
         leader = cluster.leader()
         # The worst case: clients ask the NameServer on the leader's host first.
         hosts = tuple(sorted(three_hosts, key=lambda host: not str(leader.address).startswith(f"{host.address}:")))
@@ -122,7 +122,7 @@ def test_load_and_status_cope_with_dead_hosts(running: Path, three_hosts: tuple[
             load = stack.enter_context(subprocess.Popen(argv, stdout=log, stderr=log))
             stack.callback(load.kill)
             wait_until(
-                lambda: cluster.broker(leader).max_offset("orders", 0) > 50 or Pending("few messages"),
+                lambda: cluster.broker(leader).max_offset("load-test", 0) > 50 or Pending("few messages"),
                 label="the load runs",
                 timeout_s=60,
             )

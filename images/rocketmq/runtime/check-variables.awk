@@ -36,6 +36,7 @@ function is(kind, text) {
     if (kind == "count") return between(text, 1, 999999)
     if (kind == "threads") return text == "auto" || between(text, 1, 9999)
     if (kind == "flush") return text ~ /^A?SYNC_FLUSH$/
+    if (kind == "setting") return text ~ /^[A-Za-z][A-Za-z0-9]*=[^=]*$/
     if (kind == "tls") return text ~ /^(disabled|permissive|enforcing)$/
     if (kind == "name") return text ~ /^[A-Za-z0-9._-]+$/
     if (kind == "id") return sub(/^[A-Za-z]/, "", text) && between(text, 0, 999999)
@@ -97,6 +98,9 @@ BEGIN {
     check("RMQ_TIMER_SLACK_MS", "slack", "a number of milliseconds from 0 to 999")
     check("RMQ_TCP_TIMEOUT_MS", "count", "a number of milliseconds from 1 to 999999")
     check("RMQ_CONF_fileReservedTime", "count", "a number of hours from 1 to 999999", "RMQ_RETENTION_HOURS")
+    check("RMQ_CONF_cleanFileForciblyEnable", "switch", "true or false", "RMQ_DELETE_UNEXPIRED")
+    check("RMQ_CONF_autoCreateTopicEnable", "switch", "true or false", "RMQ_AUTO_CREATE_TOPICS")
+    check("RMQ_BROKER_CONFIG", "list of setting", "a list like key=value;key=value")
     check("RMQ_CONF_flushDiskType", "flush", "ASYNC_FLUSH or SYNC_FLUSH", "RMQ_FLUSH")
     check("RMQ_CONF_sendMessageThreadPoolNums", "threads", "auto or a number from 1 to 9999", "RMQ_SEND_THREADS")
     check("RMQ_CONF_brokerClusterName", "name", word, "RMQ_CLUSTER_NAME")

@@ -18,6 +18,13 @@ function escaped(text,   lead) {
     return text
 }
 BEGIN {
+    for (i = split(ENVIRON["RMQ_BROKER_CONFIG"], rows, ";"); i > 0; i--) {
+        if (rows[i] == "") continue
+        key = key_of(rows[i])
+        if (ENVIRON["RMQ_CONF_" key] != "")
+            fail("rmq: RMQ_BROKER_CONFIG sets " key ", which is already set; remove it, and look for its variable in .env.example")
+        ENVIRON["RMQ_CONF_" key] = value_of(rows[i])
+    }
     for (name in ENVIRON) {
         if (substr(name, 1, 9) != "RMQ_CONF_" || name == "RMQ_CONF_FILE") continue
         key = substr(name, 10); value = ENVIRON[name]

@@ -63,7 +63,7 @@ def test_the_stock_cluster_matches_the_tutorial() -> None:
     assert spec.namesrv_addr == "127.0.0.1:9876"
     assert [p.address for p in group.peers] == ["127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"]
     assert [p.replication_address for p in group.peers] == ["127.0.0.1:40911", "127.0.0.1:40912", "127.0.0.1:40913"]
-    assert (spec.topology, spec.restart) == (Topology.HOST, True)
+    assert spec.topology is Topology.HOST
     assert spec.image_ref == "rmqkit/rocketmq:store_with_dledger"
 
 
@@ -151,7 +151,6 @@ BAD_CLUSTERS: list[tuple[dict[str, Any], str]] = [
     ({"nameservers": (NameServerSpec(uid=1, name="n1"),)}, "service name: n1 occurs more than once"),
     ({"nameservers": (NameServerSpec(uid=1, port=20025),)}, "port 20025 on 127.0.0.1 is claimed by namesrv0"),
     ({"nameserver_config": {"listenPort": "1"}}, "(?s)listenPort=1.*NameServerSpec.port"),
-    ({"topology": Topology.LOCAL, "restart": True}, "restart=True in a local cluster"),
     (
         {"topology": Topology.LOCAL, "advertise": "10.0.0.1"},
         "hosts 127.0.0.1 in a local cluster that advertises 10.0.0.1",
@@ -232,7 +231,7 @@ def test_invalid_json_is_refused(text: str) -> None:
 
 
 def test_unknown_fields_are_refused() -> None:
-    text = ClusterSpec.stock().to_json().replace('"restart":true', '"restart":true,"colour":"red"')
+    text = ClusterSpec.stock().to_json().replace('"fixes":false', '"fixes":false,"colour":"red"')
     with pytest.raises(SpecError, match="unexpected keyword argument 'colour'"):
         ClusterSpec.from_json(text)
 

@@ -65,6 +65,7 @@ def test_without_variables_it_is_the_stock_specification(mode: str, version: str
         actual, expected = tree["services"][service], rendered["services"][service]
         del expected["deploy"]  # in a deployment, the `.env` of each host turns its services on
         del expected["depends_on" if service != "namesrv0" else "labels"]
+        actual["environment"].pop("RMQ_BROKER_CONFIG", None)  # a deployment has `brokers.config`
         assert expected.items() <= actual.items()
     assert rendered["volumes"].items() <= tree["volumes"].items()
     assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
@@ -77,6 +78,7 @@ def test_the_secure_file_adds_what_render_adds_for_accounts_and_tls() -> None:
     base, secure = with_variables(), with_variables(SECURE_FILE.read_text(encoding="utf-8"), **files)
     assert secure["services"].keys() == base["services"].keys()
     for name, expected in rendered["services"].items():
+        environment(base, name).pop("RMQ_BROKER_CONFIG", None)
         assert environment(base, name) | environment(secure, name) == expected["environment"]
         assert base["services"][name]["volumes"] + secure["services"][name]["volumes"] == expected["volumes"]
 
@@ -146,11 +148,12 @@ def test_other_versions_are_built_from_their_own_sources() -> None:
     }
 
 
-def test_every_example_for_three_hosts_has_the_recommended_version() -> None:
+def test_every_example_for_three_hosts_has_the_recommended_settings() -> None:
     files = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("compose/*.yml"), EXAMPLE]
     examples = [file for file in files if "RMQ_N0_HOST=10.0.0.1" in file.read_text(encoding="utf-8")]
     assert examples
-    assert not [file for file in examples if "RMQ_VERSION=4.9.8" not in file.read_text(encoding="utf-8")]
+    for line in ("RMQ_VERSION=4.9.8", "RMQ_AUTO_CREATE_TOPICS=false"):
+        assert not [file for file in examples if line not in file.read_text(encoding="utf-8")]
 
 
 def test_every_host_specific_value_is_a_variable() -> None:

@@ -70,12 +70,13 @@ _LINE: Final = re.compile(r"([^=:]*)([=:]?)(.*)", re.DOTALL)
 _QUOTED: Final = re.compile(r"""(?P<mark>["'])(?P<text>.*?)(?P=mark)(\s+#.*)?""")
 
 
-def read_client_config(path: Path) -> ClientSecurity:
+def read_client_config(path: str | Path) -> ClientSecurity:
     """Read a client configuration: ``name=value`` or ``name: value`` on each line, as in RocketMQ's conf/tools.yml.
 
     Relative paths are relative to the file's folder. Raises :class:`UsageError` that names the file and the line, but
     never shows a value that may be secret.
     """
+    path = Path(path)
     try:
         text = path.read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:

@@ -143,7 +143,8 @@ tls.client.serverName=broker.example
         server_name="broker.example",
     )
     assert read_client_config(config(tmp_path, "tls.client.authServer=false")).tls == Tls(verify=TlsVerification.NONE)
-    assert read_client_config(config(tmp_path, "tls.enable=false\ntls.client.trustCertPath=ca.pem")) == NO_SECURITY
+    path = config(tmp_path, "tls.enable=false\ntls.client.trustCertPath=ca.pem")
+    assert read_client_config(path) == read_client_config(str(path)) == NO_SECURITY
 
 
 @pytest.mark.parametrize(

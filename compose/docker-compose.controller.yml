@@ -298,6 +298,33 @@ services:
       replicas: ${RMQ_N2:-1}
     mem_limit: ${RMQ_BROKER_MEMORY:-0}
 
+  # For gRPC clients. It exits while no master is registered, so add COMPOSE_PROFILES=proxy to `.env` once the
+  # cluster is healthy. It checks no accounts, and therefore does not start with RMQ_ACL_FILE.
+  proxy:
+    <<: *process
+    profiles:
+      - proxy
+    network_mode: "${RMQ_ACL_FILE:+service:RMQ_ACL_FILE is set, but the proxy would admit any client to this }host"
+    command:
+      - proxy
+    user: "21100"
+    environment:
+      RMQ_HEAP: ${RMQ_PROXY_HEAP:-512m}
+      RMQ_CLUSTER_ADDRESSES: *addresses
+      RMQ_CONF_rocketMQClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}
+      RMQ_CONF_namesrvAddr: "${RMQ_NAMESRV_ADDR:-${RMQ_NAMESRV0_HOST:-127.0.0.1}:${RMQ_NAMESRV0_PORT:-9876}}"
+      RMQ_CONF_grpcServerPort: ${RMQ_PROXY_PORT:-8081}
+      RMQ_CONF_remotingListenPort: ${RMQ_PROXY_REMOTING_PORT:-8080}
+      RMQ_CONF_useEndpointPortFromRequest: "true"
+      # By default, the proxy keeps sending to a dead master for up to 20 s.
+      RMQ_CONF_topicRouteServiceCacheRefreshSeconds: "1"
+    volumes:
+      - "proxy-data:/var/lib/rocketmq"
+    labels:
+      rmqkit.version: ${RMQ_VERSION:-5.5.1}
+      rmqkit.role: proxy
+      rmqkit.peer: proxy
+
 # `docker compose down` keeps the stores. `down -v` deletes them, including all messages.
 # Do not add labels or options later: if a definition changes, Compose offers to recreate the volume, empty.
 volumes:
@@ -307,6 +334,7 @@ volumes:
   n0-data: {}
   n1-data: {}
   n2-data: {}
+  proxy-data: {}
 
 # Optional files for the build. They are not stored in the image. /dev/null means no file.
 secrets:

@@ -33,7 +33,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.errors import ReadOnlyClusterError, RemoteError, RmqkitError
 from rmqkit.faults import kill_leader
-from rmqkit.fixtures.helpers import RmqAdmin
+from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 from rmqkit.protocol.frames import Credentials, Secret
@@ -53,6 +53,7 @@ FILE = ROOT / "compose" / "docker-compose.dledger.yml"
 STOCK = ClusterSpec.stock()
 UP_TIMEOUT_S = 120
 TCP_LISTEN = "0A"
+LIST_TOPICS = ("exec", "-T", "namesrv0", "mqadmin", "topicList")
 WITHOUT_COLLECTOR = TEST_JAVA_OPTS.replace("-XX:+UseSerialGC", "")
 QUICK_START = {"RMQ_NAMESRV_JAVA_OPTS": TEST_JAVA_OPTS, "RMQ_BROKER_JAVA_OPTS": TEST_JAVA_OPTS}
 
@@ -123,7 +124,7 @@ def project(file: Path = FILE, *more: Path, **variables: str) -> Iterator[Projec
     try:
         yield instance
     finally:
-        instance.run("down", "-v", "--timeout", "10", "--remove-orphans")
+        instance.run("--profile=proxy", "down", "-v", "--timeout", "10", "--remove-orphans")
 
 
 @contextmanager
@@ -362,6 +363,11 @@ def test_with_the_secure_file_a_broker_requires_an_account_or_does_not_start(
             assert BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).config()["aclEnable"] == "true"
         with ChannelPool(security=stranger) as pool, pytest.raises(RemoteError, match="requires a signature"):
             BrokerClient(pool, "127.0.0.1:30911", timeout_s=30).topic_stats("TBW102")
+        wait_until(  # mqadmin gives up after 5 s, which a cold JVM can exceed
+            lambda: not (done := running.run(*LIST_TOPICS, check=False)).returncode or Pending(done.stderr),
+            label="mqadmin reaches the NameServer in its own container",
+            timeout_s=30,
+        )
 
         accounts.write_text("accounts:\n- secretKey: @top-secret", encoding="utf-8")
         # A broker looks for changes twice a second, also during the seconds of a clean stop.
@@ -412,7 +418,7 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
     spec = ClusterSpec.stock(mode="controller", version="5.5.1")
     history = History()
     with (
-        exclusive_ports(spec.ports()),
+        exclusive_ports((*spec.ports(), 8080, 8081)),
         project(file, second, **QUICK_START) as running,
         DockerBackend.connect() as engine,
     ):
@@ -437,6 +443,20 @@ def test_acknowledged_messages_survive_a_killed_master_of_the_controller_file(tm
                     traffic.wait_acknowledged(100, timeout_s=60)
             assert failover.victim != failover.successor
             assert_nothing_lost(cluster, "T", history)
+            check_the_proxy(running, admin)
+
+
+def check_the_proxy(running: Project, admin: RmqAdmin) -> None:
+    admin.create_topic("G")
+    proxied = replace(running, variables=QUICK_START | {"COMPOSE_PROFILES": "proxy"})
+    grpc: dict[str, Any] = {"driver": "grpc", "endpoint": "127.0.0.1:8081"}
+    proxied.up()
+    assert {address for address, _ in proxied.listening()} == {"127.0.0.1"}
+    with (
+        RmqConsumer("127.0.0.1:9876", topic="G", **grpc) as consumer,
+        RmqProducer("127.0.0.1:9876", **grpc) as producer,
+    ):
+        consumer.assert_received(producer.send_many("G", 3), timeout_s=60)
 
 
 @pytest.mark.scenario

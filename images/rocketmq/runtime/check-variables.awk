@@ -107,6 +107,8 @@ BEGIN {
     check("RMQ_CONF_brokerName", "name", word, "RMQ_GROUP")
     check("RMQ_CONF_dLegerSelfId", "id", "one letter and a number, like n0", "RMQ_*_ID")
     check("RMQ_CONF_listenPort", "port", "a port from 1 to 65535", "RMQ_*_PORT")
+    check("RMQ_CONF_grpcServerPort", "port", "a port from 1 to 65535", "RMQ_PROXY_PORT")
+    check("RMQ_CONF_remotingListenPort", "port", "a port from 1 to 65535", "RMQ_PROXY_REMOTING_PORT")
     check("RMQ_CONF_brokerIP1", "host", "the IPv4 address or name of a host", "RMQ_*_HOST")
     check("RMQ_CONF_namesrvAddr", "list of address", addresses, "RMQ_NAMESRV_ADDR, or else RMQ_*_HOST and RMQ_*_PORT")
     check("RMQ_CONF_controllerAddr", "list of address", addresses, "RMQ_CONTROLLER_ADDR, or else RMQ_*_CONTROLLER_PORT")

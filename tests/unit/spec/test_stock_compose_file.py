@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from rmqkit.cluster.build import BuildRequest
+from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.compose import compose_file, local_compose_file
 from rmqkit.spec.security import AclSpec, TlsSpec
 from rmqkit.spec.spec import ClusterSpec
@@ -130,6 +131,12 @@ def test_brokers_and_controllers_find_each_other_on_one_machine_and_on_three_hos
         assert broker["RMQ_CONF_controllerAddr"] == ";".join(f"{host}:9877" for host in hosts)
         assert broker["RMQ_CONF_brokerIP1"] == broker["RMQ_CONF_brokerIP2"] == hosts[number]
         assert (broker["RMQ_CONF_allAckInSyncStateSet"], broker["RMQ_CONF_minInSyncReplicas"]) == ("true", "2")
+
+
+def test_the_proxy_has_the_settings_of_the_proxies_on_kubernetes() -> None:
+    config = proxy_config(ClusterSpec.stock(mode="controller", version="5.5.1"), (8081, 8080))
+    proxy = environment(with_variables(CONTROLLER_FILE.read_text(encoding="utf-8")), "proxy")
+    assert {key: proxy[f"RMQ_CONF_{key}"] for key in config} == config
 
 
 def test_only_test_clusters_let_an_isolated_master_act_alone_sooner() -> None:

@@ -85,17 +85,18 @@ def host_of_leader(runner: DocRunner, cluster: Cluster) -> Host:
 
 def test_an_upgrade_stops_at_a_failed_host_and_loses_nothing(runner: DocRunner, cluster: Cluster) -> None:
     copy_image, upgrade = commands("Upgrade", of=RUNBOOK)
-    shell = f"{SHELL}version={DOCUMENTED_VERSION}\n"
+    first = (runner.hosts.index(host_of_leader(runner, cluster)) + 1) % 3
+    shell = f"{SHELL}version={DOCUMENTED_VERSION} first={first}\n"
     runner.check_output(SHELL + copy_image)
     before = runner.containers()
     with under_load(cluster, "upgrade", rate=RATE, acked=ACKED) as load, load.restarting():
-        runner.check_output(shell + 'on 0 "echo RMQ_BROKER_HEAP=wrong >> .env"')
+        runner.check_output(shell + 'on $first "echo RMQ_BROKER_HEAP=wrong >> .env"')
         for block in (f"RMQKIT_TIMEOUT=10\n{upgrade}", f"RMQKIT_TIMEOUT=1\n{BACK_UP}"):
             failed = runner.run(f"{shell}set +e\n{block}")  # as in a terminal
             assert "do not stop another host" in failed.err, str(failed)
         assert len(runner.containers() & before) == 4, "only the first host was changed"
         assert not list(runner.folder.glob("*.tar.gz*")), "the backup stopped a second broker"
-        runner.check_output(shell + 'on 0 "sed -i /=wrong/d .env && docker compose up -d"\n' + upgrade)
+        runner.check_output(shell + 'on $first "sed -i /=wrong/d .env && docker compose up -d"\n' + upgrade)
     assert runner.containers("{{.Image}}") == {f"rmqkit/rocketmq:{DOCUMENTED_VERSION}"}
 
 

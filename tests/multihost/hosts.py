@@ -4,17 +4,22 @@ A host is a process tree under ``unshare``, with its own network, mount and PID 
 stops the daemon and all containers at once, like a power cut, and removes its mounts. A bridge in a separate namespace
 connects the hosts, so this machine's firewall is neither changed nor involved.
 
-Needs root, iproute2, util-linux and dockerd. ``ip netns exec`` does not work here: it hides the cgroup mounts.
+A host's volumes are on its own ext4 disk, which loses its unwritten data in a power cut. Other files keep theirs.
+
+Needs root, e2fsprogs, iproute2, util-linux and dockerd.
+``ip netns exec`` does not work here: it hides the cgroup mounts.
 """
 
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import itertools
 import os
 import re
 import shutil
 import signal
+import struct
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -36,6 +41,8 @@ _NAMED = re.compile(rf"{PREFIX}(\d+)(?:-.*)?")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _DETACH: Final = 2
 """MNT_DETACH of umount2(2)."""
+_EXT4_IOC_SHUTDOWN: Final = 0x8004587D
+_WITHOUT_FLUSH: Final = struct.pack("I", 2)
 
 
 @dataclass(slots=True)
@@ -55,6 +62,16 @@ class Host:
     def engine(self) -> str:
         """The value of DOCKER_HOST for this host."""
         return f"unix://{self.folder}/docker.sock"
+
+    @property
+    def volumes(self) -> Path:
+        """The folder of the running host's volumes. Only the host has mounted its disk."""
+        assert self.process is not None, f"{self.name} is off"
+        return Path(f"/proc/{self.process.pid}/root{self.folder}/data/volumes")
+
+    @property
+    def _disk(self) -> Path:
+        return self.folder / "data" / "volumes.ext4"
 
     def docker(self, *arguments: str, check: bool = True) -> str:
         """Run a docker command on this host and return its output."""
@@ -80,10 +97,21 @@ class Host:
         # Ignore the machine's daemon.json, containerd and systemd, which would run the containers outside this host.
         (self.folder / "daemon.json").write_text("{}", encoding="utf-8")
         hide_containerd = 'mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec "$@"'
+        volumes = self.folder / "data" / "volumes"
+        if not self._disk.exists():
+            volumes.mkdir(parents=True)
+            options = ("-q", "-m", "0", "-E", "lazy_itable_init,lazy_journal_init")
+            subprocess.run(["mkfs.ext4", *options, self._disk, "20G"], check=True, timeout=60)
+        # Unless its folder is a mount point, the daemon makes it one, and thereby hides the disk.
+        mount_disk = (
+            f"mount --bind {volumes.parent} {volumes.parent} && "
+            f"mount -o loop,noinit_itable {self._disk} {volumes} && rm -rf {volumes}/lost+found"
+        )
         command = [
             *("setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{self.namespace}"),
-            *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"),
-            *("sh", "-c", hide_containerd, "sh"),
+            # With private mounts, the host would keep the disks of other clusters mounted.
+            *("unshare", "--mount", "--propagation", "slave", "--pid", "--fork", "--kill-child", "--mount-proc"),
+            *("sh", "-c", f"{mount_disk} && {hide_containerd}", "sh"),
             *("dockerd", "--host", self.engine, "--data-root", str(self.folder / "data")),
             *("--exec-root", str(self.folder / "exec"), "--pidfile", str(self.folder / "docker.pid")),
             *("--config-file", str(self.folder / "daemon.json")),
@@ -116,16 +144,26 @@ class Host:
         return Pending(f"exit code {self.process.poll()}", details=tuple(log[-15:]))
 
     def power_off(self) -> None:
-        """Cut the power: stop the daemon, containers and network at once. Files are kept."""
+        """Cut the power: stop the network, disk, daemon and containers at once."""
         if self.process is None:
             return
         with suppress(subprocess.CalledProcessError):
             _ip("-n", self.namespace, "link", "set", "eth0", "down")
+        with suppress(FileNotFoundError):  # the host has died
+            self._stop_disk()
         with suppress(ProcessLookupError):
             os.kill(self.process.pid, signal.SIGKILL)
         self.process.wait(timeout=30)
         self.process = None
         wait_until(self._empty, label=f"nothing of {self.name} runs any more", timeout_s=60)
+
+    def _stop_disk(self) -> None:
+        opened = os.open(self.volumes, os.O_RDONLY)
+        try:
+            if os.fstat(opened).st_dev != self.folder.stat().st_dev:  # never this machine's own file system
+                fcntl.ioctl(opened, _EXT4_IOC_SHUTDOWN, _WITHOUT_FLUSH)
+        finally:
+            os.close(opened)
 
     def reset(self) -> None:
         """Undo whatever a failed test left: power on, restore the address, and remove all containers and volumes."""
@@ -160,7 +198,8 @@ class Host:
         for pid in left:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        return Pending(f"processes {left}") if left else True
+        device = subprocess.check_output(["losetup", "--associated", self._disk], text=True, timeout=30)
+        return Pending(f"processes {left}, disk {device!r}") if left or device else True
 
 
 @contextmanager

@@ -55,3 +55,14 @@ def test_the_next_run_removes_the_hosts_of_a_killed_process() -> None:
     assert leftovers(str(process.pid)), "the check sees nothing where there is something"
     remove_leftovers()
     assert leftovers(str(process.pid)) == []
+
+
+def test_a_power_cut_loses_only_what_is_not_on_the_disk(three_hosts: tuple[Host, ...]) -> None:
+    host = three_hosts[0]
+    (host.volumes / "file").write_text("synced", encoding="utf-8")
+    subprocess.run(["sync", host.volumes / "file"], check=True, timeout=60)
+    with (host.volumes / "file").open("a", encoding="utf-8") as file:
+        file.write(" and unwritten")
+    host.power_off()
+    host.power_on()
+    assert (host.volumes / "file").read_text(encoding="utf-8") == "synced"

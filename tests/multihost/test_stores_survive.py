@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 FILE = Path(__file__).resolve().parents[2] / "compose" / "docker-compose.dledger.yml"
 
 
-@pytest.fixture(params=["installed", "newest"])
+@pytest.fixture(params=[pytest.param("installed", marks=pytest.mark.long), "newest"])
 def compose(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     """The command that runs Compose."""
     if request.param == "installed":

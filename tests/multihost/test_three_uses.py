@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 from commands import VERSION, ship
 from hosts import Host
-from loads import under_load
+from power_cuts import assert_nothing_lost_after_a_power_cut
 
 from rmqkit.cluster import Cluster
+from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 pytestmark = pytest.mark.cluster
 
@@ -102,16 +103,17 @@ def test_a_service_starts_a_container(shell: Shell, tmp_path: Path) -> None:
 
 
 def env_file(host: Host, hosts: tuple[Host, ...]) -> str:
-    """Adapt the README's `.env` to a host, and to the version whose image the other tests also use."""
+    """Adapt the README's `.env` to a host, and to the image and JVM options of the other tests."""
     settings = dict(line.split("=") for line in readme_block("RMQ_N0_HOST").splitlines())
     settings["RMQ_VERSION"] = VERSION
+    settings["RMQ_BROKER_JAVA_OPTS"] = settings["RMQ_NAMESRV_JAVA_OPTS"] = TEST_JAVA_OPTS
     for number, other in enumerate(hosts):
         settings[f"RMQ_NAMESRV{number}"] = settings[f"RMQ_N{number}"] = "1" if other is host else "0"
     text = "".join(f"{name}={value}\n" for name, value in settings.items())
     return re.sub(r"10\.0\.0\.(\d)", lambda found: hosts[int(found[1]) - 1].address, text)
 
 
-def test_the_compose_file_on_three_hosts_survives_a_dead_host(
+def test_the_compose_file_on_three_hosts_survives_a_power_cut(
     shell: Shell, three_hosts: tuple[Host, ...], tmp_path: Path
 ) -> None:
     def up(host: Host) -> None:
@@ -129,15 +131,5 @@ def test_the_compose_file_on_three_hosts_survives_a_dead_host(
     assert re.search(r"sent \d+: [1-9]\d* acknowledged", output)
     assert "no acknowledged message was lost" in output
 
-    with Cluster.attach(nameservers, timeout_s=180) as cluster, under_load(cluster, "orders") as load:
-        leader = cluster.leader()
-        victim = next(host for host in three_hosts if str(leader.address).startswith(f"{host.address}:"))
-        load.note("power-off", "injected", victim.name)
-        victim.power_off()
-        try:
-            load.wait_acknowledged(100)
-        finally:
-            victim.power_on()
-        load.note("power-off", "undone", victim.name)
-        cluster.wait_ready()
-        load.note("power-off", "caught-up", victim.name)
+    with Cluster.attach(nameservers, timeout_s=180) as cluster:
+        assert_nothing_lost_after_a_power_cut(cluster, three_hosts)

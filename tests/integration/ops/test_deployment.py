@@ -16,6 +16,7 @@ from rmqkit.errors import SpecError
 from rmqkit.ops.cluster_yaml import load_deployment, parse_deployment
 from rmqkit.ops.deployment import DeploymentPlan
 from rmqkit.ops.host_files import deployment_files
+from rmqkit.ops.kubernetes import kubernetes_files
 from rmqkit.spec.broker_conf import broker_config
 from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 
@@ -309,6 +310,23 @@ def test_a_timing_profile_is_set_in_the_env_file_and_noted_in_broker_conf() -> N
     stock = deployment_files(plan())
     assert "RMQ_TIMING=stock" in stock["a/.env"].splitlines()
     assert "timing" not in stock["a/raftnode00-n0/broker.conf"]
+
+
+@pytest.mark.parametrize(
+    ("brokers", "switch", "flush"),
+    [
+        ("{}", "true", "SYNC_FLUSH"),
+        ("{fixes: false, rebuild_queues: false, config: {flushDiskType: ASYNC_FLUSH}}", "false", "ASYNC_FLUSH"),
+    ],
+)
+def test_hosts_and_pods_get_the_repairs_unless_they_are_turned_off(brokers: str, switch: str, flush: str) -> None:
+    placed = plan(f"{SPEC}brokers: {brokers}\n")
+    lines = deployment_files(placed)["a/.env"].splitlines()
+    assert {f"RMQ_FIXES={switch}", f"RMQ_REBUILD_QUEUES={switch}", f"RMQ_FLUSH={flush}"} <= set(lines)
+    *_, stateful_set = yaml.safe_load_all(kubernetes_files(placed)["kubernetes/group-raftnode00.yaml"])
+    pod = {row["name"]: row["value"] for row in stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]}
+    assert (pod["RMQ_FIXES"], pod["RMQ_REBUILD_QUEUES"], pod["RMQ_CONF_flushDiskType"]) == (switch, switch, flush)
+    assert pod["RMQ_CONF_cleanFileForciblyEnable"] == "false"
 
 
 def test_passwords_in_jvm_options_are_in_a_private_file() -> None:

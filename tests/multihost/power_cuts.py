@@ -1,0 +1,58 @@
+"""A power cut that loses messages on RocketMQ as it is released (rocketmq #7355), seen by the official Java client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from commands import VERSION
+from hosts import Host
+
+from rmqkit.client.pull import read_topic_from
+from rmqkit.cluster import Cluster
+from rmqkit.cluster.topics import create_topic
+from rmqkit.drivers.java import JavaContainer, JavaProcess
+from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
+from rmqkit.history import History
+from rmqkit.load import SteadyTraffic
+
+IMAGE = f"rmqkit/rocketmq:{VERSION}"
+ENOUGH_TO_FLUSH = 600
+"""A queue is flushed within a second of its 410th new message, and otherwise once a minute."""
+
+
+def assert_nothing_lost_after_a_power_cut(cluster: Cluster, hosts: Sequence[Host]) -> None:
+    """Cut the leader's power while one topic is busy and one is quiet. Docker restarts it, and later it leads again."""
+    create_topic(cluster, "clicks", queues=1, wait=False)
+    create_topic(cluster, "bills")
+    host_of = dict(zip(cluster.peers, hosts, strict=True))
+    history = History()
+    bodies = [f"bill {number}".encode() for number in range(240)]
+    with JavaProcess(JavaContainer.of(IMAGE)) as process:
+        java: dict[str, Any] = {"driver": "java", "process": process, "history": history}
+        with RmqProducer(cluster.nameservers, route_refresh_s=1, **java) as producer:
+            with RmqConsumer(cluster.nameservers, topic="bills", consumer_group="billing", **java) as consumer:
+                before = producer.send_many("bills", bodies[:80])
+                consumer.assert_received(before, timeout_s=60)
+                victim = cluster.leader()
+                with SteadyTraffic(cluster.nameservers, topic="clicks", history=History(), rate=100) as clicks:
+                    clicks.wait_acknowledged(ENOUGH_TO_FLUSH, timeout_s=120)
+                    host_of[victim].power_off()
+                    clicks.wait_acknowledged(10, timeout_s=120)
+                    clicks.stop()
+                    host_of[victim].power_on()
+                cluster.wait_ready()
+            after = producer.send_many("bills", bodies[80:])
+        cluster.wait_caught_up()
+        if (leader := cluster.leader()) != victim:
+            host_of[leader].docker("restart", f"rocketmq-dledger-{leader.id}-1")
+            cluster.wait_ready()
+        if cluster.leader() != victim:  # either follower can win
+            cluster.peer_set.replication.transfer_leadership(cluster.pool, victim, cluster.peers)
+            cluster.wait_ready()
+        with RmqConsumer(cluster.nameservers, topic="bills", consumer_group="billing", **java) as consumer:
+            consumer.assert_received(after, timeout_s=60)
+    for peer in cluster.peers:
+        stored = {message.body for message in read_topic_from(cluster.pool, str(peer.address), "bills")}
+        lost = set(bodies) - stored
+        assert not lost, f"{len(lost)} messages are lost on {peer}"

@@ -127,7 +127,8 @@ def with_warnings(status: ClusterStatus, certificate_ends: Mapping[str, float | 
                 reason = "no answer" if view.silence else view.broker_error
                 not_checked.append(f"the {unknown} of {name} ({reason or 'not reported'})")
             for risk in risks.values():
-                if view.config and risk.applies(release, status.mode, view.config) and risk.fix not in view.fixes:
+                may_be_fixed = risk.fix and (not view.config or risk.fix in view.fixes)
+                if risk.applies(release, status.mode, view.config) and not may_be_fixed:
                     affected[risk.kind].append(name)
     if not status.groups:
         not_checked.append("the version and settings of the brokers (none could be asked)")

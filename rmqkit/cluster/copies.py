@@ -31,6 +31,14 @@ PUSHED_WITHIN_S: Final = 5.0
 """A leader passes on messages and routes at once."""
 TIMEOUT_S: Final = 10.0
 NOT_COMPARED: Final = "not compared"
+_DIFFERENCES: Final = (
+    "routes-differ",
+    "queues-differ",
+    "topics-differ",
+    "groups-differ",
+    "offsets-differ",
+    "topics-lost",
+)
 _SYSTEM_GROUPS: Final = re.compile(r"CID_RMQ_SYS_|CID_ONS|(TOOLS_CONSUMER|FILTERSRV_CONSUMER|SELF_TEST_C_GROUP)$")
 _COPY_REMEDY: Final = (
     "do not stop the leader. After a start or an election, wait 40 s. Followers must reach the leader's brokerIP1; "
@@ -64,9 +72,10 @@ def compare_copies(pool: ChannelPool, status: ClusterStatus) -> ClusterStatus:
 
 
 def count_differences(status: ClusterStatus, group: GroupStatus) -> int | None:
-    """Return how many problems :func:`compare_copies` has added to a group, or None if it could not compare all."""
+    """Return how many differences :func:`compare_copies` found; None if it found none, but could not compare all."""
     is_partial = any(text.startswith(f"{NOT_COMPARED} in {group.name}:") for text in status.not_checked)
-    return None if is_partial else len(group.problems)
+    count = sum(problem.kind in _DIFFERENCES for problem in group.problems)
+    return None if is_partial and not count else count
 
 
 def _report_errors(group: str, part: str, findings: Findings) -> Findings:

@@ -394,9 +394,11 @@ def describe_behind(behind: Mapping[str, int | None]) -> list[str]:
 
 def refill_hint(group: GroupStatus, behind: Collection[str], nameservers: Sequence[str]) -> str:
     """Return a hint for replicas in ``behind`` that do not catch up."""
+    where = f"--namesrv '{';'.join(nameservers)}'"
     hint = (
         f"if {' and '.join(behind)} {'stays' if len(behind) == 1 else 'stay'} behind, write something to this group: "
-        f"`rmqkit load produce --namesrv '{';'.join(nameservers)}' --topic rmqkit_refill --count 100`"
+        f"`rmqkit create-topic rmqkit_refill {where}`, then "
+        f"`rmqkit load produce {where} --topic rmqkit_refill --count 100`"
     )
     leader = next((view for view in group.peers if view.peer == group.reported_leader), None)
     begin = leader.runtime.min_position if leader is not None and leader.runtime is not None else 0

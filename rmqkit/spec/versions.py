@@ -109,7 +109,7 @@ VULNERABILITIES: Final = (
         "4.9.7 and 5.1.2",
     ),
 )
-"""From the advisories of the Apache Software Foundation up to July 2024, without libraries, clients and dashboard."""
+"""From the advisories of the Apache Software Foundation up to July 2026, without libraries, clients and dashboard."""
 
 
 def vulnerabilities(version: str) -> tuple[Vulnerability, ...] | None:

@@ -59,7 +59,7 @@ def test_an_image_gets_the_new_programs_and_keeps_its_rocketmq(
         assert rmq_backend.is_built(version)
         assert rmq_backend.build_info(version) == rmq_backend.build_info(rmq_version)
         assert len(images.get(image).attrs["RootFS"]["Layers"]) <= len(old.attrs["RootFS"]["Layers"])
-        assert caplog.text.count("another rmqkit built") == 1
+        assert caplog.text.count("another version of rmqkit built") == 1
     finally:
         images.remove(image)
 

@@ -174,7 +174,9 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     outdated = backend.is_outdated(version)
     if settings.build == BUILD_NEVER:
         if outdated:
-            logger.warning("another rmqkit built RocketMQ %s; to update it, set RMQKIT_BUILD=missing", version)
+            logger.warning(
+                "another version of rmqkit built RocketMQ %s; to update it, set RMQKIT_BUILD=missing", version
+            )
         return
     request = BuildRequest(
         version=version,

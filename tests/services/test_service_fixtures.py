@@ -237,7 +237,7 @@ def desk(rmq_sandbox):
         yield producer
 
 def test_careless(desk, rmq_topic):
-    desk.send_acked(rmq_topic, b"tea")
+    desk.send_acked(rmq_topic, b"tea", timeout_s=0)
 
 @pytest.fixture
 def sent_in_a_fixture(rmq_sandbox, rmq_topic):

@@ -218,7 +218,11 @@ class _Copies:
                     f"as the leader, it would count from 0 in queues whose messages have expired: {first_few(names)}"
                 )
                 yield BrokerWarning("queues-expired", (f"{self.name}/{peer}",), cause, "Send a message to each queue.")
-            if names := [f"{q[0]}/{q[1]} (ends at {own[q]}, not {original[q]})" for q in sorted(wrong - expired)]:
+            if wrong - expired:
+                names = [
+                    f"{topic}/{queue} (ends at {own[topic, queue]}, not {original[topic, queue]})"
+                    for topic, queue in sorted(wrong - expired)
+                ]
                 cause = f"these queues of {peer} differ from the leader's, which loses messages: {first_few(names)}"
                 remedy = (
                     'repair the broker with the shorter queues at once: see "Replicas differ" in docs/operations.md'

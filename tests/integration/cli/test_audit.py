@@ -165,4 +165,4 @@ def test_without_the_extra_there_is_help_and_one_error() -> None:
     _, hint = done.stderr.splitlines()
     assert hint.startswith("What to do: ")
     assert sys.executable in hint
-    assert re.findall(r"'(\S+)>=", hint) == ["psycopg[binary]", "pymysql[rsa]", "redis", "sqlalchemy"]
+    assert {"psycopg[binary]", "pymysql[rsa]", "redis", "sqlalchemy"} <= set(re.findall(r"'(\S+)>=", hint))

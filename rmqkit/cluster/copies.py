@@ -8,12 +8,14 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import astuple
 from functools import partial
 from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.pull import pull_once
 from rmqkit.client.request import ask_each, is_access_refusal
 from rmqkit.cluster.readiness import PROBE_TOPIC
 from rmqkit.cluster.status import BrokerProblem, BrokerWarning, ClusterStatus, Findings, GroupStatus
@@ -45,6 +47,7 @@ _COPY_REMEDY: Final = (
     "with access control, every host must be in globalWhiteRemoteAddresses (docs/operations.md)"
 )
 
+Offsets = Mapping[tuple[str, int], int]
 Table = Mapping[Any, tuple[int, ...]]
 """A missing entry counts as (), which is less than any other value."""
 Reader = Callable[[str, Collection[Any] | None], Table]
@@ -207,33 +210,45 @@ class _Copies:
         original = ends[self.leader]
         for address, peer in self.followers.items():
             own = ends[address]
+            wrong = set(found.get(address, ()))
             # A growing queue with a gap looks like one that lags, but has another message at the same offset.
-            growing = {queue: end - 1 for queue, end in own.items() if end and original[queue] > first[queue]}
-            expected, actual = (self._positions(each, growing) for each in (self.leader, address))
-            wrong = {*found.get(address, ()), *(queue for queue, at in actual.items() if expected.get(queue, at) != at)}
-            starts = self._offsets(self.leader, wrong, code=RequestCode.GET_MIN_OFFSET)
-            if expired := {queue for queue in wrong if not own[queue] and starts[queue] >= original[queue]}:
-                names = sorted({topic for topic, _ in expired})
-                cause = (
-                    f"as the leader, it would count from 0 in queues whose messages have expired: {first_few(names)}"
-                )
-                yield BrokerWarning("queues-expired", (f"{self.name}/{peer}",), cause, "Send a message to each queue.")
-            if wrong - expired:
-                names = [
-                    f"{topic}/{queue} (ends at {own[topic, queue]}, not {original[topic, queue]})"
-                    for topic, queue in sorted(wrong - expired)
-                ]
-                cause = f"these queues of {peer} differ from the leader's, which loses messages: {first_few(names)}"
-                remedy = (
-                    'repair the broker with the shorter queues at once: see "Replicas differ" in docs/operations.md'
-                )
-                yield BrokerProblem(self.name, "queues-differ", peer, cause, remedy)
+            growing = {queue for queue in own if own[queue] and original[queue] > first[queue]} - wrong
+            last = {queue: own[queue] - 1 for queue in growing}
+            expected, actual = (self._positions(each, last) for each in (self.leader, address))
+            known = {queue for queue in growing if expected[queue] and actual[queue]}
+            if unknown := sorted(f"{topic}/{queue}" for topic, queue in growing - known):
+                yield f"{NOT_COMPARED} in {self.name}: unreadable queues of {peer}: {first_few(unknown)}"
+            wrong |= {queue for queue in known if expected[queue] != actual[queue]}
+            yield from self._describe_queues(peer, {queue: own[queue] for queue in wrong}, original)
 
-    def _positions(self, address: str, offsets: Mapping[tuple[str, int], int]) -> Table:
-        """Return where the log has the message at an offset of each queue, unless it has expired."""
+    def _describe_queues(self, peer: str, wrong: Offsets, original: Offsets) -> Findings:
+        """Explain why these queues of ``peer`` have other ends than the leader's."""
+        starts = self._offsets(self.leader, wrong, code=RequestCode.GET_MIN_OFFSET)
+        if expired := {queue for queue, end in wrong.items() if not end and starts[queue] >= original[queue]}:
+            names = sorted({topic for topic, _ in expired})
+            cause = f"as the leader, it would count from 0 in queues whose messages have expired: {first_few(names)}"
+            yield BrokerWarning("queues-expired", (f"{self.name}/{peer}",), cause, "Send a message to each queue.")
+        if damaged := wrong.keys() - expired:
+            names = [
+                f"{topic}/{queue} (ends at {wrong[topic, queue]}, not {original[topic, queue]})"
+                for topic, queue in sorted(damaged)
+            ]
+            cause = f"these queues of {peer} differ from the leader's, which loses messages: {first_few(names)}"
+            remedy = 'repair the broker with the shorter queues at once: see "Replicas differ" in docs/operations.md'
+            yield BrokerProblem(self.name, "queues-differ", peer, cause, remedy)
+
+    def _positions(self, address: str, offsets: Offsets) -> Table:
+        """Return where the log has the message at an offset of each queue, or () if that is unknown."""
         headers = {key: {"topic": key[0], "queueId": key[1], "index": at, "count": 1} for key, at in offsets.items()}
         answers = ask_each(self.pool, address, RequestCode.QUERY_CONSUME_QUEUE, headers, timeout_s=TIMEOUT_S)
-        return {key: found for key, answer in answers if (found := parse_queue_positions(answer.body or b"{}"))}
+        positions = {key: parse_queue_positions(answer.body or b"{}") for key, answer in answers}
+        # 4.5.1 answers without entries. A pull is only the second choice, because followers of 5.x may refuse it.
+        for (topic, queue), offset in offsets.items():
+            if not positions[topic, queue]:
+                with suppress(RemoteError):  # such as a topic that may not be read
+                    pulled = pull_once(self.pool, address, topic=topic, queue_id=queue, offset=offset, max_messages=1)
+                    positions[topic, queue] = tuple(message.physical_offset for message in pulled.messages)
+        return positions
 
 
 def _queues_of(topics: Table) -> list[tuple[str, int]]:

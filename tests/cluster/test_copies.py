@@ -16,7 +16,7 @@ from rmqkit.cluster import Cluster, copies
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
-from rmqkit.cluster.topics import create_topic, delete_consumer_group
+from rmqkit.cluster.topics import create_topic, delete_consumer_group, wait_leaders
 from rmqkit.faults import create_fault, inject
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.waiting import Pending, wait_until
@@ -111,7 +111,6 @@ def in_store(cluster: Cluster, peer: Peer, store: str, script: str) -> None:
         subprocess.run(command, check=True, timeout=30)
 
 
-@pytest.mark.long
 def test_damage_from_a_power_failure_is_named_and_repaired(rmq_fresh_cluster: Cluster, status: Status) -> None:
     cluster = rmq_fresh_cluster
     with RmqProducer(cluster.nameservers) as producer:
@@ -150,6 +149,8 @@ def test_damage_from_a_power_failure_is_named_and_repaired(rmq_fresh_cluster: Cl
     # The next leader has the messages and the route of a topic, but not the topic, as if it had never copied it.
     cluster.broker(leader).delete_topic("clicks")
     assert "warning: RaftNode00: the leader lacks topics" in status(cluster, "--wait")
-    with inject(cluster, create_fault("transfer")):
-        cluster.wait_ready()
-        assert "clicks (--queues 1); up to 10 messages are hidden" in status(cluster, code=1)
+    with inject(cluster, create_fault("stop")):
+        wait_leaders(cluster, [leader.group])
+    cluster.wait_ready()
+    cluster.wait_caught_up()
+    assert "clicks (--queues 1); up to 10 messages are hidden" in status(cluster, code=1)

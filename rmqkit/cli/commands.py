@@ -33,6 +33,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "audit": Subcommand("audit", "audit", "Check that consumers are idempotent and sends are atomic."),
         "run": Subcommand("run", "run", "Run your tests against a cluster, and repeat them under faults."),
         "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
+        "install-librocketmq": Subcommand(
+            "librocketmq", "install_librocketmq", "Install the library of rocketmq-client-python."
+        ),
     },
     "Test a failover": {
         "drill": Subcommand("drills", "drill", "Start a cluster, kill its leader and check for lost messages."),

@@ -32,7 +32,8 @@ class Settings:
     """The settings of a run.
 
     ``namesrv``: NameServers (``host:port;host:port``) of a running cluster to use instead of starting one.
-    ``keep``: leave clusters running afterwards.
+    ``reuse``: keep pytest's cluster for its next run.
+    ``run_cluster``, ``run_namesrv``: the cluster of a surrounding ``rmqkit run``, and the address of its sandbox.
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
     ``namesrv_port``, ``grpc_port``: the ports of a sandbox for its clients; None for free ones.
     ``auto_create``: whether a sandbox creates topics on first use.
@@ -54,7 +55,9 @@ class Settings:
 
     version: str = DEFAULT_VERSION
     namesrv: str | None = None
-    keep: bool = False
+    reuse: bool = False
+    run_cluster: str | None = None
+    run_namesrv: str | None = None
     proxy: bool = False
     namesrv_port: int | None = None
     grpc_port: int | None = None

@@ -228,7 +228,7 @@ class Cluster:
     def attach_by_name(
         cls, name: str, *, backend: Launcher, timeout_s: float = 90.0, security: ClientSecurity | None = None
     ) -> Iterator[Cluster]:
-        """Attach to a running cluster of rmqkit (``rmqkit up``, ``--rmq-keep``), with access to its processes.
+        """Attach to a running cluster of rmqkit (``rmqkit up``, ``keep=True``), with access to its processes.
 
         Without ``security``, credentials and TLS settings come from the specification and the files that it names.
         """

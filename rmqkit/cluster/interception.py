@@ -27,6 +27,7 @@ from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
 from rmqkit.spec.spec import ClusterSpec
 from rmqkit.system.signals import signals_deferred
+from rmqkit.transport.connect import split_addresses
 from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
@@ -50,6 +51,7 @@ def intercept(
     auto_create: bool = False,
     shortcuts: bool = True,
     exposure: Exposure | None = None,
+    upstream: str | None = None,
 ) -> Iterator[Interceptor]:
     """Run an interceptor in front of a cluster during the block. Tests of a service use ``open_sandbox``.
 
@@ -66,10 +68,7 @@ def intercept(
         info = cluster.build_info()
         logger.warning(exposure_warning({listen_on}, info.rocketmq_version if info else "unknown"))
     fixed_ports = check_fixed_ports(namesrv_port, grpc_port, host=listen_on)
-    servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in cluster.nameservers]
-    for group in cluster.peer_set.groups:
-        addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
-        servers += [(addresses, group)] if stable_address else [((address,), group) for address in addresses]
+    servers = _servers_of(cluster, stable_address=stable_address, upstream=upstream)
     with ExitStack() as stack:
         block = stack.enter_context(reserve_block(_PORTS_PER_SERVER * len(servers), taken=fixed_ports))
         first_port = block.base + VIP_OFFSET
@@ -118,6 +117,20 @@ def intercept(
             )
             interceptor.grpc_endpoint = stack.enter_context(proxy)
         yield interceptor
+
+
+def _servers_of(cluster: Cluster, *, stable_address: bool, upstream: str | None) -> list[tuple[tuple[str, ...], str]]:
+    """Return the addresses that each endpoint stands for, and their group. NameServers come first, and have none."""
+    nameservers = split_addresses(upstream or cluster.nameservers)
+    servers: list[tuple[tuple[str, ...], str]] = [((address,), "") for address in nameservers]
+    for group in cluster.peer_set.groups:
+        if upstream:
+            registered = NameServerClient(cluster.pool, nameservers[0]).cluster_info().brokers[group]
+            addresses = tuple(set(registered.addresses.values()))
+        else:
+            addresses = tuple(peer.address for peer in cluster.peer_set.of(group) if peer.address)
+        servers += [(addresses, group)] if stable_address else [((address,), group) for address in addresses]
+    return servers
 
 
 def check_fixed_ports(*ports: int | None, host: str) -> set[int]:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.waiting import Pending, wait_until
@@ -30,19 +30,30 @@ def try_lock(name: str) -> socket.socket:
     The lock is a bound socket, because the kernel closes it when the process ends, even after kill -9. Only Linux has
     abstract Unix sockets. Elsewhere it is a TCP port.
     """
+    return _open_socket(name, socket.socket.bind)
+
+
+def connect_to_lock(name: str, *, timeout_s: float) -> socket.socket:
+    """Connect to the holder of a lock, if it listens on the lock's socket. Raises OSError."""
+    connection = _open_socket(name, socket.socket.connect)
+    connection.settimeout(timeout_s)
+    return connection
+
+
+def _open_socket(name: str, bind_or_connect: Callable[[socket.socket, Any], None]) -> socket.socket:
     digest = hashlib.sha256(name.encode()).hexdigest()[:32]
     if sys.platform == "linux":
-        lock = socket.socket(socket.AF_UNIX)
+        opened = socket.socket(socket.AF_UNIX)
         address = f"\0rmqkit-{digest}"
     else:
-        lock = socket.socket()
+        opened = socket.socket()
         address = (LOOPBACK, _LOCK_PORTS[int(digest, 16) % len(_LOCK_PORTS)])
     try:
-        lock.bind(address)
+        bind_or_connect(opened, address)
     except OSError:
-        lock.close()
+        opened.close()
         raise
-    return lock
+    return opened
 
 
 def try_file_lock(path: Path) -> Lock:

@@ -52,7 +52,7 @@ def start_cluster(
     Progress goes to the logger ``rmqkit``, and so does a warning if other machines can reach the cluster.
 
     The ``RMQKIT_*`` environment variables set the default version, mode, timing, backend and timeout, and configure
-    builds and Java. Others, such as ``RMQKIT_KEEP``, ``RMQKIT_NAMESRV`` and the credentials, have no effect here.
+    builds and Java. Others, such as ``RMQKIT_REUSE``, ``RMQKIT_NAMESRV`` and the credentials, have no effect here.
     ``settings`` replaces the variables, and also ``version``, ``timeout_s`` and the name of the backend.
 
     Raises UsageError or SpecError (invalid arguments), MachineError (no backend, or a failed build), and the errors of

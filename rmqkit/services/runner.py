@@ -217,8 +217,9 @@ class CommandRunner:
     def _execute(self, sandbox: Sandbox, faults: Sequence[PlannedFault], folder: Path) -> Attempt:
         evidence = Evidence(self.argv, junit=self.plan.junit, folder=folder)
         addresses = sandbox.environment() | dict.fromkeys(self.plan.namesrv_env, sandbox.namesrv_addr)
+        for_fixtures = {"RMQKIT_RUN_CLUSTER": sandbox.cluster.name, "RMQKIT_RUN_NAMESRV": sandbox.namesrv_addr}
         with self.serve(sandbox) as api, under_faults(sandbox, faults) as observation:
-            env = {**self._environment, **addresses, **api}
+            env = {**self._environment, **addresses, **for_fixtures, **api}
             command = evidence.run(env=env, log=folder / OUTPUT, limit_s=self._limit_s())
         attempt = evidence.add_to(observation.attempt(), command)
         return replace(attempt, folder=folder.name, traces=traces(observation.history, limit=MAX_TRACES))

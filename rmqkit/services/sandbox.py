@@ -55,7 +55,7 @@ class Sandbox:
     ``cluster.namesrv_addr`` still leads straight to the brokers.
     """
 
-    def __init__(self, cluster: Cluster, interceptor: Interceptor) -> None:
+    def __init__(self, cluster: Cluster, interceptor: Interceptor, *, is_nested: bool = False) -> None:
         self.cluster = cluster
         self.interceptor = interceptor
         self.namesrv_addr = interceptor.namesrv_addr
@@ -67,6 +67,8 @@ class Sandbox:
         self._test_began_ms = 0
         self.security = replace(cluster.security, tunnel=interceptor.tunnel)
         """With this, a producer of rmqkit uses the cluster's own addresses, and is still intercepted."""
+        self.nameservers = self.namesrv_addr if is_nested else cluster.namesrv_addr
+        """The NameServers for such a producer. In a nested sandbox, it has to pass through the outer one, too."""
         self.patience_s = 0.0
         """For how long the test's own sends are repeated, during an outage that the test does not know of."""
         self.failed_sends: list[tuple[OutgoingMessage, str]] = []
@@ -166,7 +168,7 @@ class Sandbox:
 
         def try_send() -> Acknowledged | Pending:
             with ChannelPool(security=self.security) as pool:
-                producer = Producer(pool, self.cluster.nameservers, producer_group=TEST_PRODUCER, timeout_s=SEND_S)
+                producer = Producer(pool, self.nameservers, producer_group=TEST_PRODUCER, timeout_s=SEND_S)
                 outcome = producer.send(topic, body, **fields)
             if isinstance(outcome, Acknowledged):
                 return outcome
@@ -212,6 +214,7 @@ def open_sandbox(
     auto_create: bool = True,
     shortcuts: bool = True,
     exposure: Exposure | None = None,
+    upstream: str | None = None,
 ) -> Iterator[Sandbox]:
     """Put a sandbox around a running cluster during the block.
 
@@ -220,12 +223,15 @@ def open_sandbox(
     ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
     its first use, but only on a test cluster of rmqkit. Without ``shortcuts``, retries, check-backs and failovers take
     as long as on a direct connection, and no address is stable (docs/timing.md). With an ``exposure``, the sandbox
-    listens on all addresses (docs/serve.md).
+    listens on all addresses (docs/serve.md). ``upstream`` is the address of another sandbox around the same cluster.
+    All traffic then passes through both, and only that one takes shortcuts.
 
     Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """
     if stable_address is None:
         stable_address = _has_stable_address(cluster)
+    if upstream:
+        shortcuts = False
     history = History()
     record_peers(history, cluster.peers)
     with intercept(
@@ -239,8 +245,9 @@ def open_sandbox(
         auto_create=auto_create,
         shortcuts=shortcuts,
         exposure=exposure,
+        upstream=upstream,
     ) as interceptor:
-        yield Sandbox(cluster, interceptor)
+        yield Sandbox(cluster, interceptor, is_nested=bool(upstream))
 
 
 def _has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
@@ -264,6 +271,7 @@ def open_configured_sandbox(
         auto_create=settings.auto_create,
         shortcuts=settings.shortcuts,
         exposure=exposure,
+        upstream=settings.run_namesrv if cluster.name == settings.run_cluster else None,
     )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import pty
-import re
 import signal
 import socket
 import subprocess
@@ -359,37 +358,3 @@ def test_a_cluster_from_up_runs_until_down(version: str) -> None:
         up.close()
         if run and resources_of(up.pid):
             rmqkit("down", run)
-
-
-def test_a_kept_test_cluster_is_reported_and_runs_until_down(
-    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, version: str
-) -> None:
-    # Pytester uses an empty home directory, but the Compose plugin is in the real one.
-    monkeypatch.setenv("DOCKER_CONFIG", DOCKER_CONFIG)
-    pytester.makepyfile(
-        """
-        import os
-
-        def test_it(rmq_cluster):
-            assert rmq_cluster.status().groups
-            print(f"pid {os.getpid()}")
-        """
-    )
-    result = pytester.runpytest_subprocess("-s", "--rmq-keep", "--rmq-version", version, *ONE_BROKER, timeout=180)
-    result.assert_outcomes(passed=1)
-    text = result.stdout.str()
-    notice = re.search(
-        r"^rmqkit kept (\S+): NameServer 127\.0\.0\.1:\d+; to run tests on it: pytest --rmq-cluster \1; "
-        r"to take it down: rmqkit down \1$",
-        text,
-        re.MULTILINE,
-    )
-    number = re.search(r"pid (\d+)", text)
-    assert notice, text
-    assert number
-    pid = int(number[1])
-    try:
-        assert any(thing.startswith("container") for thing in resources_of(pid))
-    finally:
-        rmqkit("down", notice[1])
-    assert resources_of(pid) == set()

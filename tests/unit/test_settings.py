@@ -26,7 +26,7 @@ def test_options_override_environment_variables_and_the_ini_file() -> None:
         ({"environ": {}, "options": {"timeout_s": "1d"}}, "option timeout is '1d': Input should be less than 86400"),
         ({"environ": {}, "ini": {"timeout_s": "x"}}, "ini option rmq_timeout is 'x'"),
         ({"environ": {"RMQKIT_BUILD": "no"}}, "RMQKIT_BUILD is 'no': Input should be 'missing' or 'never'"),
-        ({"environ": {"RMQKIT_KEEP": "maybe"}}, "RMQKIT_KEEP is 'maybe': Input should be a valid boolean"),
+        ({"environ": {"RMQKIT_REUSE": "maybe"}}, "RMQKIT_REUSE is 'maybe': Input should be a valid boolean"),
         ({"environ": {"RMQKIT_CA_BUNDLE": "/no"}}, "RMQKIT_CA_BUNDLE is '/no': Path does not point to a file"),
         ({"environ": {}, "options": {"maven_settings": "/no"}}, "option maven-settings is '/no'"),
     ],
@@ -58,7 +58,7 @@ def test_a_wrong_ca_variable_of_another_tool_is_ignored(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("word", "meaning"), [("1", True), ("yes", True), ("ON", True), ("0", False), ("No", False)])
 def test_flags_accept_the_usual_words(word: str, meaning: bool) -> None:
-    assert Settings.read(environ={"RMQKIT_KEEP": word}).keep is meaning
+    assert Settings.read(environ={"RMQKIT_REUSE": word}).reuse is meaning
 
 
 @pytest.mark.parametrize("text", ["120", "120s", "2m"])

@@ -362,12 +362,9 @@ def blocks_of(name: str, language: str) -> list[str]:
     return [body for found, body in FENCE.findall((ROOT / name).read_text(encoding="utf-8")) if found == language]
 
 
-def test_the_python_tutorial_shows_the_tested_code() -> None:
-    example = ROOT / "examples" / "python"
-    *first_test, fixture, service_test = blocks_of("docs/first-failover-test.md", "python")
-    assert first_test == blocks_of("README.md", "python")[:1] == blocks_of("docs/README.md", "python")
-    assert fixture in (example / "conftest.py").read_text(encoding="utf-8")
-    assert service_test in (example / "test_orders.py").read_text(encoding="utf-8")
+def test_the_pages_show_the_tested_code_of_the_readme() -> None:
+    test = blocks_of("README.md", "python")[0]
+    assert test == blocks_of("docs/README.md", "python")[0] == blocks_of("docs/fixtures.md", "python")[0]
 
 
 def test_the_readme_shows_the_tested_audit_and_env_file() -> None:

@@ -118,7 +118,7 @@ class RocketMQContainer(DockerContainer):
         """Create the topic ``NAME[:TYPE]``, by default with 8 queues, and wait until clients find it.
 
         Remoting clients can also use a topic that does not exist yet; gRPC clients cannot. TYPE is NORMAL
-        (default), FIFO, DELAY or TRANSACTION; gRPC clients refuse to send other messages to the topic.
+        (default), FIFO, DELAY, TRANSACTION, PRIORITY or LITE; gRPC clients refuse to send other messages to the topic.
         """
         with Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s) as cluster:
             topics.create_topic(cluster, topic, queues=queues)

@@ -67,7 +67,9 @@ class Advertisement(Body):
 
 
 class NewTopic(Body):
-    name: str = Field(description="NAME or NAME:TYPE; for gRPC clients, TYPE is DELAY, FIFO or TRANSACTION")
+    name: str = Field(
+        description="NAME or NAME:TYPE; for gRPC clients, TYPE is DELAY, FIFO, TRANSACTION, PRIORITY or LITE"
+    )
     queues: int | None = Field(default=None, ge=1, le=1024, description="8 for a new topic, otherwise unchanged")
 
 

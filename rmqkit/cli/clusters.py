@@ -190,7 +190,10 @@ def up(
 
 def create_topic(
     topic: Annotated[
-        str, typer.Argument(metavar="NAME[:TYPE]", help="TYPE is NORMAL, DELAY, FIFO or TRANSACTION (RocketMQ 5)")
+        str,
+        typer.Argument(
+            metavar="NAME[:TYPE]", help="TYPE is NORMAL, DELAY, FIFO, TRANSACTION, PRIORITY or LITE (RocketMQ 5)"
+        ),
     ],
     *,
     cluster: ClusterOptions,

@@ -110,7 +110,9 @@ class RuntimeInfo:
 
 MIXED: Final = "MIXED"
 """The type of a topic that accepts all messages. The broker needs ``enableMixedMessageType``."""
-MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION", MIXED)
+NEWER_TYPES: Final = {"PRIORITY": (5, 4, 0), "LITE": (5, 5, 0)}
+"""The types that were added after 5.0, each with the first release that has it."""
+MESSAGE_TYPES = ("NORMAL", "DELAY", "FIFO", "TRANSACTION", *NEWER_TYPES, MIXED)
 """The types of messages that a topic can accept (TopicMessageType, from 5.0 on)."""
 
 

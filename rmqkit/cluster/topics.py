@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from rmqkit.client.broker import MESSAGE_TYPES, MIXED, BrokerClient, create_on_leader
+from rmqkit.client.broker import MESSAGE_TYPES, MIXED, NEWER_TYPES, BrokerClient, create_on_leader
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
@@ -18,6 +18,7 @@ from rmqkit.client.request import CREATE_GROUP_HINT, ask_each, header_int
 from rmqkit.errors import (
     NoLeaderError,
     NotFoundError,
+    NotSupportedError,
     RmqkitError,
     TransportError,
     UsageError,
@@ -72,11 +73,14 @@ def create_topic(
     followers, so a failover can lose the topic. During an election, it waits for the next leader.
 
     Without ``force``, raises UsageError and changes nothing if the topic has another type, or if fewer queues would
-    hide unread messages. Raises WaitTimeoutError after the cluster's timeout.
+    hide unread messages. Raises NotSupportedError if a leader is too old for PRIORITY or LITE, and WaitTimeoutError
+    after the cluster's timeout.
     """
     name, message_type = parse_topic(topic)
     groups = cluster.peer_set.groups if group is None else (group,)
     leaders = dict(zip(groups, map(cluster.broker, wait_leaders(cluster, groups)), strict=True))
+    if message_type in NEWER_TYPES:
+        _check_type_is_known(leaders, name=name, message_type=message_type)
     configs = {key: leader.topic_configs().get(name) for key, leader in leaders.items()}
     existing = {key: config for key, config in configs.items() if config is not None}
     retyped = [key for key, config in existing.items() if _has_other_type(leaders[key], config, message_type)]
@@ -113,8 +117,24 @@ def _queue_count(config: TopicConfig) -> int:
 def _has_other_type(broker: BrokerClient, config: TopicConfig, message_type: str) -> bool:
     if message_type in ("", config.message_type or "NORMAL"):
         return False
-    release = tuple(map(int, re.findall(r"\d+", broker.runtime_info().version)))
-    return release >= (5,)
+    return _release_of(broker) >= (5,)
+
+
+def _release_of(broker: BrokerClient) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", broker.runtime_info().version)))
+
+
+def _check_type_is_known(leaders: Mapping[str, BrokerClient], *, name: str, message_type: str) -> None:
+    first = NEWER_TYPES[message_type]
+    for group, leader in leaders.items():
+        release = _release_of(leader)
+        if release < first:
+            needed = ".".join(map(str, first))
+            seen = ".".join(map(str, release))
+            raise NotSupportedError(
+                f"topic {name}: the type {message_type} needs RocketMQ {needed} or later, but {group} runs {seen}",
+                hint="use a later version of RocketMQ, or another type",
+            )
 
 
 def _check_nothing_hidden(

@@ -136,7 +136,7 @@ def parse_topic_list(value: Any) -> tuple[str, ...]:
     return tuple(sorted(value.get("topicList") or ()))
 
 
-SPECIAL_TYPES = ("DELAY", "FIFO", "TRANSACTION")
+SPECIAL_TYPES = ("DELAY", "FIFO", "TRANSACTION", "PRIORITY", "LITE")
 """The types of topics in which a proxy refuses plain messages (DefaultTopicMessageTypeValidator). Brokers do not."""
 
 

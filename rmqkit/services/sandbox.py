@@ -320,7 +320,7 @@ class SandboxPlan(NamespaceFaultOptions):
     topic: Annotated[
         tuple[str, ...],
         Option(
-            "create this topic beforehand; repeatable. TYPE is NORMAL, DELAY, FIFO or TRANSACTION",
+            "create this topic beforehand; repeatable. TYPE is NORMAL, DELAY, FIFO, TRANSACTION, PRIORITY or LITE",
             metavar="NAME[:TYPE]",
         ),
     ] = ()

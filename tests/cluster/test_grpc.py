@@ -37,6 +37,23 @@ def test_the_type_of_a_topic_and_the_limit_of_delays_are_named(
     assert "timerMaxDelaySec" in outcome.reason
 
 
+@pytest.mark.parametrize("message_type", ["PRIORITY", "LITE"])
+def test_a_topic_of_a_newer_type_is_created_and_refuses_plain_messages(
+    healthy_cluster: Cluster,
+    rmq_admin: RmqAdmin,
+    rmq_topic: str,
+    rmq_make_producer: Callable[..., RmqProducer],
+    message_type: str,
+) -> None:
+    topic = f"{rmq_topic}-{message_type}"
+    rmq_admin.create_topic(f"{topic}:{message_type}", wait=False)
+    leader = healthy_cluster.broker(healthy_cluster.leader())
+    assert leader.topic_configs()[topic].message_type == message_type
+    outcome = rmq_make_producer(driver=GRPC).send(topic, b"x")
+    assert isinstance(outcome, Refused), outcome
+    assert outcome.reason.startswith("the topic accepts another type of message")
+
+
 def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(
     healthy_cluster: Cluster,
     rmq_admin: RmqAdmin,

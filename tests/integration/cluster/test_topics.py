@@ -102,6 +102,24 @@ def test_a_type_does_not_overwrite_an_existing_topic(version: str, stored: str, 
     assert broker.create_topic.called == is_refused
 
 
+@pytest.mark.parametrize(
+    ("version", "message_type", "reason"),
+    [
+        ("V4_9_7", "PRIORITY", "needs RocketMQ 5.4.0 or later, but b runs 4.9.7"),
+        ("V5_4_0", "LITE", "needs RocketMQ 5.5.0 or later, but b runs 5.4.0"),
+    ],
+)
+def test_a_type_that_one_leader_is_too_old_for_changes_nothing(version: str, message_type: str, reason: str) -> None:
+    new, old = Mock(topic_configs=dict), Mock(topic_configs=dict)
+    new.runtime_info().version = "V5_5_0"
+    old.runtime_info().version = version
+    cluster = cluster_of(a=new, b=old)
+    cluster.nameservers = []
+    with pytest.raises(UsageError, match=reason):
+        create_topic(cluster, f"pay:{message_type}", wait=False)
+    new.create_topic.assert_not_called()
+
+
 def test_a_new_group_takes_the_type_and_the_queues_of_a_topic_but_not_its_permission() -> None:
     old, new = Mock(topic_configs=lambda: {"pay": TopicConfig("pay", 4, 4, 4, "FIFO")}), Mock(topic_configs=dict)
     cluster = cluster_of(a=old, b=new)

@@ -200,6 +200,17 @@ def recipe(language: str, title: str) -> str:
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
+def test_the_quickest_recipe_needs_only_python(repository: WheelInstall, tmp_path: Path) -> None:
+    requirements = repository.example / "requirements.txt"
+    requirements.write_text(requirements.read_text("utf-8").replace(".whl", ".whl[embedded]"), "utf-8")
+    job = yaml.safe_load(recipe("yaml", "The quickest job"))["jobs"]["failover"]
+    script = "\n".join(step["run"] for step in job["steps"] if "run" in step)
+    environment = {**job["env"], "PATH": str(repository.bin), "RMQKIT_CACHE": str(tmp_path), "JAVA_HOME": ""}
+    output = repository.run("/bin/sh", "-ec", script, **environment)
+    assert "4.9.7 as plain processes" in output
+    assert "dead_leader" in (repository.example / "junit.xml").read_text(encoding="utf-8")
+
+
 @pytest.mark.long
 def test_the_recipe_for_github_actions_runs(repository: WheelInstall) -> None:
     job = yaml.safe_load(recipe("yaml", "GitHub Actions"))["jobs"]["failover"]

@@ -14,6 +14,7 @@ from rmqkit.errors import UsageError
 
 DEFAULT_VERSION = "store_with_dledger" if sys.platform == "linux" else "4.9.7"
 """RocketMQ's development branch of DLedger mode. If it cannot be fetched or built, release 4.5.1 is used.
+Plain processes use that release unless ``rmqkit build`` has compiled the branch.
 Windows and macOS get a release whose jars are published."""
 SERVICE_VERSION = "5.5.1"
 """The default for commands that test a service, and for pytest options that need RocketMQ 5. It needs no compiling."""

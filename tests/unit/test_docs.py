@@ -367,6 +367,13 @@ def test_the_pages_show_the_tested_code_of_the_readme() -> None:
     assert test == blocks_of("docs/README.md", "python")[0] == blocks_of("docs/fixtures.md", "python")[0]
 
 
+@pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
+def test_the_readme_names_only_the_default_and_the_recommended_version(name: str) -> None:
+    text = (ROOT / name).read_text(encoding="utf-8")
+    versions = re.findall(r"store_with_dledger|(?<![\d.])[45]\.\d+\.\d+", text)
+    assert set(versions) == {"store_with_dledger", "4.9.8"}
+
+
 def test_the_readme_shows_the_tested_audit_and_env_file() -> None:
     (audit,) = [block for block in blocks_of("README.md", "bash") if "rmqkit audit" in block]
     assert audit in (ROOT / "docs" / "audit.md").read_text(encoding="utf-8")

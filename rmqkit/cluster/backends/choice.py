@@ -189,7 +189,7 @@ def build_if_missing(settings: Settings, *, backend: Builder) -> None:
     if outdated:
         logger.warning("updating rmqkit's programs in %s (RMQKIT_BUILD=never skips this)", backend.describe(version))
     else:
-        logger.warning("RocketMQ %s is not built yet: this takes a few minutes", version)
+        logger.warning("RocketMQ %s is not built yet: this can take a few minutes", version)
     started = time.monotonic()
     with sigterm_as_exception():
         info = backend.build(request, only_if_missing=True)

@@ -206,8 +206,8 @@ def build_distribution(
 ) -> Distribution:
     """Build a version from source with this machine's Maven and JDK, or from published jars, and put it into the cache.
 
-    If another process is building, this waits for it; with
-    ``only_if_missing`` an existing distribution is then used, whatever it was built from.
+    If another process is building, this waits for it. ``only_if_missing`` is for a cluster that waits to start: it uses
+    an existing distribution, whatever that was built from, and otherwise prefers published jars to compiling.
 
     Raises UsageError for options that only images have, JavaError if no JDK is suitable, and DistributionError if Maven
     or git is missing or the build fails. A failed build changes nothing, and the error names a file with its whole
@@ -215,7 +215,7 @@ def build_distribution(
     """
     _refuse_image_options(request)
     sources = request.sources()
-    published, note = _release_from_jars(sources, javas)
+    published, note = _release_from_jars(sources, javas, prefer_jars=only_if_missing)
     if not published and not _builds_from_source():
         raise DistributionError(
             f"version {request.version} must be built from source, which needs Linux",
@@ -270,18 +270,21 @@ def _builds_from_source() -> bool:
     return sys.platform == "linux"
 
 
-def _release_from_jars(sources: Sources, javas: Sequence[Java]) -> tuple[str, str]:
+def _release_from_jars(sources: Sources, javas: Sequence[Java], *, prefer_jars: bool) -> tuple[str, str]:
     """Return the release whose published jars are used instead of its sources, or "", and a note if it needs one.
 
-    Some releases have no sources. Others are used as jars if this machine cannot build them.
+    Some releases have no sources. Others are used as jars with ``prefer_jars``, or if this machine cannot build them.
     """
     release = sources.release if sources.kind == "release" else sources.fallback
     has_jdk = any(not required_java(release).unsupported_reason(java, build=True) for java in javas)
     can_build = _builds_from_source() and has_jdk and shutil.which("mvn") is not None
-    if not jar_list(release).is_file() or (can_build and release not in NO_SOURCE_RELEASE):
+    compiles = can_build and not prefer_jars and release not in NO_SOURCE_RELEASE
+    if compiles or not jar_list(release).is_file():
         return "", ""
     if not sources.fallback:
         return release, ""
+    if can_build:
+        return release, _jars_note(sources, f"to compile it, run `{_build_command(sources.ref)}`")
     needs = "Maven and a suitable JDK" if _builds_from_source() else "Linux"
     return release, _jars_note(sources, f"building it needs {needs}")
 
@@ -423,7 +426,7 @@ def _collect(staging: Path, version: str, *, environment: Mapping[str, str]) -> 
     return folder
 
 
-# ---- published jars: for releases without sources, and for machines without Maven or a JDK
+# ---- published jars: for a quick first run, for releases without sources, and for machines without Maven or a JDK
 
 MAVEN_CENTRAL: Final = "https://repo.maven.apache.org/maven2"
 COMPILER: Final = (

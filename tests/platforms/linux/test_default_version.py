@@ -1,4 +1,4 @@
-"""Without Docker, the default branch is kept if it works. If it does not, the first drill still passes."""
+"""Without Docker, the default version comes from published jars. A build keeps the branch only if it works."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 from git_host import BRANCH, WARNING, make_built_repositories, make_repositories, redirect
 
-from rmqkit.cluster.backends.distribution import Cache, build_distribution, unpack_jars
-from rmqkit.cluster.backends.java import find_javas
+from rmqkit.cluster.backends.choice import build_if_missing, process_backend
+from rmqkit.cluster.backends.distribution import Cache, unpack_jars
 from rmqkit.cluster.build import BuildRequest
+from rmqkit.settings import Settings
 
 
-def test_a_branch_whose_broker_starts_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_an_explicit_build_compiles_the_branch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The check runs on this machine's JDK. To save a Maven build, the branch contains published jars."""
     cache = Cache(tmp_path / "cache")
     request = BuildRequest(version=BRANCH)
@@ -26,8 +27,17 @@ def test_a_branch_whose_broker_starts_is_kept(tmp_path: Path, monkeypatch: pytes
     (tmp_path / "mvn").write_text("#!/bin/sh\n")
     (tmp_path / "mvn").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    info = build_distribution(request, cache=cache, javas=find_javas()).info
-    assert (info.source, info.note) == ("git", "")
+    settings = Settings(version=BRANCH, cache=cache.root)
+    with process_backend(settings) as backend:
+        build_if_missing(settings, backend=backend)
+        downloaded = backend.build_info(BRANCH)
+        assert (downloaded.source, downloaded.rocketmq_version) == ("jars", "4.5.1")
+        assert f"to compile it, run `rmqkit build --backend process {BRANCH}`" in downloaded.note
+
+        backend.build(request)
+        build_if_missing(settings, backend=backend)
+        compiled = backend.build_info(BRANCH)
+        assert (compiled.source, compiled.note) == ("git", "")
 
 
 @pytest.mark.long
@@ -39,16 +49,20 @@ def test_a_branch_whose_broker_starts_is_kept(tmp_path: Path, monkeypatch: pytes
 def test_a_drill_passes_after_a_fallback(tmp_path: Path, branch: str, reason: str) -> None:
     host = make_repositories(tmp_path / "host", branch=branch)
     own = {"RMQKIT_CACHE": str(tmp_path / "cache"), "RMQKIT_FALLBACK": "true", "RMQKIT_VERSION": ""}
-    drill = subprocess.run(
-        [sys.executable, "-m", "rmqkit", "drill", "--backend", "process"],
-        cwd=tmp_path,
-        env=os.environ | redirect(f"file://{host}") | own | {"COLUMNS": "500"},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
-    assert drill.returncode == 0, drill.stdout
-    assert "PASSED" in drill.stdout
-    (note,) = (line for line in drill.stdout.splitlines() if "instead of the branch" in line)
+
+    def run(command: str) -> str:
+        done = subprocess.run(
+            [sys.executable, "-m", "rmqkit", command, "--backend", "process"],
+            cwd=tmp_path,
+            env=os.environ | redirect(f"file://{host}") | own | {"COLUMNS": "500"},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout
+        return done.stdout
+
+    (note,) = (line for line in run("build").splitlines() if "instead of the branch" in line)
     assert WARNING + reason in note
+    assert "PASSED" in run("drill")

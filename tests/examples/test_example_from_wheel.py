@@ -19,6 +19,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from rmqkit.cluster.backends.distribution import Cache, find_distribution
+
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples" / "python"
 LEFTOVERS = ("build", "dist", "*.egg-info", "rmqkit/data")
@@ -200,14 +202,15 @@ def recipe(language: str, title: str) -> str:
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
+@pytest.mark.long
 def test_the_quickest_recipe_needs_only_python(repository: WheelInstall, tmp_path: Path) -> None:
     requirements = repository.example / "requirements.txt"
     requirements.write_text(requirements.read_text("utf-8").replace(".whl", ".whl[embedded]"), "utf-8")
     job = yaml.safe_load(recipe("yaml", "The quickest job"))["jobs"]["failover"]
     script = "\n".join(step["run"] for step in job["steps"] if "run" in step)
     environment = {**job["env"], "PATH": str(repository.bin), "RMQKIT_CACHE": str(tmp_path), "JAVA_HOME": ""}
-    output = repository.run("/bin/sh", "-ec", script, **environment)
-    assert "4.9.7 as plain processes" in output
+    repository.run("/bin/sh", "-ec", script, **environment)
+    assert find_distribution(Cache(tmp_path), "4.9.7").info.source == "jars"
     assert "dead_leader" in (repository.example / "junit.xml").read_text(encoding="utf-8")
 
 

@@ -37,6 +37,7 @@ class Settings:
     ``run_cluster``, ``run_namesrv``: the cluster of a surrounding ``rmqkit run``, and the address of its sandbox.
     ``proxy``: start clusters with RocketMQ's proxy for gRPC clients.
     ``namesrv_port``, ``grpc_port``: the ports of a sandbox for its clients; None for free ones.
+    ``advertise``: the address of a sandbox for its clients; "docker" for one that containers reach.
     ``auto_create``: whether a sandbox creates topics on first use.
     ``shortcuts``: whether a sandbox shortens RocketMQ's long waits (docs/timing.md).
     ``timeout_s``: the limit of each wait for readiness or recovery.
@@ -62,6 +63,7 @@ class Settings:
     proxy: bool = False
     namesrv_port: int | None = None
     grpc_port: int | None = None
+    advertise: str = "127.0.0.1"
     auto_create: bool = True
     shortcuts: bool = True
     timeout_s: float = 90.0

@@ -9,10 +9,11 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Self
+from typing import Any, Final, NoReturn, Self
 
 from docker.errors import NotFound
 from testcontainers.core.container import DockerContainer
+from testcontainers.core.network import Network
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster import topics
@@ -21,7 +22,7 @@ from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend, client_options, with_hub_prefix
 from rmqkit.cluster.build import IMAGE_PREFIX, REPOSITORY, image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
-from rmqkit.cluster.interception import check_fixed_ports, run_proxy
+from rmqkit.cluster.interception import check_fixed_ports, resolve_advertise, run_proxy
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
@@ -131,6 +132,7 @@ class RocketMQContainer(DockerContainer):
 
         Its proxy for gRPC clients is a second container, in the network of this machine.
         """
+        advertise = resolve_advertise(advertise)
         with ExitStack() as stack:
             cluster = stack.enter_context(
                 Cluster.attach(self.get_namesrv_address(), timeout_s=self._settings.timeout_s)
@@ -269,7 +271,20 @@ class DLedgerCluster:
     def __init__(self, image: str | None = None, *, version: str | None = None, **spec_overrides: Any) -> None:
         self._version = _version_of(image, version)
         self._spec_overrides = spec_overrides
+        self._network: Network | None = None
         self._undo = ExitStack()
+
+    def with_network(self, network: Network) -> Self:
+        """Let the containers on a network reach the cluster, at :meth:`get_namesrv_address`."""
+        self._network = network
+        return self
+
+    def with_network_aliases(self, *_aliases: str) -> NoReturn:
+        """Raise UsageError: the cluster is reached through the network's gateway, which cannot have an alias."""
+        raise UsageError(
+            "DLedgerCluster cannot have a network alias",
+            hint="call with_network(network), and give your container get_namesrv_address() after the start",
+        )
 
     def get_namesrv_address(self) -> str:
         """Return the addresses of the NameServers (``host:port;host:port``)."""
@@ -289,6 +304,10 @@ class DLedgerCluster:
     def start(self) -> Self:
         """Start the containers, and wait until the group has a leader that acknowledges messages."""
         options: dict[str, Any] = {"mode": DLEDGER.name, **self._spec_overrides}
+        if self._network is not None:
+            with DockerBackend.connect() as backend:
+                if backend.address == LOOPBACK:  # on a remote engine, the cluster advertises that machine's address
+                    options.setdefault("advertise", backend.gateway(self._network.name))
         self.cluster = self._undo.enter_context(start_cluster(version=self._version, backend=DOCKER, **options))
         return self
 

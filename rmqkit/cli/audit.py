@@ -54,7 +54,7 @@ def audit(
         guarded_folder() as folder,
         showing_details("rmqkit.audit", enabled=verbose),
     ):
-        auditor = Auditor(plan=plan, argv=command or (), folder=folder, advertise=sandbox_plan.advertise)
+        auditor = Auditor(plan=plan, argv=command or (), folder=folder, advertise=sandbox_plan.host())
         try:
             with showing_time_left():
                 auditor.run(start_sandbox(sandbox_plan))

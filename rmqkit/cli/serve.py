@@ -20,7 +20,7 @@ from rmqkit.api.server import ApiServer
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.cluster.ports import ports_in_use
-from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, View, resolve_host
+from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, View
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.platforms import terminate_self
@@ -50,10 +50,9 @@ def serve(
 ) -> int:
     """Listens on 9876 if that is free, prints the addresses, and runs until Ctrl-C. See docs/serve.md."""
     plan = with_file_options(plan, read_options_file(new_cluster=not plan.namespace), context)
-    plan = replace(plan, advertise=resolve_host(plan.advertise))
     exposure = None
     if listen_all:
-        exposure = Exposure(broker_port, View(plan.advertise))
+        exposure = Exposure(broker_port, View(plan.host()))
         plan = _with_fixed_ports(replace(plan, advertise=LOOPBACK))
     elif not until_stdin_closes:
         plan = _with_usual_port_if_free(plan)
@@ -90,7 +89,7 @@ def _with_usual_port_if_free(plan: SandboxPlan) -> SandboxPlan:
     if plan.settings().namesrv_port:
         return plan
     # Only Linux refuses a port on one address while another program has it on all.
-    if any(ports_in_use([_NAMESRV_PORT], host=host) for host in (plan.advertise, ALL_ADDRESSES)):
+    if any(ports_in_use([_NAMESRV_PORT], host=host) for host in (plan.host(), ALL_ADDRESSES)):
         logger.warning("warning: port %d is taken, so the NameServer gets another one", _NAMESRV_PORT)
         return plan
     return replace(plan, namesrv_port=_NAMESRV_PORT)

@@ -14,14 +14,15 @@ from typing import Final
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.auto_topics import AutoTopics
 from rmqkit.cluster.backends import features
-from rmqkit.cluster.backends.backend import Sidecars
+from rmqkit.cluster.backends.backend import DOCKER, Sidecars
+from rmqkit.cluster.backends.choice import docker_gateway
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import check_ports, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
-from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure
+from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, resolve_host
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
@@ -63,8 +64,9 @@ def intercept(
         if cluster.security.tunnel is not None:
             hint += "; without them, your client can use TLS from a Job inside the cluster"
         raise NotSupportedError("the interceptor cannot read TLS", hint=hint)
+    advertise = resolve_advertise(advertise)
     listen_on = ALL_ADDRESSES if exposure else advertise
-    if not check_advertise(advertise).is_loopback or exposure:
+    if not IPv4Address(advertise).is_loopback or exposure:
         info = cluster.build_info()
         logger.warning(exposure_warning({listen_on}, info.rocketmq_version if info else "unknown"))
     fixed_ports = check_fixed_ports(namesrv_port, grpc_port, host=listen_on)
@@ -143,13 +145,14 @@ def check_fixed_ports(*ports: int | None, host: str) -> set[int]:
     return set(fixed)
 
 
-def check_advertise(text: str) -> IPv4Address:
-    """Parse the address of an interceptor. Raises UsageError. Message ids and the Go client need an IP address."""
-    with suppress(ValueError):
-        if not (address := IPv4Address(text)).is_unspecified:
-            return address
-    hint = "use an IPv4 address of this machine that the clients can reach, such as that of Docker's bridge"
-    raise UsageError(f"the interceptor cannot advertise {text!r}", hint=hint)
+def resolve_advertise(advertise: str) -> str:
+    """Return the IPv4 address of a sandbox, given an address, a host name, or "docker" for the gateway of containers.
+
+    Raises UsageError or EngineError.
+    """
+    if advertise == DOCKER:
+        return docker_gateway()
+    return resolve_host(advertise)
 
 
 @contextmanager

@@ -12,8 +12,8 @@ from typing import Any
 
 from rmqkit.client.access import access_of
 from rmqkit.cluster.backends import features
-from rmqkit.cluster.backends.backend import Launcher
-from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend
+from rmqkit.cluster.backends.backend import DOCKER, Launcher
+from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend, docker_gateway
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning
@@ -43,7 +43,8 @@ def start_cluster(
 
     By default the cluster has one NameServer and three DLedger brokers with fast timing, on free ports.
     ``spec_options`` are arguments of ``ClusterSpec.local``, such as ``peers=5`` or ``mode="controller"``.
-    ``if_supported`` has more of them, which are left out if the backend cannot provide them: a fault's
+    With ``advertise="docker"``, containers can reach the cluster.
+    ``if_supported`` has more such options, which are left out if the backend cannot provide them: a fault's
     ``spec_overrides``. Alternatively, ``spec`` describes the whole cluster, including its version and ports.
 
     ``backend`` is ``docker``, ``process``, ``auto`` (see docs/backends.md) or an open backend.
@@ -65,6 +66,8 @@ def start_cluster(
     settings = settings or _read_settings(version=version, backend=name, timeout_s=timeout_s)
     defaults = {"version": settings.version, "image": image_name(settings.version), "mode": settings.mode}
     options: dict[str, Any] = {**defaults, "timing": settings.timing or FAST, "fixes": settings.fixes, **spec_options}
+    if options.get("advertise") == DOCKER:
+        options["advertise"] = docker_gateway()
     # Reject an invalid cluster now, before a build that takes minutes. The ports are chosen afterwards.
     planned = spec or ClusterSpec.local(**{"base_port": FIRST_PORT, **options})
     with nullcontext(opened) if opened else connect_backend(settings, planned.version) as chosen:

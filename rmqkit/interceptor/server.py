@@ -112,6 +112,11 @@ class Interceptor(Closing):
         return self._dispatcher
 
     @property
+    def accepted(self) -> int:
+        """The number of connections that its ports have accepted so far."""
+        return sum(listener.accepted for listener in self._listeners)
+
+    @property
     def history(self) -> History:
         return self._shared.history
 
@@ -402,6 +407,7 @@ class _Listener:
         self, endpoint: Endpoint, dispatcher: Dispatcher, tunnel: Tunnel | None, exposure: Exposure | None
     ) -> None:
         self.endpoint = endpoint
+        self.accepted = 0
         self._exposure = exposure
         self._tunnel = tunnel
         self._dispatcher = dispatcher
@@ -525,6 +531,7 @@ class _Listener:
         return replace(self.endpoint, view=self._exposure.view_of(client_host, own_host))
 
     async def _serve(self, client: _Socket) -> None:
+        self.accepted += 1
         dispatcher = self._dispatcher
         connection = dispatcher.connect(self._endpoint_for(client), client.write)
         from_client = partial(self._feed, dispatcher.from_client, connection, client)

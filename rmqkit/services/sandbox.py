@@ -14,7 +14,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.clock import unix_ns
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import check_fixed_ports, intercept
+from rmqkit.cluster.interception import check_fixed_ports, intercept, resolve_advertise
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
 from rmqkit.errors import ClusterError, NotFoundError, UsageError, WaitTimeoutError
@@ -219,12 +219,13 @@ def open_sandbox(
     """Put a sandbox around a running cluster during the block.
 
     With ``stable_address``, each group has one address that always leads to its master; this is the default with fast
-    timing. ``advertise`` is the IPv4 address to listen on. ``grpc`` adds a proxy for gRPC clients, and so does a
-    ``grpc_port``. By default, that port and the ``namesrv_port`` are free ones. ``auto_create`` creates each topic on
-    its first use, but only on a test cluster of rmqkit. Without ``shortcuts``, retries, check-backs and failovers take
-    as long as on a direct connection, and no address is stable (docs/timing.md). With an ``exposure``, the sandbox
-    listens on all addresses (docs/serve.md). ``upstream`` is the address of another sandbox around the same cluster.
-    All traffic then passes through both, and only that one takes shortcuts.
+    timing. ``advertise`` is the address to listen on; with "docker", containers can reach the sandbox.
+    ``grpc`` adds a proxy for gRPC clients, and so does a ``grpc_port``. By default, that port and the
+    ``namesrv_port`` are free ones. ``auto_create`` creates each topic on its first use, but only on a test cluster of
+    rmqkit. Without ``shortcuts``, retries, check-backs and failovers take as long as on a direct connection, and no
+    address is stable (docs/timing.md). With an ``exposure``, the sandbox listens on all addresses (docs/serve.md).
+    ``upstream`` is the address of another sandbox around the same cluster. All traffic then passes through both, and
+    only that one takes shortcuts.
 
     Raises UsageError for an invalid address, PortInUseError, and NotSupportedError for a cluster with TLS.
     """
@@ -258,13 +259,13 @@ def _has_stable_address(cluster: Cluster, timing: str | None = None) -> bool:
 
 
 def open_configured_sandbox(
-    cluster: Cluster, settings: Settings, *, advertise: str, exposure: Exposure | None = None
+    cluster: Cluster, settings: Settings, *, exposure: Exposure | None = None
 ) -> AbstractContextManager[Sandbox]:
     """Call :func:`open_sandbox` with the settings of a command or of pytest."""
     return open_sandbox(
         cluster,
         stable_address=_has_stable_address(cluster, settings.timing or FAST),
-        advertise=advertise,
+        advertise=settings.advertise,
         grpc=settings.proxy,
         namesrv_port=settings.namesrv_port,
         grpc_port=settings.grpc_port,
@@ -340,9 +341,13 @@ class SandboxPlan(NamespaceFaultOptions):
     ] = None
     proxy: Annotated[bool | None, Option("add RocketMQ's proxy for gRPC clients", new_cluster=True)] = None
     advertise: Annotated[
-        str,
-        Option("IPv4 address of this machine for clients, if they run in containers", metavar="ADDRESS", in_file=False),
-    ] = LOOPBACK
+        str | None,
+        Option(
+            "address for clients; docker if they run in containers (default 127.0.0.1)",
+            metavar="ADDRESS",
+            in_file=False,
+        ),
+    ] = None
     timeout_s: Annotated[float | None, Option(f"longest wait for the cluster (default {Settings().timeout_s:g} s)")] = (
         None
     )
@@ -374,6 +379,7 @@ class SandboxPlan(NamespaceFaultOptions):
             "shortcuts",
             "namesrv_port",
             "grpc_port",
+            "advertise",
         )
         from_environment = {name: getattr(settings, name) for name in names if os.getenv(variable_of(name))}
         return replace(self, **from_environment)
@@ -387,10 +393,14 @@ class SandboxPlan(NamespaceFaultOptions):
         defaults["mode"] = default_mode(version, breaks_brokers=breaks_brokers)
         return Settings.read(environ=os.environ, options=options, ini=defaults)
 
+    def host(self) -> str:
+        """Return the IPv4 address that the sandbox advertises. Raises UsageError or EngineError."""
+        return resolve_advertise(self.settings().advertise)
+
     def check_ports(self) -> None:
         """Raise PortInUseError if a fixed port is taken. Commands call this before the slow start of a cluster."""
         settings = self.settings()
-        check_fixed_ports(settings.namesrv_port, settings.grpc_port, host=self.advertise)
+        check_fixed_ports(settings.namesrv_port, settings.grpc_port, host=self.host())
 
 
 @contextmanager
@@ -434,4 +444,4 @@ def sandbox_around(
     cluster: Cluster, plan: SandboxPlan, exposure: Exposure | None = None
 ) -> AbstractContextManager[Sandbox]:
     """Put the sandbox of a plan around its cluster during a block. Raises the errors of :func:`open_sandbox`."""
-    return open_configured_sandbox(cluster, plan.settings(), advertise=plan.advertise, exposure=exposure)
+    return open_configured_sandbox(cluster, plan.settings(), exposure=exposure)

@@ -177,21 +177,29 @@ def test_a_container_runs_an_image_with_the_official_layout(
     assert not rmq_backend.is_built(f"image:{own_image}")
 
 
+def test_a_group_says_what_to_use_instead_of_an_alias() -> None:
+    with pytest.raises(UsageError, match="get_namesrv_address"):
+        DLedgerCluster().with_network_aliases("mq")
+
+
 @pytest.mark.scenario
 @pytest.mark.kills_broker
-def test_a_group_of_a_prebuilt_image_keeps_its_messages_when_its_leader_is_killed(
+def test_a_group_of_a_prebuilt_image_serves_this_machine_and_a_network_when_its_leader_is_killed(
     built_image: str, own_image: str, rmq_backend: DockerBackend
 ) -> None:
     image = rmq_backend.client.images.get(built_image)
     image.tag(own_image)
-    with DLedgerCluster(own_image) as mq:
+    with Network() as network, DLedgerCluster(own_image).with_network(network) as mq:
         assert rmq_backend.image_id(image_name(f"image:{own_image}")) == image.id
         mq.create_topic("Orders")
         send(mq.get_namesrv_address(), b"before")
         old_leader = mq.cluster.leader()
         with mq.kill_leader(wait=False):
             assert mq.cluster.leader() != old_leader
-            send(mq.get_namesrv_address(), b"after")
+            target = Target(nameservers=[mq.get_namesrv_address()])
+            with open_producer("java", target, image=built_image, network=network.name) as producer:
+                outcome = producer.send(OutgoingMessage("Orders", b"after"), timeout_s=30)
+            assert isinstance(outcome, Acknowledged), outcome
             assert received(mq.get_namesrv_address()) == {b"before", b"after"}
         mq.kill_leader()
         with pytest.raises(UsageError, match="its block was not entered: kill"):

@@ -52,7 +52,5 @@ def test_a_worker_that_joins_the_clusters_network_ships_orders(rmq_backend: Dock
 
 
 def test_a_worker_on_a_network_of_its_own_ships_orders(rmq_backend: DockerBackend, network: Network) -> None:
-    gateway = network.attrs["IPAM"]["Config"][0]["Gateway"]
-    with start_cluster(backend=rmq_backend, advertise=gateway) as cluster:
-        assert gateway in cluster.namesrv_addr
+    with start_cluster(backend=rmq_backend, advertise="docker") as cluster:
         assert_ships_orders(cluster, rmq_backend, network_mode=str(network.name))

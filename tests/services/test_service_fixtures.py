@@ -14,6 +14,7 @@ import pytest
 
 from rmqkit.checks import judge, traces
 from rmqkit.client.consumer import GroupConsumer
+from rmqkit.cluster.backends.choice import docker_gateway
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
@@ -21,6 +22,7 @@ from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutErro
 from rmqkit.faults import Busy
 from rmqkit.fixtures.failure import read_after_failure
 from rmqkit.resources import start_time
+from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.waiting import Pending, wait_until
 
@@ -106,9 +108,12 @@ def test_a_service_that_cannot_consume_is_explained(rmq_service) -> None:
         rmq_service("sh -c no-such-program", consumer_group="g")
     with pytest.raises(UsageError, match=r"cannot be started: .*no-such-program"):
         rmq_service("no-such-program", consumer_group="g")
-    with pytest.raises(WaitTimeoutError, match="g has 0 members"):
+    with pytest.raises(WaitTimeoutError, match=r"(?s)g has 0 members.*no client connected.*--rmq-advertise docker"):
         rmq_service("sleep 60", consumer_group="g", timeout_s=0.2)
-    with pytest.raises(UsageError, match="rmq_advertise"):
+    connects = "import os, socket; s = socket.create_connection(os.environ['NAMESRV_ADDR'].split(':'))"
+    with pytest.raises(RmqkitError, match="check its consumer group"):
+        rmq_service([sys.executable, "-c", f"{connects}; s.shutdown(socket.SHUT_WR); s.recv(1)"], consumer_group="g")
+    with pytest.raises(UsageError, match="--rmq-advertise docker"):
         rmq_service(image=IMAGE, network="bridge", consumer_group="g")
 
 
@@ -182,10 +187,6 @@ def test_no_process_or_container_outlives_a_killed_pytest(run: Run, tmp_path: Pa
 CONTAINER = f"""
 import os, pytest
 
-@pytest.fixture(scope="session")
-def rmq_advertise():
-    return os.environ["ADVERTISE"]
-
 def test_shipping(rmq_topic, rmq_admin, rmq_producer, rmq_service, rmq_inject, rmq_assert_once):
     rmq_admin.create_topic("shipments")
     worker = rmq_service(
@@ -215,14 +216,73 @@ def bridge() -> Iterator[str]:
 
 
 def test_a_container_on_a_bridge_network_is_hit_killed_and_stopped(run: Run, bridge: str) -> None:
-    gateway = LOCAL.run("network", "inspect", "-f", "{{(index .IPAM.Config 0).Gateway}}", bridge, doing="inspect it")
-    run(CONTAINER, code=0, NETWORK=bridge, ADVERTISE=gateway.strip())
+    run(CONTAINER, "--rmq-advertise=docker", code=0, NETWORK=bridge)
     assert not LOCAL.run("ps", "-aq", f"--filter=network={bridge}", doing="list containers")
 
 
 @pytest.mark.long
 def test_a_container_on_the_host_network_is_hit_killed_and_stopped(run: Run) -> None:
-    run(CONTAINER, code=0, NETWORK="host", ADVERTISE="127.0.0.1")
+    run(CONTAINER, code=0, NETWORK="host")
+
+
+COMPOSE_FILE = f"""
+services:
+  worker:
+    image: {IMAGE}
+    entrypoint: java -Xmx64m -Duser.home=/tmp -cp /opt/rocketmq/lib/* jdk.nashorn.tools.Shell /app/fulfilment.js
+    environment: [NAMESRV_ADDR, ORDERS_TOPIC, SHIPMENTS_TOPIC]
+    volumes: ["{ROOT}/tests/support:/app:ro"]
+    healthcheck: {{disable: true}}
+  admin:
+    image: {IMAGE}
+    command: mqadmin topicList
+    environment: [NAMESRV_ADDR]
+"""
+
+COMPOSED = f"""
+import pathlib, subprocess
+from rmqkit.waiting import Pending, wait_until
+
+def test_compose(rmq_topic, rmq_producer, rmq_service, rmq_assert_once):
+    env = dict(ORDERS_TOPIC=rmq_topic, SHIPMENTS_TOPIC="shipments")
+    worker = rmq_service("docker compose up worker", consumer_group="fulfilment", env=env)
+    rmq_producer.send_acked(rmq_topic, b"tea")
+    rmq_assert_once(["tea"], lambda: worker.copies[0].output().split())
+
+def test_an_image_gets_the_default_network(rmq_service):
+    options = ["--entrypoint=sh", "--cidfile=container"]
+    service = rmq_service(["-c", "echo up; sleep 300"], image={IMAGE!r}, consumer_group=None, docker_options=options)
+    wait_until(lambda: service.copies[0].output() or Pending(""), label="output", timeout_s=60)
+    inspect = ["docker", "inspect", "--format={{{{.HostConfig.NetworkMode}}}}", pathlib.Path("container").read_text()]
+    assert subprocess.check_output(inspect, text=True) == "bridge\\n"
+"""
+
+
+@pytest.fixture
+def compose_project(tmp_path: Path) -> Iterator[Path]:
+    """The folder of a Compose project, which has a network of its own."""
+    file = tmp_path / "compose.yaml"
+    file.write_text(f"name: rmqkit-test-{secrets.token_hex(4)}{COMPOSE_FILE}")
+    yield tmp_path
+    LOCAL.run("compose", f"--file={file}", "down", "--timeout=0", "--volumes", doing="remove the project")
+
+
+@pytest.mark.usefixtures("compose_project")
+def test_one_ini_option_connects_a_compose_file_and_an_image(run: Run) -> None:
+    assert "2 passed" in run(COMPOSED, "--override-ini=rmq_advertise=docker", code=0)
+
+
+def test_commands_take_the_same_word_from_their_option_or_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert SandboxPlan().host() == "127.0.0.1"
+    assert SandboxPlan(advertise="docker").host() == docker_gateway() != "127.0.0.1"
+    monkeypatch.setenv("RMQKIT_ADVERTISE", "docker")
+    assert SandboxPlan().host() == docker_gateway()
+    assert SandboxPlan(advertise="127.0.0.1").host() == "127.0.0.1"
+
+
+def test_without_the_option_a_compose_file_fails_and_the_error_names_it(rmq_service, compose_project: Path) -> None:
+    with pytest.raises(RmqkitError, match=r"(?s)RemotingConnectException.*no client connected.*--rmq-advertise docker"):
+        rmq_service("docker compose up admin", consumer_group="g", cwd=compose_project)
 
 
 # ---- repetitions and findings

@@ -34,6 +34,12 @@ def docker_backend(_settings: Settings | None = None) -> DockerBackend:
     return DockerBackend.connect()
 
 
+def docker_gateway() -> str:
+    """Return the address at which containers reach this machine. Raises EngineError."""
+    with docker_backend() as backend:
+        return backend.gateway()
+
+
 def process_backend(settings: Settings) -> ProcessBackend:
     """Return the backend for plain processes, even if no Java is suitable. Raises JavaError for a wrong RMQKIT_JAVA."""
     return ProcessBackend(cache=Cache.at(settings.cache), javas=java.find_javas(settings.java))

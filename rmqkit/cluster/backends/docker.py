@@ -21,11 +21,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
+from ipaddress import ip_address, ip_network
+from itertools import chain
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, ClassVar, Final
 from urllib.parse import urlparse
 
 import docker.errors
+import psutil
 import requests
 from docker import DockerClient
 from docker.context.config import get_current_context_name
@@ -406,6 +409,24 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         if address.startswith("127."):
             return LOOPBACK
         return address if testcontainers_config.tc_host_override or not _is_local(address) else LOOPBACK
+
+    def gateway(self, network: str = "bridge") -> str:
+        """Return this machine's IPv4 address on a Docker network. Containers on other networks reach it too.
+
+        Raises EngineError if the network is not on this machine.
+        """
+        with engine_errors(f"inspect the network {network}"):
+            pools = self.client.api.inspect_network(network)["IPAM"]["Config"] or ()
+        # After its first start, an engine reports no gateway for its default network, only the subnet.
+        subnets = [ip_network(pool["Subnet"]) for pool in pools]
+        if self.address == LOOPBACK:
+            for entry in chain.from_iterable(psutil.net_if_addrs().values()):
+                if entry.family == socket.AF_INET and any(ip_address(entry.address) in subnet for subnet in subnets):
+                    return entry.address
+        raise EngineError(
+            f"the Docker network {network} is not on this machine, as with Docker Desktop or rootless Docker",
+            hint="advertise an IPv4 address of this machine that the containers can reach (docs/backends.md)",
+        )
 
     def assign_addresses(self, spec: ClusterSpec) -> ClusterSpec:
         """Make a local cluster on a remote engine advertise that machine's address, on ports that are free there.

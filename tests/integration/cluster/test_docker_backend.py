@@ -236,6 +236,19 @@ def test_a_cluster_on_a_remote_engine_advertises_the_address_of_that_machine() -
     assert remote("127.0.0.1").assign_addresses(spec) == spec
 
 
+def with_subnet(subnet: str, *, host: str = "127.0.0.1") -> DockerBackend:
+    """An engine after its first start, when its default network names no gateway."""
+    api = SimpleNamespace(inspect_network=lambda _name: {"IPAM": {"Config": [{"Subnet": subnet}]}})
+    return DockerBackend(cast("Any", SimpleNamespace(api=api)), host=host)
+
+
+def test_the_gateway_is_the_address_of_this_machine_on_the_network() -> None:
+    assert with_subnet("127.0.0.0/30").gateway() == "127.0.0.1"
+    for backend in (with_subnet("203.0.113.0/24"), with_subnet("127.0.0.0/30", host="203.0.113.7")):
+        with pytest.raises(EngineError, match="network bridge is not on this machine"):
+            backend.gateway()
+
+
 def test_a_cluster_on_a_remote_engine_avoids_ports_that_are_taken_there() -> None:
     spec = ClusterSpec.local(base_port=20_000)
     taken = set(range(20_012, 30_000))

@@ -54,7 +54,14 @@ def test_results_survive_json() -> None:
         TrialResults.from_dict({"trials": [{"attempts": [{}]}]})
 
 
-TEXTS = {"faults": "busy:times=5", "backend": "process", "mode": "dledger", "timing": "stock", "config": "a=b c"}
+TEXTS = {
+    "faults": "busy:times=5",
+    "backend": "process",
+    "mode": "dledger",
+    "timing": "stock",
+    "config": "a=b c",
+    "advertise": "127.0.0.2",
+}
 """Values for the options that do not take just any text."""
 
 

@@ -135,4 +135,6 @@ def _is_in_sync(view: PeerStatus, group: GroupStatus) -> bool | None:
         return False
     if None in group.behind.values():  # a replica did not report its position, so none was compared
         return None
+    if any(problem.kind == "not-compared" for problem in group.problems):
+        return None
     return view.peer.id not in group.behind

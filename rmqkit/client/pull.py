@@ -181,13 +181,13 @@ def parse_pull_result(address: str, answer: Command) -> PullResult:
     )
 
 
-def retry_until_copied(fetch: Callable[[], T]) -> T:
-    """Return the result of ``fetch``, repeating it for up to 3 s while the peer lacks the topic or the group.
+def retry_until_copied(fetch: Callable[[], T], *, deadline: Deadline | None = None) -> T:
+    """Return the result of ``fetch``, repeating it while the peer lacks the topic or the group, by default for 3 s.
 
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s
     (SlaveSynchronize.syncTopicConfig, rocketmq #9984). It replaces its consumer groups in the same way.
     """
-    deadline = Deadline.after(COPY_TIMEOUT_S)
+    deadline = deadline or Deadline.after(COPY_TIMEOUT_S)
     while True:
         try:
             return fetch()

@@ -7,20 +7,20 @@ from __future__ import annotations
 
 import re
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import astuple
 from functools import partial
 from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
-from rmqkit.client.pull import pull_once
+from rmqkit.client.pull import OffsetGap, pull_once, retry_until_copied
 from rmqkit.client.request import ask_each, is_access_refusal
 from rmqkit.cluster.readiness import PROBE_TOPIC
 from rmqkit.cluster.status import BrokerProblem, BrokerWarning, ClusterStatus, Findings, GroupStatus
 from rmqkit.cluster.topics import SYSTEM_TOPICS, queue_offsets
-from rmqkit.errors import RemoteError, RmqkitError, error_summary, first_few
+from rmqkit.errors import ClusterError, RemoteError, RmqkitError, error_summary, first_few
 from rmqkit.protocol.bodies import parse_queue_positions, parse_route
 from rmqkit.protocol.codes import RequestCode, ResponseCode
 from rmqkit.replication import mode_of
@@ -48,6 +48,8 @@ _COPY_REMEDY: Final = (
 )
 
 Offsets = Mapping[tuple[str, int], int]
+Damage = dict[str, dict[tuple[str, int], str]]
+"""What was seen in each damaged queue, by the address of its broker."""
 Table = Mapping[Any, tuple[int, ...]]
 """A missing entry counts as (), which is less than any other value."""
 Reader = Callable[[str, Collection[Any] | None], Table]
@@ -82,12 +84,15 @@ def count_differences(status: ClusterStatus, group: GroupStatus) -> int | None:
 
 
 def _report_errors(group: str, part: str, findings: Findings) -> Findings:
+    """Whatever cannot be read may be damaged. So each error is a problem, unless a broker refuses access."""
     try:
         yield from findings
     except RmqkitError as error:
         yield f"{NOT_COMPARED} in {group}: the {part} ({error_summary(error)})"
         if not (isinstance(error, RemoteError) and is_access_refusal(error)):
-            yield BrokerProblem(group, "not-compared", part, f"the {part} could not be compared", "ask again")
+            cause = f"the {part} could not be compared: {error_summary(error)}"
+            remedy = 'ask again. If this lasts, see "Replicas differ" in docs/operations.md'
+            yield BrokerProblem(group, "not-compared", part, cause, remedy)
 
 
 def find_differences(
@@ -123,10 +128,12 @@ class _Copies:
         self.pool = pool
         self.name = group.name
         self.leader = next(str(view.peer.address) for view in group.peers if view.leads)
-        self.followers = {str(view.peer.address): view.peer.id for view in group.peers if not view.leads}
+        self._ids = {str(view.peer.address): view.peer.id for view in group.peers}
+        self.followers = [address for address in self._ids if address != self.leader]
         self._own_topics = {PROBE_TOPIC, group.name, *(view.config.get("brokerClusterName") for view in group.peers)}
         self._broker = partial(BrokerClient, pool, timeout_s=TIMEOUT_S)
         self._offsets = partial(queue_offsets, pool, timeout_s=TIMEOUT_S)
+        self._starts = partial(self._offsets, code=RequestCode.GET_MIN_OFFSET)
 
     def _is_compared(self, topic: str) -> bool:
         return topic not in self._own_topics and not SYSTEM_TOPICS.match(topic)
@@ -169,7 +176,7 @@ class _Copies:
     def compare_table(self, part: str, read: Reader, *, both_ways: bool = False) -> Findings:
         found = find_differences(read, self.leader, self.followers, within_s=COPIED_WITHIN_S, both_ways=both_ways)
         for address, entries in found.items():
-            peer = self.followers[address]
+            peer = self._ids[address]
             names = [name if value else f"{name} (missing)" for name, value in entries.items()]
             cause = f"these {part} of {peer} differ from the leader's: {first_few(names)}"
             yield BrokerProblem(self.name, f"{part}-differ", peer, cause, _COPY_REMEDY)
@@ -197,8 +204,9 @@ class _Copies:
             yield BrokerWarning("topics-lost", (self.name,), cause, remedy)
 
     def compare_queues(self) -> Findings:
+        copy_deadline = Deadline.after(COPIED_WITHIN_S)
         first: dict[tuple[str, int], int] = {}
-        ends: dict[str, dict[tuple[str, int], int]] = {address: {} for address in (self.leader, *self.followers)}
+        ends: dict[str, dict[tuple[str, int], int]] = {address: {} for address in self._ids}
 
         def read(address: str, queues: Collection[tuple[str, int]] | None) -> Table:
             ends[address] |= self._offsets(address, _queues_of(self.topics(address)) if queues is None else queues)
@@ -207,47 +215,79 @@ class _Copies:
             return {queue: (end,) for queue, end in ends[address].items()}
 
         found = find_differences(read, self.leader, self.followers, within_s=PUSHED_WITHIN_S)
-        original = ends[self.leader]
-        for address, peer in self.followers.items():
-            own = ends[address]
-            wrong = set(found.get(address, ()))
-            # A growing queue with a gap looks like one that lags, but has another message at the same offset.
-            growing = {queue for queue in own if own[queue] and original[queue] > first[queue]} - wrong
-            last = {queue: own[queue] - 1 for queue in growing}
-            expected, actual = (self._positions(each, last) for each in (self.leader, address))
-            known = {queue for queue in growing if expected[queue] and actual[queue]}
-            if unknown := sorted(f"{topic}/{queue}" for topic, queue in growing - known):
-                yield f"{NOT_COMPARED} in {self.name}: unreadable queues of {peer}: {first_few(unknown)}"
-            wrong |= {queue for queue in known if expected[queue] != actual[queue]}
-            yield from self._describe_queues(peer, {queue: own[queue] for queue in wrong}, original)
+        yield from self._explain_ends(found, ends)
+        # A growing queue with a gap looks like one that lags, but has a later message at the same offset.
+        growing = {queue for queue, end in ends[self.leader].items() if end > first[queue]}
+        last = {
+            address: {queue: ends[address][queue] - 1 for queue in growing.difference(found.get(address, ()))}
+            for address in self.followers
+        }
+        yield from self._find_gaps(last, copy_deadline)
 
-    def _describe_queues(self, peer: str, wrong: Offsets, original: Offsets) -> Findings:
-        """Explain why these queues of ``peer`` have other ends than the leader's."""
-        starts = self._offsets(self.leader, wrong, code=RequestCode.GET_MIN_OFFSET)
-        if expired := {queue for queue, end in wrong.items() if not end and starts[queue] >= original[queue]}:
-            names = sorted({topic for topic, _ in expired})
-            cause = f"as the leader, it would count from 0 in queues whose messages have expired: {first_few(names)}"
-            yield BrokerWarning("queues-expired", (f"{self.name}/{peer}",), cause, "Send a message to each queue.")
-        if damaged := wrong.keys() - expired:
-            names = [
-                f"{topic}/{queue} (ends at {wrong[topic, queue]}, not {original[topic, queue]})"
-                for topic, queue in sorted(damaged)
-            ]
-            cause = f"these queues of {peer} differ from the leader's, which loses messages: {first_few(names)}"
-            remedy = 'repair the broker with the shorter queues at once: see "Replicas differ" in docs/operations.md'
+    def _explain_ends(self, found: Mapping[str, Table], ends: Mapping[str, Offsets]) -> Findings:
+        """Explain why the followers' queues in ``found`` have other ends than the leader's."""
+        original = ends[self.leader]
+        damage: Damage = defaultdict(dict)
+        for address, queues in found.items():
+            own = ends[address]
+            starts = self._starts(self.leader, queues)
+            if expired := {queue for queue in queues if not own[queue] and starts[queue] >= original[queue]}:
+                names = first_few(sorted({topic for topic, _ in expired}))
+                cause = f"as the leader, it would count from 0 in queues whose messages have expired: {names}"
+                broker = f"{self.name}/{self._ids[address]}"
+                yield BrokerWarning("queues-expired", (broker,), cause, "Send a message to each queue.")
+            for queue in queues.keys() - expired:
+                shorter, longer = sorted((own[queue], original[queue]))
+                damaged = address if own[queue] == shorter else self.leader
+                damage[damaged][queue] = f"ends at {shorter}, not {longer}"
+        yield from self._describe_damage(damage)
+
+    def _find_gaps(self, last: Mapping[str, Offsets], copy_deadline: Deadline) -> Findings:
+        """Compare the messages at each follower's offsets with the leader's, unless either has expired."""
+        damage: Damage = defaultdict(dict)
+        for address, offsets in last.items():
+            starts = [self._starts(each, offsets) for each in (self.leader, address)]
+            stored = {queue: at for queue, at in offsets.items() if all(at >= start[queue] for start in starts)}
+            expected, actual = (self._positions(each, stored, copy_deadline) for each in (self.leader, address))
+            known = {queue for queue in stored if expected[queue] and actual[queue]}
+            if refused := sorted(f"{topic}/{queue}" for topic, queue in stored.keys() - known):
+                peer = self._ids[address]
+                yield f"{NOT_COMPARED} in {self.name}: queues of {peer} that may not be read: {first_few(refused)}"
+            for queue in known:
+                if actual[queue] != expected[queue]:
+                    damaged = address if actual[queue] > expected[queue] else self.leader
+                    damage[damaged][queue] = f"a gap at or before offset {stored[queue]}"
+        yield from self._describe_damage(damage)
+
+    def _describe_damage(self, damage: Damage) -> Findings:
+        for address, queues in damage.items():
+            peer = self._ids[address]
+            names = [f"{topic}/{queue} ({seen})" for (topic, queue), seen in sorted(queues.items())]
+            cause = f"these queues of {peer} lack messages that another replica has: {first_few(names)}"
+            remedy = f'repair {peer} at once: see "Replicas differ" in docs/operations.md'
+            if address == self.leader:
+                remedy = f"stop the producers, because {peer} leads. Then {remedy}"
             yield BrokerProblem(self.name, "queues-differ", peer, cause, remedy)
 
-    def _positions(self, address: str, offsets: Offsets) -> Table:
-        """Return where the log has the message at an offset of each queue, or () if that is unknown."""
+    def _positions(self, address: str, offsets: Offsets, copy_deadline: Deadline) -> Table:
+        """Return where the log has the message at an offset of each queue, or () if access to it is refused."""
         headers = {key: {"topic": key[0], "queueId": key[1], "index": at, "count": 1} for key, at in offsets.items()}
         answers = ask_each(self.pool, address, RequestCode.QUERY_CONSUME_QUEUE, headers, timeout_s=TIMEOUT_S)
         positions = {key: parse_queue_positions(answer.body or b"{}") for key, answer in answers}
         # 4.5.1 answers without entries. A pull is only the second choice, because followers of 5.x may refuse it.
         for (topic, queue), offset in offsets.items():
-            if not positions[topic, queue]:
-                with suppress(RemoteError):  # such as a topic that may not be read
-                    pulled = pull_once(self.pool, address, topic=topic, queue_id=queue, offset=offset, max_messages=1)
-                    positions[topic, queue] = tuple(message.physical_offset for message in pulled.messages)
+            if positions[topic, queue]:
+                continue
+            pull = partial(pull_once, self.pool, address, topic=topic, queue_id=queue, offset=offset, max_messages=1)
+            try:
+                pulled = retry_until_copied(pull, deadline=copy_deadline)
+            except RemoteError as error:
+                if is_access_refusal(error):
+                    continue
+                raise
+            if not pulled.messages:
+                raise ClusterError(str(OffsetGap(address, topic, queue, offset, offset + 1)))
+            positions[topic, queue] = (pulled.messages[0].physical_offset,)
         return positions
 
 

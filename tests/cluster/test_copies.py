@@ -8,22 +8,37 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from typing import Any
 
 import pytest
 
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster, copies
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
-from rmqkit.cluster.topics import create_topic, delete_consumer_group, wait_leaders
+from rmqkit.cluster.topics import create_topic, delete_consumer_group, queue_offsets, wait_leaders
 from rmqkit.faults import create_fault, inject
+from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqProducer
+from rmqkit.settings import Settings
+from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
 Status = Callable[..., str]
+LOSE_TWO_ORDERS = f"dd if=/dev/zero of=consumequeue/orders/0/{0:020} bs=20 seek=8 count=2 conv=notrunc"
+
+
+@pytest.fixture(scope="module")
+def rmq_cluster(
+    pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
+) -> Iterator[Cluster]:
+    """A cluster for this file. The status compares all topics, and other files damage those of the shared one."""
+    with clusters.start(pytestconfig, rmq_spec, rmq_backend, rmq_settings, notes=[], fresh=True) as cluster:
+        yield cluster
 
 
 @pytest.fixture
@@ -111,12 +126,62 @@ def in_store(cluster: Cluster, peer: Peer, store: str, script: str) -> None:
         subprocess.run(command, check=True, timeout=30)
 
 
-def test_damage_from_a_power_failure_is_named_and_repaired(rmq_fresh_cluster: Cluster, status: Status) -> None:
-    cluster = rmq_fresh_cluster
+def fill_two_topics(cluster: Cluster) -> None:
+    """The queue of clicks ends later in the log, so a starting broker does not rebuild that of orders."""
     with RmqProducer(cluster.nameservers) as producer:
         for topic in ("orders", "clicks"):
             create_topic(cluster, topic, queues=1)
             producer.send_many(topic, 10)
+
+
+@contextmanager
+def orders_during_the_comparison(cluster: Cluster) -> Iterator[None]:
+    """Send two orders after the first look at the leader's queues. Ends that differed by two then seem to agree."""
+    is_sent = threading.Event()
+
+    def read_and_send(*args: Any, **options: Any) -> dict[tuple[str, int], int]:
+        ends = queue_offsets(*args, **options)
+        if ("orders", 0) in ends and not is_sent.is_set():
+            is_sent.set()
+            with RmqProducer(cluster.nameservers) as producer:
+                producer.send_many("orders", 2)
+            cluster.wait_caught_up()
+        return ends
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(copies, "queue_offsets", read_and_send)
+        yield
+
+
+@pytest.mark.long
+def test_a_leader_with_a_gap_is_named(rmq_fresh_cluster: Cluster, status: Status) -> None:
+    cluster = rmq_fresh_cluster
+    fill_two_topics(cluster)
+    status(cluster, "--wait")
+    sound, damaged = cluster.leader(), cluster.followers()
+    stores = {peer: cluster.broker(peer).config()["storePathRootDir"] for peer in damaged}
+    for peer in (*damaged, sound):
+        cluster.kill(peer)
+    for peer, store in stores.items():
+        in_store(cluster, peer, store, LOSE_TWO_ORDERS)
+        cluster.start_process(peer)
+    wait_leaders(cluster, [sound.group])
+    cluster.start_process(sound)
+    cluster.wait_ready()
+    cluster.wait_caught_up()
+    leader = cluster.leader()
+    assert leader in damaged
+    with orders_during_the_comparison(cluster):
+        text = status(cluster, code=1)
+    assert f"queues of {leader} lack messages that another replica has: orders/0 (a gap at or before offset 9)" in text
+    assert f"repair {leader} at once" in text
+    assert f"repair {sound} " not in text
+
+
+def test_damage_from_a_power_failure_is_named_and_repaired(healthy_cluster: Cluster, status: Status) -> None:
+    """This test comes last, because it leaves the cluster damaged."""
+    cluster = healthy_cluster
+    fill_two_topics(cluster)
     leader, follower = cluster.leader(), cluster.followers()[0]
     cluster.broker(leader).update_consumer_offset("orders", 0, 7, consumer_group="billing")
     status(cluster, "--wait")
@@ -130,15 +195,17 @@ def test_damage_from_a_power_failure_is_named_and_repaired(rmq_fresh_cluster: Cl
     assert "delayOffset.json may be unreadable" in status(cluster, code=1)
     in_store(cluster, follower, store, f"cd config; rm -f {files}")
 
-    in_store(
-        cluster, follower, store, f"dd if=/dev/zero of=consumequeue/orders/0/{0:020} bs=20 seek=8 count=2 conv=notrunc"
-    )
+    in_store(cluster, follower, store, LOSE_TWO_ORDERS)
     cluster.start_process(follower)
     cluster.wait_ready()
     cluster.wait_caught_up()
     assert "orders/0 (ends at 8, not 10)" in status(cluster, code=1)
+    with orders_during_the_comparison(cluster):
+        text = status(cluster, code=1)
+    assert "orders/0 (a gap at or before offset 9)" in text
+    assert f"repair {follower} at once" in text
     with traffic(cluster, "orders"):
-        assert f"these queues of {follower} differ" in status(cluster, "--wait", "--timeout=3", code=1)
+        assert f"these queues of {follower} lack messages" in status(cluster, "--wait", "--timeout=3", code=1)
         assert f'in_sync{{broker_group="RaftNode00",peer="{follower}"}} 0' in status(cluster, "--prometheus")
     cluster.kill(follower)
     in_store(cluster, follower, store, "rm -r consumequeue")

@@ -166,6 +166,11 @@ class PortInUseError(MachineError):
     """A port that the cluster needs is already in use."""
 
 
+LIBROCKETMQ_NOT_FOUND = "rocketmq dynamic library not found"
+"""The text of the ImportError of rocketmq-client-python."""
+LIBROCKETMQ_HINT = "run `rmqkit install-librocketmq`, because pip installs this client without its C++ library"
+
+
 class DriverMissingError(MachineError):
     """A driver's client (package, library or image) is not installed; ``details`` list the places searched."""
 

@@ -10,22 +10,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import database
-from rocketmq.client import PushConsumer
+from rocketmq.client import ConsumeStatus, PushConsumer
 
 MISTAKE = os.environ.get("MISTAKE")
 PAYMENT_S = 0.2
-CONSUME_SUCCESS = 0  # the ConsumeStatus that rocketmq-client-python 2.x expects; rocketmq 0.4.4 ignores it
 
 background = ThreadPoolExecutor(max_workers=1)
 cancelled = threading.Event()
-
-
-class ConsumeLaterError(Exception):
-    """Asks RocketMQ to deliver the message again."""
-
-    def __bool__(self):
-        # The client raises a true exception again inside its C callback, whose result is then undefined.
-        return False
 
 
 def charge(order, key):
@@ -38,29 +29,26 @@ def charge(order, key):
 
 
 def handle(message):
-    """Handle a message. RocketMQ regards it as done when this function returns."""
+    """Handle a message. Return a status even after an error: the client does not retry after an exception."""
     order = message.body.decode()
     key = message.id if MISTAKE == "message-id" else order
     if MISTAKE == "early-ack":
         background.submit(charge, order, key)
-        return CONSUME_SUCCESS
+        return ConsumeStatus.CONSUME_SUCCESS
     try:
         charge(order, key)
     except sqlite3.Error as error:
         print(f"could not charge {order}: {error}")
         if MISTAKE != "swallowed-failure":
-            raise ConsumeLaterError from error
-    return CONSUME_SUCCESS
+            return ConsumeStatus.RECONSUME_LATER
+    return ConsumeStatus.CONSUME_SUCCESS
 
 
 def main():
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # for sigwait, before any thread starts
     database.create_tables()
     consumer = PushConsumer(os.environ["CONSUMER_GROUP"])
-    if hasattr(consumer, "set_name_server_address"):  # rocketmq-client-python 2.x
-        consumer.set_name_server_address(os.environ["NAMESRV_ADDR"])
-    else:  # rocketmq 0.4.4
-        consumer.set_namesrv_addr(os.environ["NAMESRV_ADDR"])
+    consumer.set_name_server_address(os.environ["NAMESRV_ADDR"])
     consumer.set_thread_count(2)
     consumer.subscribe(os.environ["TOPIC"], handle)
     consumer.start()

@@ -22,10 +22,7 @@ class OrderDesk:
     def __init__(self, namesrv_addr, topic):
         self.topic = topic
         self.producer = Producer("order-desk")
-        if hasattr(self.producer, "set_name_server_address"):  # rocketmq-client-python 2.x
-            self.producer.set_name_server_address(namesrv_addr)
-        else:  # rocketmq 0.4.4
-            self.producer.set_namesrv_addr(namesrv_addr)
+        self.producer.set_name_server_address(namesrv_addr)
         self.producer.start()
 
     def place(self, order, timeout_s=60):

@@ -136,7 +136,7 @@ class DriverClient(Protocol):
 
     @property
     def client(self) -> str:
-        """The client and its version, such as ``rocketmq 0.4.4``."""
+        """The client and its version, such as ``rocketmq-client-python 2.0.0``."""
 
     def close(self) -> None:
         """End the client within a limited time.

@@ -60,57 +60,44 @@ class MissingClientError(Exception):
 
 
 class Native:
-    """librocketmq. Hides the differences between the two generations of its package: 0.4.x and 2.x."""
+    """rocketmq-client-python 2.x, which wraps librocketmq."""
 
     def __init__(self, client: Any, ffi: Any, *, package: str, version: str) -> None:
         self.client = client
         self.dll = ffi.dll
-        self.is_v2 = hasattr(client.Producer, "set_name_server_address")
-        library = getattr(ffi.dll, "_name", "") or getattr(ffi, "_DYLIB_PATH", "") or ""
-        self.hello = {"package": package, "version": version, "library": str(library)}
-
-    def _set_nameservers(self, client: Any, addresses: str) -> None:
-        (client.set_name_server_address if self.is_v2 else client.set_namesrv_addr)(addresses)
+        self.hello = {"package": package, "version": version, "library": ffi.dll._name}  # noqa: SLF001 - public in ctypes
 
     def start_consumer(self, job: dict[str, Any], handle: Handler) -> None:
         """Start a consumer whose threads call ``handle`` for each message."""
         names = [*KNOWN_PROPERTIES, *job.get("properties", ())]
-        kind = getattr(self.client, "RecvMessage", None) or self.client.ReceivedMessage
         consumer = self.client.PushConsumer(job["group"], orderly=job["orderly"])
-        self._set_nameservers(consumer, job["nameservers"])
+        consumer.set_name_server_address(job["nameservers"])
         consumer.set_instance_name(job["instance"])
         consumer.set_thread_count(job["threads"])
         consumer.set_message_batch_max_size(1)
         # By default, the library starts a queue at its end if the broker's answer about the group's offset is lost
-        # (RebalancePush::computePullFromWhere), and skips messages. Neither the packages nor the C API can change that.
+        # (RebalancePush::computePullFromWhere), and skips messages. Neither the package nor the C API can change that.
         with contextlib.suppress(AttributeError):
             set_consume_from_where = getattr(self.dll, SET_CONSUME_FROM_WHERE)
             set_consume_from_where(ctypes.c_void_p(_handle(consumer)), CONSUME_FROM_FIRST_OFFSET)
-        # Not subscribe(): if its callback raises, ctypes returns 0, which is CONSUME_SUCCESS, and 0.4.x has no other
-        # way to ask for redelivery.
-        status = self.dll.Subscribe(_handle(consumer), job["topic"].encode(), job["expression"].encode())
-        if int(status or 0):
-            raise RuntimeError(f"Subscribe returned {status}")
 
-        def on_message(_consumer: Any, message: Any) -> int:
-            return CONSUME_SUCCESS if handle(lambda: _native_fields(kind(message), names)) else RECONSUME_LATER
+        def on_message(message: Any) -> int:
+            return CONSUME_SUCCESS if handle(lambda: _native_fields(message, names)) else RECONSUME_LATER
 
-        consumer._register_callback(on_message)  # noqa: SLF001 - see above
+        consumer.subscribe(job["topic"], on_message, job["expression"])
         consumer.start()
         self._clients = [consumer]
 
     def start_producer(self, job: dict[str, Any], _pipe: Pipe) -> None:
-        """Start a producer. 2.x needs a second one for ordered messages."""
-        self._clients = [self._producer(job)]
-        if self.is_v2:
-            # Two producers in one process need two names.
-            self._clients.append(self._producer({**job, "instance": f"{job['instance']}-o"}, orderly=True))
+        """Start a producer, and a second one for ordered messages. Two producers in one process need two names."""
+        ordered = {**job, "instance": f"{job['instance']}-o"}
+        self._clients = [self._producer(job), self._producer(ordered, orderly=True)]
         time.sleep(FIRST_HEARTBEAT_WAIT_S)
 
     def _producer(self, job: dict[str, Any], **kind: bool) -> Any:
         producer = self.client.Producer(job["group"], **kind)
-        self._set_nameservers(producer, job["nameservers"])
-        # Neither package has a method for this, but both bind the function.
+        producer.set_name_server_address(job["nameservers"])
+        # The package binds this function, but has no method for it.
         self.dll.SetProducerInstanceName(_handle(producer), job["instance"].encode())
         producer.set_timeout(job["attempt_ms"])
         if job["max_body_bytes"]:
@@ -124,21 +111,13 @@ class Native:
             if command["op"] == "oneway":
                 self._clients[0].send_oneway(message)
                 return {"oneway": True}
-            if not command["sharding_key"]:
-                result = self._clients[0].send_sync(message)
-            elif self.is_v2:
+            if command["sharding_key"]:
                 result = self._clients[1].send_orderly_with_sharding_key(message, command["sharding_key"])
             else:
-                # No retries: sendAutoRetrySelectImpl takes *another* queue for the second attempt, which breaks the
-                # order.
-                key_hash = command["sharding_hash"]
-                result = self._clients[0].send_orderly(
-                    message, 0, retry_times=0, queue_selector=lambda size, _msg, _arg: key_hash % size
-                )
+                result = self._clients[0].send_sync(message)
             return {"status": int(result.status), "msg_id": result.msg_id}
         finally:
-            if self.is_v2:  # 2.x never frees a message itself; 0.4.x does it with the Python object
-                self.dll.DestroyMessage(_handle(message))
+            self.dll.DestroyMessage(_handle(message))  # the package never frees a message
 
     def _message(self, command: dict[str, Any]) -> Any:
         message = self.client.Message(command["topic"])
@@ -296,13 +275,15 @@ def load(client: str) -> Native | Grpc:
         native = importlib.import_module("rocketmq.client")
     except ModuleNotFoundError as error:
         raise MissingClientError("package", f"{label} is another package: it has no {error.name}") from error
-    except (ImportError, OSError, NotImplementedError) as error:  # both packages: "rocketmq dynamic library not found"
+    except (ImportError, OSError, NotImplementedError) as error:  # "rocketmq dynamic library not found"
         raise MissingClientError(
             "library", f"{label} cannot find librocketmq: {error}", _library_locations(folder)
         ) from error
     except AttributeError as error:
         what = f"the library that {label} found does not match it: {error}"
         raise MissingClientError("library", what, _library_locations(folder)) from error
+    if not hasattr(native, "ConsumeStatus"):
+        raise MissingClientError("package", f"{label} is older than rocketmq-client-python 2.0.0")
     return Native(native, ffi, package=name, version=version)
 
 
@@ -423,7 +404,7 @@ class ConsumerRole:
 
 
 def _handle(client: Any) -> Any:
-    return client._handle  # noqa: SLF001 - for functions of the library that the packages have no method for
+    return client._handle  # noqa: SLF001 - for functions of the library that the package has no method for
 
 
 def _text(value: Any) -> str:

@@ -12,12 +12,9 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from rmqkit.errors import DriverMissingError, UsageError
+from rmqkit.errors import LIBROCKETMQ_NOT_FOUND, DriverMissingError, UsageError
 from rmqkit.system.platforms import quote
 
-NOT_FOUND: Final = "rocketmq dynamic library not found"
-"""The text of the client's ImportError."""
-INSTALL_HINT: Final = "run `rmqkit install-librocketmq`, because pip installs this client without its C++ library"
 RELEASES: Final = "https://github.com/apache/rocketmq-client-cpp/releases"
 
 WHEEL: Final = "rocketmq-client-python==0.5.0rc2"
@@ -74,7 +71,7 @@ def _probe(python: str) -> tuple[Path, str | None]:
     lines = result.stdout.splitlines()
     if result.returncode == 0:
         return Path(lines[-2]), lines[-1]
-    if NOT_FOUND in result.stderr:
+    if LIBROCKETMQ_NOT_FOUND in result.stderr:
         return Path(lines[-1]), None
     reason = result.stderr.splitlines()[-1:]
     if "ModuleNotFoundError" in result.stderr:

@@ -38,9 +38,8 @@ from rmqkit.client.outcomes import (
 from rmqkit.cluster.interception import intercept
 from rmqkit.drivers import GRPC, NATIVE, RMQKIT_ID, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
-from rmqkit.errors import DriverError, DriverMissingError, UsageError, error_summary
+from rmqkit.errors import LIBROCKETMQ_HINT, DriverError, DriverMissingError, UsageError, error_summary
 from rmqkit.history import Outcome
-from rmqkit.protocol.messages import java_hash
 from rmqkit.resources import Closing, temp_prefix
 from rmqkit.waiting import Deadline
 
@@ -311,7 +310,6 @@ class PythonProducer(_Client):
             "keys": " ".join(dict.fromkeys((message.message_id, *message.keys))),
             "properties": properties,
             "sharding_key": message.sharding_key,
-            "sharding_hash": abs(java_hash(message.sharding_key)),
             "delay_level": message.delay_level,
         }
 
@@ -422,8 +420,8 @@ def _to_received(fields: dict[str, Any], pid: int) -> Received:
 # -- The native client (librocketmq)
 
 
-# The rules come from the sources of apache/rocketmq-client-cpp (1.x; 2.x has the same classes) and of the two Python
-# packages. ``DefaultMQProducer::sendDefaultImpl`` tries up to five times (m_retryTimes), also after a status other than
+# The rules come from the sources of apache/rocketmq-client-cpp (1.x; 2.x has the same classes) and of its Python
+# package. ``DefaultMQProducer::sendDefaultImpl`` tries up to five times (m_retryTimes), also after a status other than
 # SEND_OK, drops each attempt's error (``catch (...)``) and reports all failures with one text. So a failure counts as
 # refused only if the source shows that it happens before the first attempt.
 NATIVE_RULES: tuple[ResponseRule, ...] = (
@@ -467,11 +465,9 @@ NATIVE_RULES: tuple[ResponseRule, ...] = (
 )
 
 _NATIVE_HINTS = {
-    "package": "pip install rocketmq==0.4.4 (Linux x86-64, includes the library), or rocketmq-client-python where"
-    " librocketmq 2.x is installed; both use the import name rocketmq, so install only one",
-    "library": "install librocketmq 2.x, which Apache publishes at"
-    " https://github.com/apache/rocketmq-client-cpp/releases (.deb, .rpm and macOS); or, on Linux x86-64, pip uninstall"
-    " rocketmq-client-python and pip install rocketmq==0.4.4, which includes the library",
+    "package": "uninstall any other package with the import name rocketmq. Then run `pip install"
+    " rocketmq-client-python` and `rmqkit install-librocketmq`",
+    "library": LIBROCKETMQ_HINT,
 }
 
 NATIVE_ATTEMPTS = 5

@@ -180,6 +180,11 @@ _pip_install() {
             "see pip's message above, and check that the package index is reachable (pip reads PIP_INDEX_URL and HTTPS_PROXY)"
 }
 
+# Gives rocketmq-client-python its library. The extra test has that client only on this platform.
+librocketmq_ensure() {
+    [ "$(uname -sm)" != "Linux x86_64" ] || run_interruptible "$VENV/bin/rmqkit" install-librocketmq >&2
+}
+
 # Installs the gRPC client in a separate folder, because another client in the environment has the same import name.
 grpc_client_ensure() {
     [ -d "$VENV/grpc/rocketmq" ] ||

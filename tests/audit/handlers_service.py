@@ -505,8 +505,8 @@ def attempt(work: Callable[[], None]) -> int:
 
 
 def consume(group: str) -> object:
-    def handle(_consumer: object, pointer: object) -> int:
-        return attempt(getattr(Purchase(group, client.RecvMessage(pointer).id), group))
+    def handle(message: Any) -> int:
+        return attempt(getattr(Purchase(group, message.id), group))
 
     with transaction():
         sql("INSERT INTO account VALUES (:id, 100, 'new', 0, :now)", id=group)
@@ -515,9 +515,7 @@ def consume(group: str) -> object:
     consumer = client.PushConsumer(group)
     consumer.set_instance_name(group)
     consumer.set_thread_count(1 if group == "one_thread" else 2)
-    # PushConsumer.subscribe raises a handler's exception into ctypes, which then returns an undefined status.
-    client.dll.Subscribe(consumer._handle, b"purchases", b"*")
-    consumer._register_callback(handle)
+    consumer.subscribe("purchases", handle)
     consumer.start()
     return consumer
 

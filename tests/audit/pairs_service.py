@@ -122,8 +122,7 @@ def attempt(shop: str, action: str, order: str) -> bool:
 
 
 def consume(shop: str) -> object:
-    def handle(_consumer: object, pointer: object) -> int:
-        message = client.RecvMessage(pointer)
+    def handle(message: Any) -> int:
         return int(not attempt(shop, message.tags.decode(), message.body.decode()))
 
     with suppress(sa.exc.IntegrityError), engine.begin() as connection:
@@ -132,8 +131,7 @@ def consume(shop: str) -> object:
     consumer = client.PushConsumer(shop, orderly=shop == "orderly")
     consumer.set_instance_name(f"{shop}-{os.getpid()}")
     consumer.set_thread_count(1 if shop == "one_thread" else 2)
-    client.dll.Subscribe(consumer._handle, shop.encode(), b"*")
-    consumer._register_callback(handle)
+    consumer.subscribe(shop, handle)
     consumer.start()
     return consumer
 

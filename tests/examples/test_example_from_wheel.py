@@ -118,6 +118,7 @@ def outside() -> Iterator[WheelInstall]:
         venv.create(here.folder / "venv", with_pip=True)
         pip = [str(here.bin / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
         _run([*pip, str(wheels[0]), "-r", str(EXAMPLE / "requirements.txt")], cwd=here.folder)
+        _run([str(here.bin / "rmqkit"), "install-librocketmq"], cwd=here.folder)
         shutil.copytree(EXAMPLE, here.example, ignore=shutil.ignore_patterns("__pycache__", ".*_cache", ".venv"))
         yield here
 
@@ -202,6 +203,11 @@ def recipe(language: str, title: str) -> str:
     return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
+def with_librocketmq(pipeline: str) -> str:
+    """Add the step that docs/ci.md names for rocketmq-client-python. Only Jenkins's jobs create a new environment."""
+    return pipeline.replace("-r requirements.txt", "-r requirements.txt && .venv/bin/rmqkit install-librocketmq")
+
+
 @pytest.mark.long
 def test_the_quickest_recipe_needs_only_python(repository: WheelInstall, tmp_path: Path) -> None:
     requirements = repository.example / "requirements.txt"
@@ -230,7 +236,7 @@ def test_the_recipe_for_github_actions_runs(repository: WheelInstall) -> None:
 
 @pytest.mark.long
 def test_the_recipe_for_jenkins_runs(repository: WheelInstall) -> None:
-    text = recipe("groovy", "Jenkins")
+    text = with_librocketmq(recipe("groovy", "Jenkins"))
     version = re.findall(r"RMQKIT_VERSION = '(.+)'", text)
     for command in re.findall(r"sh '(.+)'", text):
         repository.run("sh", "-xe", "-c", command, RMQKIT_VERSION=version[0])
@@ -240,7 +246,7 @@ def test_the_recipe_for_jenkins_runs(repository: WheelInstall) -> None:
 def fault_commands(system: str) -> list[str]:
     """Return the commands of a CI system's recipe for ``rmqkit run``."""
     if system == "Jenkins":
-        return re.findall(r"sh '(.+)'", recipe("groovy", "Faults in Jenkins"))
+        return re.findall(r"sh '(.+)'", with_librocketmq(recipe("groovy", "Faults in Jenkins")))
     jobs = yaml.safe_load(recipe("yaml", f"Faults in {system}"))
     if system == "GitLab CI":
         return jobs["faults"]["script"]

@@ -66,7 +66,7 @@ esac
 STUBS = {
     "python3": PYTHON,
     "rmqkit": f"""#!/bin/bash
-case "$*" in 'drill '*' --help') exit "${{HELP_CODE:-0}}" ;; esac
+case "$*" in 'drill '*' --help') exit "${{HELP_CODE:-0}}" ;; install-librocketmq) exit ;; esac
 echo "rmqkit $1" >>"$NOTES"
 [ "$1" != build ] || [ -z "$BUILD_LINGER" ] || exec {sys.executable} -c "$BUILD_LINGER"
 [ -z "$WORDS" ] || echo "$*" >>"$WORDS"

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.cluster
 
 NATIVE = RunPlan(driver="native", version="4.9.8", backend="process", timing="fast", rate=40, acked=80)
 JAVA, GRPC = replace(NATIVE, driver="java", backend="docker"), replace(NATIVE, driver="grpc", version="5.5.1")
-CLIENTS = {"java": "rocketmq-client {}", "native": "rocketmq 0.4.4", "grpc": "rocketmq-python-client 5."}
+CLIENTS = {"java": "rocketmq-client {}", "native": "rocketmq-client-python 2.", "grpc": "rocketmq-python-client 5."}
 
 
 def passed(plan: RunPlan, faults: Faults, folder: Path) -> dict[str, dict[str, int]]:

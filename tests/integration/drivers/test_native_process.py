@@ -3,21 +3,48 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from native_v2 import TARGET, NativeV2
+from loopback_broker import LoopbackBroker
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
-from rmqkit.drivers.python_client import NativeProducer
+from rmqkit.drivers import Target
+from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 from rmqkit.errors import DriverError, DriverMissingError, UsageError
+from rmqkit.protocol.codes import RequestCode, ResponseCode
+from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
+
+TARGET = Target(nameservers=("127.0.0.1:1",))
+
+
+@pytest.fixture
+def broker() -> Iterator[LoopbackBroker]:
+    """A broker for the real client. It accepts messages for the topic T, and never answers those for hang."""
+
+    def accept(command: Command) -> Command | None:
+        if command.ext["topic"] == "hang":
+            return None
+        code = ResponseCode.FLUSH_SLAVE_TIMEOUT if command.ext["topic"] == "uncopied" else ResponseCode.SUCCESS
+        return Command.answer(command, code=code, ext={"msgId": "x", "queueId": 0, "queueOffset": 0})
+
+    with LoopbackBroker("T", queues=1) as broker:
+        broker.topics |= {"hang", "uncopied"}
+        broker.override[RequestCode.SEND_MESSAGE] = accept
+        yield broker
+
+
+def target_of(broker: LoopbackBroker) -> Target:
+    return Target(nameservers=(broker.address,))
 
 
 def is_gone(pid: int) -> bool:
@@ -31,13 +58,13 @@ def until(condition: Callable[[], bool], what: str) -> None:
     wait_until(lambda: condition() or Pending("not yet"), label=what, timeout_s=15)
 
 
-def test_a_send_is_unknown_if_its_process_is_killed(native_v2: NativeV2) -> None:
-    with native_v2.producer() as producer:
+def test_a_send_is_unknown_if_its_process_is_killed(broker: LoopbackBroker) -> None:
+    with NativeProducer(target_of(broker)) as producer:
         first = producer.pid
         outcomes: list[SendOutcome] = []
         thread = threading.Thread(target=lambda: outcomes.append(producer.send(OutgoingMessage("hang", b"x"))))
         thread.start()
-        until(lambda: bool(native_v2.calls("SendMessageSync")), "the send is in the library")
+        until(lambda: bool(broker.received(RequestCode.SEND_MESSAGE)), "the send has arrived")
         os.kill(first, signal.SIGKILL)
         thread.join(10)
         (outcome,) = outcomes
@@ -48,20 +75,14 @@ def test_a_send_is_unknown_if_its_process_is_killed(native_v2: NativeV2) -> None
         assert producer.processes_started == 2
 
 
-@pytest.mark.parametrize(
-    ("topic", "action"),
-    [("abort", "signal 6 (SIGABRT)"), ("segfault", "signal 11 (SIGSEGV)"), ("end", "ended with code 3")],
-)
-def test_a_crash_of_the_native_library_does_not_end_the_test(native_v2: NativeV2, topic: str, action: str) -> None:
-    with native_v2.producer() as producer:
-        outcome = producer.send(OutgoingMessage(topic, b"x"))
-        assert isinstance(outcome, OutcomeUnknown)
-        assert action in outcome.reason
+def test_only_the_status_ok_means_stored(broker: LoopbackBroker) -> None:
+    with NativeProducer(target_of(broker)) as producer:
         assert isinstance(producer.send(OutgoingMessage("T", b"x")), Acknowledged)
+        assert isinstance(producer.send(OutgoingMessage("uncopied", b"x")), OutcomeUnknown)
 
 
-def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> None:
-    with native_v2.producer() as producer:
+def test_a_hanging_send_is_unknown_and_blocks_no_other(broker: LoopbackBroker) -> None:
+    with NativeProducer(target_of(broker)) as producer:
         pid = producer.pid
         outcome = producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.3)
         assert isinstance(outcome, OutcomeUnknown)
@@ -70,9 +91,9 @@ def test_a_hanging_send_is_unknown_and_blocks_no_other(native_v2: NativeV2) -> N
         assert producer.pid == pid, "it answers pings: no reason to end what others have in flight"
 
 
-def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_with_hanging_calls_is_replaced(broker: LoopbackBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rmqkit.drivers.python_client.STUCK_AFTER_S", 0.2)
-    with native_v2.producer() as producer:
+    with NativeProducer(target_of(broker)) as producer:
         pid = producer.pid
         producer.send(OutgoingMessage("hang", b"x"), timeout_s=0.1)
 
@@ -82,8 +103,8 @@ def test_a_process_with_hanging_calls_is_replaced(native_v2: NativeV2, monkeypat
         until(replaced, "another process")
 
 
-def test_a_stopped_process_is_replaced(native_v2: NativeV2) -> None:
-    with native_v2.producer() as producer:
+def test_a_stopped_process_is_replaced(broker: LoopbackBroker) -> None:
+    with NativeProducer(target_of(broker)) as producer:
         pid = producer.pid
         os.kill(pid, signal.SIGSTOP)
         outcome = producer.send(OutgoingMessage("T", b"x"), timeout_s=0.2)
@@ -94,22 +115,22 @@ def test_a_stopped_process_is_replaced(native_v2: NativeV2) -> None:
 
 
 def test_a_message_not_read_by_a_stopped_process_is_refused(
-    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
+    broker: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The message is larger than a pipe's buffer, so the write itself needs a timeout."""
     monkeypatch.setattr("rmqkit.drivers.line_process.WRITE_TIMEOUT_S", 1.5)
-    with native_v2.producer(max_body_bytes=4 << 20) as producer:
+    with NativeProducer(target_of(broker), max_body_bytes=4 << 20) as producer:
         pid = producer.pid
         os.kill(pid, signal.SIGSTOP)
         outcome = producer.send(OutgoingMessage("T", b"x" * 1_000_000), timeout_s=0.2)
         assert isinstance(outcome, Refused)
         assert f"process {pid} was killed: it read no input for 1.5 s" in outcome.reason
         assert isinstance(producer.send(OutgoingMessage("T", b"x" * 1_000_000)), Acknowledged)
-    assert len(native_v2.calls("SetByteMessageBody")) == 1
+    assert len(broker.received(RequestCode.SEND_MESSAGE)) == 1
 
 
-def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
-    with native_v2.producer() as producer:
+def test_a_message_is_refused_if_no_new_process_starts(broker: LoopbackBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+    with NativeProducer(target_of(broker)) as producer:
         os.kill(producer.pid, signal.SIGKILL)
         until(lambda: not producer._process.alive, "it is gone")
         with monkeypatch.context() as busy:  # a machine on which nothing starts in time
@@ -121,34 +142,32 @@ def test_a_message_is_refused_if_no_new_process_starts(native_v2: NativeV2, monk
 
 
 def test_a_consumer_reports_a_dead_process_once_and_starts_a_new_one(
-    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
+    broker: LoopbackBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rmqkit.drivers.python_client._CONSUMER_PING_TIMEOUT_S", 2.0)
-    with native_v2.consumer() as consumer:
-        while len(consumer.poll(1)):
-            pass
+    broker.queues[0] = 1
+    with NativeConsumer(target_of(broker), topic="T", consumer_group="g") as consumer:
+        until(lambda: bool(consumer.poll(1)), "a message")
         os.kill(consumer.pid, signal.SIGKILL)
         wait_until(
             lambda: not Path(f"/proc/{consumer.pid}").exists() or Pending("it runs"), label="it has ended", timeout_s=30
         )
         with pytest.raises(DriverError, match=r"was ended by signal 9 \(SIGKILL\)"):
             consumer.poll(5)
-        assert consumer.poll(5), "what was not acknowledged comes again"
-        while len(consumer.poll(0.2)):
-            pass
+        until(lambda: bool(consumer.poll(1)), "the message that was not acknowledged")
         os.kill(consumer.pid, signal.SIGSTOP)
         with pytest.raises(DriverError, match="does not answer a ping; it was killed"):
             consumer.poll(0.1)
-        assert consumer.poll(5)
+        until(lambda: bool(consumer.poll(1)), "the message, from a third process")
 
 
-def test_the_process_ends_with_its_parent(native_v2: NativeV2, tmp_path: Path) -> None:
+def test_the_process_ends_with_its_parent(broker: LoopbackBroker, tmp_path: Path) -> None:
     program = f"""
-import os, sys, time
-sys.path.insert(0, {str(Path(__file__).parent)!r})
-from rmqkit.drivers.python_client import NativeProducer
+import time
 from rmqkit.drivers import Target
-producer = NativeProducer(Target(nameservers=("127.0.0.1:1",)), path={native_v2.path!r})
+from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
+from rmqkit.drivers import Target
+producer = NativeProducer(Target(nameservers=({broker.address!r},)))
 print(producer.pid, flush=True)
 time.sleep(3600)
 """
@@ -167,16 +186,16 @@ time.sleep(3600)
 
 
 def test_closing_ends_the_process_and_removes_its_home(
-    native_v2: NativeV2, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    broker: LoopbackBroker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     before = set(tmp_path.iterdir())
-    producer = native_v2.producer()
+    producer = NativeProducer(target_of(broker))
     pid = producer.pid
     producer.close()
     producer.close()
     assert is_gone(pid)
-    assert {path.name for path in set(tmp_path.iterdir()) - before} <= {"calls"}
+    assert set(tmp_path.iterdir()) == before
     with pytest.raises(UsageError, match="this driver is closed"):
         producer.send(OutgoingMessage("T", b"x"))
 
@@ -202,30 +221,19 @@ def test_a_missing_package_is_reported_with_the_command_to_install_it(tmp_path: 
     text = str(caught.value)
     assert text.startswith("the native driver has no usable client: no package named rocketmq\n")
     assert f"interpreter: {bare}/bin/python" in text
-    assert "pip install rocketmq==0.4.4" in text
-    assert "rocketmq-client-python" in text
+    assert "`pip install rocketmq-client-python` and `rmqkit install-librocketmq`" in text
 
 
-def test_a_missing_library_is_reported_with_the_searched_paths(
-    native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("FAKE_ROCKETMQ_FOUND", "")
+def test_a_missing_library_is_reported_with_the_searched_paths(tmp_path: Path) -> None:
+    package = Path(find_spec("rocketmq").origin).parent
+    shutil.copytree(package, tmp_path / "rocketmq", ignore=shutil.ignore_patterns("librocketmq.so"))
     with pytest.raises(DriverMissingError) as caught:
-        native_v2.producer()
+        NativeProducer(TARGET, path=[str(tmp_path)])
     text = str(caught.value)
-    assert "rocketmq-client-python 2.0.0 in " in text
     assert "cannot find librocketmq: rocketmq dynamic library not found" in text
-    assert f"beside the package: {native_v2.path[0]}/rocketmq/librocketmq.so" in text
+    assert f"beside the package: {tmp_path}/rocketmq/librocketmq.so" in text
     assert "by the system's loader (ldconfig; LD_LIBRARY_PATH is " in text
-    assert "What to do: install librocketmq 2.x" in text
-    assert "https://github.com/apache/rocketmq-client-cpp/releases" in text
-
-
-def test_a_library_of_the_wrong_generation_is_reported(native_v2: NativeV2, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The package 2.0.0 is used with the library of 0.4.4, which has no CreateOrderlyProducer."""
-    monkeypatch.setenv("FAKE_ROCKETMQ_WITHOUT", "CreateOrderlyProducer")
-    with pytest.raises(DriverMissingError, match=r"does not match it: .*undefined symbol: CreateOrderlyProducer"):
-        native_v2.producer()
+    assert "What to do: run `rmqkit install-librocketmq`" in text
 
 
 def test_a_different_package_of_the_same_name_is_reported(tmp_path: Path) -> None:

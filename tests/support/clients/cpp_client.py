@@ -40,8 +40,7 @@ def send(command: dict[str, Any]) -> str:
 
 
 def consume(command: dict[str, Any]) -> str:
-    def handle(_consumer: object, pointer: object) -> int:
-        message = client.RecvMessage(pointer)
+    def handle(message: Any) -> int:
         body, retries = message.body.decode(), message.reconsume_times
         emit(kind="begin", body=body, message_id=message.id, retries=retries)
         time.sleep(command["workMs"] / 1000)
@@ -52,9 +51,7 @@ def consume(command: dict[str, Any]) -> str:
     consumer = client.PushConsumer(command["group"], orderly=command["mode"] == "orderly", message_model=model)
     consumer.set_instance_name(command["instance"])
     consumer.set_thread_count(4)  # by default, one for each core
-    # PushConsumer.subscribe raises a handler's exception into ctypes, which then returns an undefined status.
-    client.dll.Subscribe(consumer._handle, command["topic"].encode(), command["tags"].encode())
-    consumer._register_callback(handle)
+    consumer.subscribe(command["topic"], handle, command["tags"])
     consumer.start()
     consumers.append(consumer)
     return ""

@@ -33,9 +33,6 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "audit": Subcommand("audit", "audit", "Check that consumers are idempotent and sends are atomic."),
         "run": Subcommand("run", "run", "Run your tests against a cluster, and repeat them under faults."),
         "serve": Subcommand("serve", "serve", "Start a cluster with an HTTP API that injects faults."),
-        "install-librocketmq": Subcommand(
-            "librocketmq", "install_librocketmq", "Install the library of rocketmq-client-python."
-        ),
     },
     "Test a failover": {
         "drill": Subcommand("drills", "drill", "Start a cluster, kill its leader and check for lost messages."),
@@ -51,6 +48,11 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "load": Subcommand("load", "app", "Generate load, and count acknowledged and failed sends."),
         "down": Subcommand("clusters", "down", "Stop and remove a cluster."),
         "build": Subcommand("clusters", "build", "Build a RocketMQ version."),
+    },
+    "Set up a client": {
+        "install-librocketmq": Subcommand(
+            "librocketmq", "install_librocketmq", "Install the library of rocketmq-client-python."
+        ),
     },
     "Look at results": {
         "report": Subcommand("report", "report", "Print the verdict of a saved run, and create its HTML page."),

@@ -29,7 +29,7 @@ def charge(order, key):
 
 
 def handle(message):
-    """Handle a message. Return a status even after an error: the client does not retry after an exception."""
+    """Handle a message. Return a status even after an error: if this function raises, its result is undefined."""
     order = message.body.decode()
     key = message.id if MISTAKE == "message-id" else order
     if MISTAKE == "early-ack":

@@ -23,7 +23,7 @@ from _pairs import row, timed
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.producer import Producer
-from rmqkit.transport.pool import ChannelPool
+from rmqkit.client.transport.pool import ChannelPool
 
 BASELINE = 10_000
 BATCH = 100

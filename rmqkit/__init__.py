@@ -35,8 +35,8 @@ _EXPORTS = {
     "runs.start": ["run_plan"],
     "services.assessment": ["Assessment"],
     "settings": ["Settings"],
-    "spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],
-    "transport.pool": ["ChannelPool"],
+    "cluster.spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],
+    "client.transport.pool": ["ChannelPool"],
 }
 _MODULES = {name: f"rmqkit.{module}" for module, names in _EXPORTS.items() for name in names}
 __all__ = list(_MODULES)

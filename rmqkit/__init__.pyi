@@ -9,11 +9,13 @@ from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import PortBlock
+from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.cluster.start import attach_cluster, start_cluster
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.fixtures.service import RmqService
@@ -26,8 +28,6 @@ from rmqkit.runs.start import run_plan
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.pool import ChannelPool
 
 __all__ = [
     "FIRST",

@@ -20,7 +20,7 @@ SERVICE_VERSION = "5.5.1"
 """The default for commands that test a service, and for pytest options that need RocketMQ 5. It needs no compiling."""
 DEFAULT_MODE = "dledger"
 MODE_NAMES = "dledger (default), controller (RocketMQ 5), master-slave or single"
-"""The modes for help texts, repeated here so that help need not import ``rmqkit.replication``."""
+"""The modes for help texts, repeated here so that help need not import ``rmqkit.cluster.replication``."""
 BACKENDS = ("auto", "docker", "process")
 DEFAULT_BACKEND = "auto"
 BUILD_MISSING = "missing"

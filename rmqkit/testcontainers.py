@@ -16,6 +16,7 @@ from testcontainers.core.container import DockerContainer
 from testcontainers.core.network import Network
 
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import topics
 from rmqkit.cluster.backends.backend import DOCKER
 from rmqkit.cluster.backends.choice import build_if_missing
@@ -26,16 +27,15 @@ from rmqkit.cluster.interception import check_fixed_ports, resolve_advertise, ru
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
+from rmqkit.cluster.replication import DLEDGER
+from rmqkit.cluster.spec.broker_conf import CONF
+from rmqkit.cluster.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS, proxy_java_opts
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.faults import FaultBlock, kill_leader
-from rmqkit.replication import DLEDGER
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
-from rmqkit.spec.broker_conf import CONF
-from rmqkit.spec.layout import LOOPBACK, TEST_CONFIG, TEST_JAVA_OPTS, TEST_TIMER_SLACK_MS, proxy_java_opts
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

@@ -23,6 +23,7 @@ from rmqkit.checks.verdict import ADVICE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import pull_once, read_queue
 from rmqkit.errors import (
     FaultError,
@@ -39,7 +40,6 @@ from rmqkit.history.table import escape_surrogates
 from rmqkit.interceptor.deliveries import fields_of, identity_of
 from rmqkit.interceptor.exchange import is_internal
 from rmqkit.interceptor.producers import BODY_CHARACTERS
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC, store_copy
 from rmqkit.services.sandbox import Sandbox
 

@@ -16,11 +16,11 @@ from rmqkit.bugs.matching import Circumstances, Loss, may_affect
 from rmqkit.checks.availability import FaultInterval, fault_intervals
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet
+from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.cluster.spec.spec import PROXY_SERVICE
 from rmqkit.errors import RmqkitError
 from rmqkit.history import Event, History, Outcome, SendRecord
 from rmqkit.history.history import ELECTED, PROBE_ACKED
-from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.spec import PROXY_SERVICE
 
 _MARGIN_NS = 3e9
 """How long before or after a fault an acknowledgement counts as made during it."""

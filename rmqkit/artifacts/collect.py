@@ -16,18 +16,18 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.security import redact, secret_keys
+from rmqkit.cluster.spec.security import HIDDEN, SECRET_NAME, hide_secrets
+from rmqkit.cluster.spec.spec import NET_SERVICE
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import Schedule
 from rmqkit.load.recording import Sampler
 from rmqkit.resources import temp_prefix
-from rmqkit.spec.security import HIDDEN, SECRET_NAME, hide_secrets
-from rmqkit.spec.spec import NET_SERVICE
 from rmqkit.system.signals import signals_deferred
-from rmqkit.transport.pool import ChannelPool
 
 CONSOLE = "console.log"
 LOG_PATTERNS = ("broker*.log", "namesrv*.log", "store*.log", "remoting.log", "pop.log", "gc*")

@@ -13,15 +13,15 @@ from typing import Any, Final, Self
 from rmqkit.artifacts.store import StoreMatch, find_logs, ids_of, read_store
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.pull import read_queue
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.replication import DLEDGER, Replication
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import PeerStatus
 from rmqkit.errors import RmqkitError, installed_paths, plural
 from rmqkit.history import History, Outcome
-from rmqkit.replication import DLEDGER, Replication
 from rmqkit.resources import temp_prefix
-from rmqkit.transport.pool import ChannelPool
 
 
 class MessageState(StrEnum):

@@ -19,11 +19,11 @@ from rmqkit.bugs.matching import BugMatches, Circumstances, match_bugs
 from rmqkit.checks import Thresholds, Verdict, fault_intervals
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.clock import unix_s
+from rmqkit.cluster.spec.security import hide_secrets
 from rmqkit.errors import FieldError, MachineError, RmqkitError, UsageError, printable
 from rmqkit.fields import read_fields
 from rmqkit.history import History, load_history, save_history
 from rmqkit.resources import refuse_links, replacing
-from rmqkit.spec.security import hide_secrets
 from rmqkit.system.platforms import join_command, quote
 
 _ESCAPES = {"<": "&lt;", ">": "&gt;", **{mark: f"\\{mark}" for mark in "\\|`*_[#"}}

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from rmqkit.client.protocol.bodies import parse_properties
+from rmqkit.client.protocol.messages import MAGIC_FILLER, MAGIC_V1, MAGIC_V2, StoredMessage, decode_messages
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import StoreError, WireError
-from rmqkit.protocol.bodies import parse_properties
-from rmqkit.protocol.messages import MAGIC_FILLER, MAGIC_V1, MAGIC_V2, StoredMessage, decode_messages
 from rmqkit.resources import Closing
 
 MAGIC: Final = 1

@@ -8,9 +8,9 @@ from typing import Final
 
 from pydantic import BaseModel, JsonValue, ValidationError
 
+from rmqkit.client.protocol.messages import KEYS, TAGS
 from rmqkit.errors import UsageError
 from rmqkit.interceptor.gate import Message
-from rmqkit.protocol.messages import KEYS, TAGS
 
 _HINT: Final = 'write one message on each line, such as {"topic": "orders", "tag": "paid", "body": {"id": 7}}'
 

@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 from rmqkit.audit.waits import LONG_WAIT_S
 from rmqkit.checks import Party
+from rmqkit.cluster.options import Option, check_duration, check_namesrv_env
 from rmqkit.errors import UsageError
-from rmqkit.runs.options import Option, check_duration, check_namesrv_env
 from rmqkit.services.accepted import ACCEPTED_FILE
 
 

@@ -23,7 +23,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 from rmqkit.audit import waits
 from rmqkit.audit.edits import NULL, flattened, without_ids, without_times
-from rmqkit.spec.layout import LOOPBACK
+from rmqkit.cluster.spec.layout import LOOPBACK
 
 Headers = tuple[tuple[str, str], ...]
 

@@ -33,6 +33,7 @@ from rmqkit.audit.results import AuditSummary, Result, UntestableError, gap
 from rmqkit.audit.source import locate
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, identify, party_of
 from rmqkit.checks import Party, VerdictStatus
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.errors import RmqkitError, ServiceError, UsageError
 from rmqkit.interceptor.gate import open_gate
 from rmqkit.runs.recorder import unfinished
@@ -42,7 +43,6 @@ from rmqkit.services.findings import listed
 from rmqkit.services.passwords import Passwords
 from rmqkit.services.runner import OUTPUT
 from rmqkit.services.sandbox import Sandbox
-from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.platforms import join_command
 
 logger = logging.getLogger(__name__)

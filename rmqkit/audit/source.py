@@ -11,9 +11,9 @@ from rmqkit.audit import waits
 from rmqkit.audit.experiments.senders import Repetition, Target
 from rmqkit.audit.lab import Lab
 from rmqkit.audit.steps import DeliveryStep, Site
+from rmqkit.client.protocol.threads import HANDLES_MESSAGE, HANDLES_REQUEST, SENDS_MESSAGE, USES_DATABASE
 from rmqkit.errors import LockBusyError
 from rmqkit.interceptor.gate import Fate
-from rmqkit.protocol.threads import HANDLES_MESSAGE, HANDLES_REQUEST, SENDS_MESSAGE, USES_DATABASE
 
 _MAX_FRAMES: Final = 4
 _MAX_WRITES: Final = 3

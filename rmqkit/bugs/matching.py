@@ -13,10 +13,10 @@ from pydantic import TypeAdapter, ValidationError
 from rmqkit.bugs.catalog import KnownBug, Signature, known_bugs
 from rmqkit.checks import LOST, Finding, Verdict, fault_intervals
 from rmqkit.checks.availability import FaultInterval
+from rmqkit.cluster.spec.versions import in_ranges, release
 from rmqkit.errors import MachineError, installed_paths, plural
 from rmqkit.history import History, query
 from rmqkit.history.history import group_of_broker
-from rmqkit.spec.versions import in_ranges, release
 
 _EFFECTS_OF_A_LOSS = ("vanished", "misplaced")
 """A consumer may have received a message before it was lost, and another message then takes its offset."""

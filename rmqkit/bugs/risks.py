@@ -9,10 +9,10 @@ from typing import Final
 
 from rmqkit.bugs.catalog import known_bugs
 from rmqkit.clock import unix_s
+from rmqkit.cluster.replication import DLEDGER
+from rmqkit.cluster.spec.versions import VULNERABILITIES, in_ranges
 from rmqkit.cluster.status import BrokerWarning, ClusterStatus, Findings
 from rmqkit.errors import installed_paths
-from rmqkit.replication import DLEDGER
-from rmqkit.spec.versions import VULNERABILITIES, in_ranges
 
 CERTIFICATE_WARNING_S: Final = 30 * 86400
 ROLE_NOT_CHECKED: Final = (

@@ -9,10 +9,10 @@ from dataclasses import asdict, dataclass, fields, replace
 from operator import attrgetter
 from typing import Any
 
+from rmqkit.client.protocol.codes import response_name
 from rmqkit.errors import printable
 from rmqkit.history import NO_ANSWER, TEST_PRODUCER, ClientEvent, Delay, EventKind, History, TransactionEnd
 from rmqkit.history.table import escape_surrogates
-from rmqkit.protocol.codes import response_name
 
 
 @dataclass(frozen=True, slots=True)

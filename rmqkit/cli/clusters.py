@@ -35,7 +35,10 @@ from rmqkit.cluster.backends.choice import (
 )
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.cluster.consumer_groups import MESSAGE_TYPE, Inspector
+from rmqkit.cluster.options import ALLOW_FAULTS, CONFIG, FIXES, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.cluster.ownership import OwnedCluster
+from rmqkit.cluster.replication import MODES, mode_of
+from rmqkit.cluster.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
@@ -43,10 +46,7 @@ from rmqkit.history import History
 from rmqkit.ops.attach import attach
 from rmqkit.ops.cluster_yaml import read_deployment
 from rmqkit.ops.engine import parse_engines
-from rmqkit.replication import MODES, mode_of
-from rmqkit.runs.options import ALLOW_FAULTS, CONFIG, FIXES, NamespaceFaultOptions, NamespaceOptions, broker_keys
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
-from rmqkit.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 logger = logging.getLogger(__name__)

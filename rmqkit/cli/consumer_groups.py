@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import typer
 
 from rmqkit.cli.output import table
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.consumer_groups import ERROR, WARNING, ConsumerGroupStatus, Inspector, Problem
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import RmqkitError, UsageError, error_summary
-from rmqkit.transport.pool import ChannelPool
 
 ConsumerGroups = Annotated[
     list[str] | None,

@@ -19,11 +19,11 @@ from rmqkit.cli.output import show, show_json
 from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.ops.attach import attach
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import OnResult, RunRecorder
 from rmqkit.runs.start import run_plan

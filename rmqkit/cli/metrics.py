@@ -9,13 +9,13 @@ from functools import partial
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.consumer_groups import Backlog, fetch_backlogs
 from rmqkit.cluster.copies import compare_copies, count_differences
 from rmqkit.cluster.peers import PeerSet, discover
 from rmqkit.cluster.problems import examine
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare, fetch_status
 from rmqkit.errors import ClusterError, RmqkitError
-from rmqkit.transport.pool import ChannelPool
 
 logger = logging.getLogger(__name__)
 

@@ -16,14 +16,14 @@ from typing import Annotated, Any, get_args, get_type_hints
 
 import typer
 
-from rmqkit.errors import UsageError
-from rmqkit.runs.options import (
+from rmqkit.cluster.options import (
     BACKEND,
     GROUP,
     NamespaceOptions,
     declared_options,
     option_name,
 )
+from rmqkit.errors import UsageError
 from rmqkit.settings import Settings, parse_duration
 from rmqkit.timing import heartbeat_ms
 

@@ -22,19 +22,19 @@ from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_unwrapped
 from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
+from rmqkit.client.transport.connect import ClientSecurity, host_of
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import readiness
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
 from rmqkit.cluster.problems import examine
 from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync
 from rmqkit.cluster.security import verify_access_control
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, plural, printable
 from rmqkit.ops.attach import attach
 from rmqkit.ops.deployment import Deployment
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.system.terminal import table_lines
-from rmqkit.transport.connect import ClientSecurity, host_of
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
 if TYPE_CHECKING:

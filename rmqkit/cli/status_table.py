@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from rmqkit.cli.output import show, table, terminal_width
 from rmqkit.client.broker import RuntimeInfo
+from rmqkit.client.transport.connect import host_of
+from rmqkit.cluster.replication import mode_of
 from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
 from rmqkit.errors import installed_paths
-from rmqkit.replication import mode_of
 from rmqkit.system.terminal import display_width, table_lines
-from rmqkit.transport.connect import host_of
 
 if TYPE_CHECKING:
     from rmqkit.ops.processes import Process

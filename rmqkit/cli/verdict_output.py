@@ -11,11 +11,11 @@ from rmqkit.artifacts.saved_runs import RunFolder
 from rmqkit.bugs.matching import BugMatches
 from rmqkit.checks import Outage, Timeline, Verdict
 from rmqkit.cli.output import show, show_json, show_unwrapped, table, terminal_width
+from rmqkit.cluster.options import command_line
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
 from rmqkit.report.assessment import abridged, render_markdown, terminal_lines
 from rmqkit.report.overview import FAULT_COLUMNS, fault_row, reasons
-from rmqkit.runs.options import command_line
 from rmqkit.services.assessment import Assessment
 
 logger = logging.getLogger(__name__)

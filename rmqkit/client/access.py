@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from rmqkit.client.protocol.frames import Credentials, Secret
+from rmqkit.client.transport.connect import ClientSecurity, Tls, TlsVerification
 from rmqkit.errors import UsageError
-from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
 
 
 def access_of(settings: Settings) -> ClientSecurity:

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from rmqkit.client.protocol import bodies
+from rmqkit.client.protocol.bodies import ConsumerConnections, QueueRange, TopicConfig
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.messages import TEMPLATE_TOPIC, StoredMessage, decode_messages
 from rmqkit.client.request import ServerClient, header_int, refusal_error
+from rmqkit.client.transport.pool import Requester
 from rmqkit.clock import unix_s
 from rmqkit.errors import NotSupportedError, RemoteError, RequestTimeoutError, TransportError, UsageError, WireError
-from rmqkit.protocol import bodies
-from rmqkit.protocol.bodies import ConsumerConnections, QueueRange, TopicConfig
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.messages import TEMPLATE_TOPIC, StoredMessage, decode_messages
-from rmqkit.transport.pool import Requester
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 MASTER_ROLES: Final = ("SYNC_MASTER", "ASYNC_MASTER")

@@ -31,6 +31,10 @@ from rmqkit.client.group import (
 )
 from rmqkit.client.message import RETRY_PREFIX, MessageQueue, retry_topic
 from rmqkit.client.nameserver import Routes
+from rmqkit.client.protocol.bodies import Subscription, parse_reset_offsets
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import (
     FIRST,
     PullResult,
@@ -42,6 +46,9 @@ from rmqkit.client.pull import (
     pull_command,
 )
 from rmqkit.client.request import CREATE_GROUP_HINT, request_all
+from rmqkit.client.transport.channel import Channel, Ticket, read_any
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_ns
 from rmqkit.errors import (
     ClusterError,
@@ -54,13 +61,6 @@ from rmqkit.errors import (
     UsageError,
     WaitTimeoutError,
 )
-from rmqkit.protocol.bodies import Subscription, parse_reset_offsets
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage
-from rmqkit.transport.channel import Channel, Ticket, read_any
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
 ROUTE_INTERVAL_S = 2.0

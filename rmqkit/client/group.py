@@ -16,11 +16,11 @@ from dataclasses import dataclass
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, check_topic, java_order, retry_topic
+from rmqkit.client.protocol.bodies import SQL92, SUBSCRIBE_ALL, ConsumerConnections, Subscription, TopicRoute
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.clock import unix_ns
 from rmqkit.errors import OtherSubscriptionError, RemoteError, TransportError, UsageError, WireError, plural
-from rmqkit.protocol.bodies import SQL92, SUBSCRIBE_ALL, ConsumerConnections, Subscription, TopicRoute
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 HEARTBEAT_INTERVAL_S = 30.0
 """ClientConfig.heartbeatBrokerInterval. A broker forgets a client after 120 s without a heartbeat

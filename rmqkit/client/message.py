@@ -11,10 +11,17 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from types import MappingProxyType
 
+from rmqkit.client.protocol.frames import MAX_FRAME_BYTES
+from rmqkit.client.protocol.messages import (
+    FLAG_COMPRESSED,
+    KEYS,
+    MAX_PROPERTIES_BYTES,
+    TAGS,
+    UNIQUE_KEY,
+    encode_properties,
+)
 from rmqkit.clock import unix_ns
 from rmqkit.errors import UsageError
-from rmqkit.protocol.frames import MAX_FRAME_BYTES
-from rmqkit.protocol.messages import FLAG_COMPRESSED, KEYS, MAX_PROPERTIES_BYTES, TAGS, UNIQUE_KEY, encode_properties
 
 DEFAULT_DELAYS_S = (1, 5, 10, 30, *range(60, 601, 60), 1200, 1800, 3600, 7200)
 """The delay of each level, unless a broker's ``messageDelayLevel`` sets others (MessageStoreConfig)."""

@@ -8,7 +8,18 @@ from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from rmqkit.client.protocol.bodies import (
+    ClusterInfo,
+    TopicRoute,
+    parse_cluster_info,
+    parse_properties,
+    parse_route,
+    parse_topic_list,
+)
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.request import ServerClient
+from rmqkit.client.transport.connect import parse_nameservers
+from rmqkit.client.transport.pool import Requester
 from rmqkit.errors import (
     ClusterError,
     NotFoundError,
@@ -18,17 +29,6 @@ from rmqkit.errors import (
     WireError,
     error_summary,
 )
-from rmqkit.protocol.bodies import (
-    ClusterInfo,
-    TopicRoute,
-    parse_cluster_info,
-    parse_properties,
-    parse_route,
-    parse_topic_list,
-)
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.transport.connect import parse_nameservers
-from rmqkit.transport.pool import Requester
 
 
 class NameServerClient(ServerClient):

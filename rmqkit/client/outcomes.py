@@ -14,10 +14,10 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import TypeAlias
 
+from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.client.request import ACCESS_ERRORS
 from rmqkit.errors import printable
 from rmqkit.history import Cause, Outcome
-from rmqkit.protocol.codes import ResponseCode
 
 
 class RequestKind(Enum):

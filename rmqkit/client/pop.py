@@ -11,16 +11,16 @@ from rmqkit.client.consumer import QueueLag, query_lag
 from rmqkit.client.group import readable_queues
 from rmqkit.client.message import RETRY_PREFIX, MessageQueue, retry_topic
 from rmqkit.client.nameserver import Routes
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage, decode_messages
 from rmqkit.client.pull import MAX_MESSAGES
 from rmqkit.client.request import request_all
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_ns
 from rmqkit.errors import NoLeaderError, RemoteError, RmqkitError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage, decode_messages
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
 INVISIBLE_S = 5

@@ -26,14 +26,14 @@ from rmqkit.client.outcomes import (
     refuse_not_in_sync,
     with_remark,
 )
+from rmqkit.client.protocol.bodies import TopicRoute
+from rmqkit.client.protocol.codes import ResponseCode, response_name
+from rmqkit.client.protocol.frames import Command, Request
+from rmqkit.client.protocol.messages import SendHeader, SendRequest, encode_batch, java_hash
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_ns
 from rmqkit.errors import NotFoundError, RemoteError, RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Cause, Outcome
-from rmqkit.protocol.bodies import TopicRoute
-from rmqkit.protocol.codes import ResponseCode, response_name
-from rmqkit.protocol.frames import Command, Request
-from rmqkit.protocol.messages import SendHeader, SendRequest, encode_batch, java_hash
-from rmqkit.transport.pool import ChannelPool
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,12 @@ from typing import TypeVar
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
+from rmqkit.client.protocol.bodies import QueueRange, Subscription
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage, decode_messages
 from rmqkit.client.request import header_int, refusal_error
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.errors import (
     ClusterError,
     DamagedMessageError,
@@ -28,11 +33,6 @@ from rmqkit.errors import (
     RmqkitError,
     UsageError,
 )
-from rmqkit.protocol.bodies import QueueRange, Subscription
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage, decode_messages
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 T = TypeVar("T")

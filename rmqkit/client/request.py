@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TypeVar
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode, request_name, response_name
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.transport.channel import Ticket
+from rmqkit.client.transport.pool import ChannelPool, Requester
 from rmqkit.errors import RemoteError, RmqkitError, TransportError, WireError
-from rmqkit.protocol.codes import RequestCode, ResponseCode, request_name, response_name
-from rmqkit.protocol.frames import Command
-from rmqkit.transport.channel import Ticket
-from rmqkit.transport.pool import ChannelPool, Requester
 
 K = TypeVar("K")
 

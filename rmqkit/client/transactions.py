@@ -23,15 +23,15 @@ from rmqkit.client.group import HEARTBEAT_INTERVAL_S, heartbeat_command, new_cli
 from rmqkit.client.message import PRODUCER_GROUP, TRANSACTION_PREPARED, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, Attempt, OutcomeUnknown, Refused, RequestKind, SendOutcome
 from rmqkit.client.producer import QueueSelector, QueueTarget, classify_attempt, exchange, send_to
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage, decode_messages, encode_properties, physical_offset_of
 from rmqkit.client.request import header_int
+from rmqkit.client.transport.channel import Channel, read_any, report_uncaught
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.errors import RmqkitError, TransportError, UsageError, WireError
 from rmqkit.history import Outcome
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage, decode_messages, encode_properties, physical_offset_of
-from rmqkit.transport.channel import Channel, read_any, report_uncaught
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
-from rmqkit.transport.pool import ChannelPool
 
 _PREPARED = 4  # MessageSysFlag.TRANSACTION_PREPARED_TYPE
 _POLL_TIMEOUT_S = 0.1

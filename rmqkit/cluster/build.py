@@ -19,10 +19,10 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+from rmqkit.cluster.spec.versions import unavailable_reason
 from rmqkit.errors import ImageError, RmqkitError, UsageError, without_secrets
 from rmqkit.resources import Closing, images_dir, keep_log, temp_prefix
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.spec.versions import unavailable_reason
 from rmqkit.system.processes import GuardedProcess
 
 logger = logging.getLogger(__name__)

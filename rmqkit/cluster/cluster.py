@@ -13,6 +13,8 @@ from typing import Any
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, ComposeProjects, Feature, Launcher, ProcessState, Role_co
 from rmqkit.cluster.backends.choice import docker_backend
@@ -20,7 +22,9 @@ from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project, from_spec
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
+from rmqkit.cluster.replication.dledger import RaftClient
 from rmqkit.cluster.security import redact, secret_keys, security_for, verify_access_control
+from rmqkit.cluster.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, fetch_status
 from rmqkit.errors import (
     BrokerExitedError,
@@ -34,12 +38,8 @@ from rmqkit.errors import (
     cannot_here,
     installed_paths,
 )
-from rmqkit.replication.dledger import RaftClient
 from rmqkit.settings import DEFAULT_VERSION
-from rmqkit.spec.spec import NET_SERVICE, PROXY_SERVICE, ClusterSpec, Topology, local_ports_needed
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

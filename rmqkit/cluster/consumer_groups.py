@@ -14,12 +14,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, PRODUCER_GROUP, RETRY_PREFIX, retry_topic
 from rmqkit.client.nameserver import fetch_cluster_infos
-from rmqkit.client.pull import pull_once
-from rmqkit.client.request import CREATE_GROUP_HINT, request_all
-from rmqkit.clock import unix_s
-from rmqkit.cluster.topics import SYSTEM_TOPICS, creates_consumer_groups, name_queues, queue_offsets, queue_ranges
-from rmqkit.errors import RequestTimeoutError, RmqkitError, error_summary, plural
-from rmqkit.protocol.bodies import (
+from rmqkit.client.protocol.bodies import (
     READ_PERMISSION,
     SPECIAL_TYPES,
     SQL92,
@@ -32,10 +27,15 @@ from rmqkit.protocol.bodies import (
     SubscriptionGroupConfig,
     parse_running_info,
 )
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage
-from rmqkit.transport.pool import ChannelPool
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.pull import pull_once
+from rmqkit.client.request import CREATE_GROUP_HINT, request_all
+from rmqkit.client.transport.pool import ChannelPool
+from rmqkit.clock import unix_s
+from rmqkit.cluster.topics import SYSTEM_TOPICS, creates_consumer_groups, name_queues, queue_offsets, queue_ranges
+from rmqkit.errors import RequestTimeoutError, RmqkitError, error_summary, plural
 
 ERROR: Final = "error"
 WARNING: Final = "warning"

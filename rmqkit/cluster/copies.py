@@ -15,16 +15,16 @@ from typing import Any, Final
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.protocol.bodies import parse_queue_positions, parse_route
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.pull import OffsetGap, pull_once, retry_until_copied
 from rmqkit.client.request import ask_each, is_access_refusal
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.readiness import PROBE_TOPIC
+from rmqkit.cluster.replication import mode_of
 from rmqkit.cluster.status import BrokerProblem, BrokerWarning, ClusterStatus, Findings, GroupStatus
 from rmqkit.cluster.topics import SYSTEM_TOPICS, queue_offsets
 from rmqkit.errors import ClusterError, RemoteError, RmqkitError, error_summary, first_few
-from rmqkit.protocol.bodies import parse_queue_positions, parse_route
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.replication import mode_of
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
 COPIED_WITHIN_S: Final = 15.0

@@ -12,6 +12,8 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.transport.connect import split_addresses
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.auto_topics import AutoTopics
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import DOCKER, Sidecars
@@ -19,17 +21,15 @@ from rmqkit.cluster.backends.choice import docker_gateway
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import check_ports, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import proxy_error
+from rmqkit.cluster.spec.broker_conf import proxy_config
+from rmqkit.cluster.spec.layout import LOOPBACK, VIP_OFFSET
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import BrokerExitedError, NotSupportedError, RmqkitError, UsageError
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, resolve_host
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.spec.broker_conf import proxy_config
-from rmqkit.spec.layout import LOOPBACK, VIP_OFFSET
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.system.signals import signals_deferred
-from rmqkit.transport.connect import split_addresses
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from rmqkit.spec.layout import LOOPBACK
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_STARTED_FROM
 from rmqkit.resources import pid_namespace, start_time, this_process
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_STARTED_FROM
 
 OWNER_LABELS = (LABEL_CLUSTER, LABEL_OWNER_PID, LABEL_HOST, LABEL_STARTED_FROM, LABEL_KEPT)
 """The labels of :meth:`Owner.labels`. Every container of a cluster has the same values."""

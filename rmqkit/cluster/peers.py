@@ -11,6 +11,12 @@ from typing import TYPE_CHECKING
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import fetch_cluster_infos
+from rmqkit.client.transport.connect import parse_address, split_addresses
+from rmqkit.client.transport.pool import ChannelPool
+from rmqkit.cluster.replication import DLEDGER, Peer, Replication, detect_replication
+from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.cluster.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_ROLE, LABEL_SERVICE, ROLE_NAMESERVER
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import (
     ClusterError,
     NotFoundError,
@@ -21,12 +27,6 @@ from rmqkit.errors import (
     UsageError,
     error_summary,
 )
-from rmqkit.replication import DLEDGER, Peer, Replication, detect_replication
-from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.layout import LABEL_GROUP, LABEL_PEER, LABEL_ROLE, LABEL_SERVICE, ROLE_NAMESERVER
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.connect import parse_address, split_addresses
-from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:  # importing backends takes as long as a whole status query
     from rmqkit.cluster.backends.backend import ProjectContainer

@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from rmqkit.cluster.locks import try_lock
+from rmqkit.cluster.spec.layout import LOOPBACK
+from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.versions import open_port_risk
 from rmqkit.errors import PortInUseError
-from rmqkit.spec.layout import LOOPBACK
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.versions import open_port_risk
 
 ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - nothing listens here
 _LIST_LISTENERS = {"win32": "netstat -ano", "darwin": "lsof -nP -iTCP -sTCP:LISTEN"}.get(sys.platform)

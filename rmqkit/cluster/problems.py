@@ -14,8 +14,12 @@ from typing import Final
 
 from rmqkit.client.broker import BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.protocol.bodies import READ_PERMISSION, SPECIAL_TYPES, WRITE_PERMISSION, SlaveCounts
+from rmqkit.client.transport.connect import host_of
+from rmqkit.client.transport.pool import Requester
 from rmqkit.clock import unix_s
 from rmqkit.cluster.peers import explain_unusable
+from rmqkit.cluster.replication import Replication, mode_of
 from rmqkit.cluster.status import (
     BrokerProblem,
     BrokerWarning,
@@ -26,10 +30,6 @@ from rmqkit.cluster.status import (
     fetch_and_compare,
 )
 from rmqkit.errors import RmqkitError, error_summary, first_few, plural
-from rmqkit.protocol.bodies import READ_PERMISSION, SPECIAL_TYPES, WRITE_PERMISSION, SlaveCounts
-from rmqkit.replication import Replication, mode_of
-from rmqkit.transport.connect import host_of
-from rmqkit.transport.pool import Requester
 
 TIMEOUT_S: Final = 2.0
 CONFIRM_AFTER_S: Final = 1.0

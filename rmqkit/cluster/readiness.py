@@ -13,10 +13,10 @@ from rmqkit.client.broker import BrokerClient, create_on_leader
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import QueueTarget, send_to
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, LagTracker, describe_behind, fetch_status, refill_hint
 from rmqkit.errors import NotReadyError, RmqkitError, WaitTimeoutError, error_summary
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
 PROBE_TOPIC = "rmqkit_probe"

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.copies import compare_copies
 from rmqkit.cluster.problems import fetch_and_examine
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import ClusterError
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline
 
 POLL_INTERVAL_S: Final = 1.0

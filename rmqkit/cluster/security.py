@@ -14,12 +14,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode, response_name
+from rmqkit.client.protocol.frames import Command, Credentials, Secret
 from rmqkit.client.request import is_access_refusal
-from rmqkit.errors import ClusterError, SpecError, TransportError
-from rmqkit.protocol.codes import RequestCode, ResponseCode, response_name
-from rmqkit.protocol.frames import Command, Credentials, Secret
-from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.security import (
+from rmqkit.client.transport.connect import ClientSecurity, Tls, TlsVerification
+from rmqkit.client.transport.pool import ChannelPool, Requester
+from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.cluster.spec.security import (
     ACL_PATH,
     HIDDEN,
     MIN_KEY_LENGTH,
@@ -30,9 +31,8 @@ from rmqkit.spec.security import (
     hide_secrets,
     requires_accounts,
 )
-from rmqkit.spec.spec import ClusterSpec, Topology
-from rmqkit.transport.connect import ClientSecurity, Tls, TlsVerification
-from rmqkit.transport.pool import ChannelPool, Requester
+from rmqkit.cluster.spec.spec import ClusterSpec, Topology
+from rmqkit.errors import ClusterError, SpecError, TransportError
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

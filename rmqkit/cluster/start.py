@@ -11,17 +11,17 @@ from types import MappingProxyType
 from typing import Any
 
 from rmqkit.client.access import access_of
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import DOCKER, Launcher
 from rmqkit.cluster.backends.choice import backend_of_cluster, build_if_missing, connect_backend, docker_gateway
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import RmqkitError, UsageError
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.timing import FAST
-from rmqkit.transport.connect import NO_SECURITY
 
 logger = logging.getLogger(__name__)
 

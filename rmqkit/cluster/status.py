@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from rmqkit.client.broker import MASTER_ROLES, BrokerClient, RuntimeInfo
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.transport.connect import host_of
+from rmqkit.client.transport.pool import ChannelPool, Requester
 from rmqkit.cluster.peers import Peer, PeerSet
+from rmqkit.cluster.replication import DLEDGER, mode_of
 from rmqkit.errors import RemoteError, RmqkitError, error_summary, plural
-from rmqkit.replication import DLEDGER, mode_of
-from rmqkit.transport.connect import host_of
-from rmqkit.transport.pool import ChannelPool, Requester
 
 BEHIND_AFTER_S: Final = 3.0
 """A replica is behind if it still lacks what another replica had committed this long ago.

@@ -14,6 +14,8 @@ from rmqkit.client.broker import MESSAGE_TYPES, MIXED, NEWER_TYPES, BrokerClient
 from rmqkit.client.group import check_client_group
 from rmqkit.client.message import DLQ_PREFIX, check_topic, retry_topic
 from rmqkit.client.nameserver import NameServerClient, Routes
+from rmqkit.client.protocol.bodies import QueueRange, TopicConfig
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.request import CREATE_GROUP_HINT, ask_each, header_int
 from rmqkit.errors import (
     NoLeaderError,
@@ -24,14 +26,12 @@ from rmqkit.errors import (
     UsageError,
     plural,
 )
-from rmqkit.protocol.bodies import QueueRange, TopicConfig
-from rmqkit.protocol.codes import RequestCode
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:
+    from rmqkit.client.transport.pool import ChannelPool, Requester
     from rmqkit.cluster.cluster import Cluster
     from rmqkit.cluster.peers import Peer
-    from rmqkit.transport.pool import ChannelPool, Requester
 
 logger = logging.getLogger(__name__)
 

@@ -26,12 +26,12 @@ from rmqkit.client.group import check_subscriptions
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import SendOutcome
+from rmqkit.client.protocol.bodies import Subscription
+from rmqkit.client.protocol.messages import UNIQUE_KEY
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
+from rmqkit.client.transport.pool import ChannelPool
+from rmqkit.cluster.spec.security import TlsMode
 from rmqkit.errors import ClusterError, NotFoundError, RemoteError, TransportError, UsageError, WireError
-from rmqkit.protocol.bodies import Subscription
-from rmqkit.protocol.messages import UNIQUE_KEY
-from rmqkit.spec.security import TlsMode
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
-from rmqkit.transport.pool import ChannelPool
 
 if TYPE_CHECKING:
     from rmqkit.cluster.cluster import Cluster

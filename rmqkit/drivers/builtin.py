@@ -10,11 +10,11 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.drivers import BUILT_IN, Received, Target, message_id_of
 from rmqkit.errors import ClusterError, NotFoundError, RemoteError, TransportError, UsageError
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
-from rmqkit.transport.pool import ChannelPool
 
 CLUSTER_ERRORS = (TransportError, RemoteError, NotFoundError, ClusterError)
 

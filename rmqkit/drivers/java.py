@@ -32,17 +32,17 @@ from rmqkit.client.outcomes import (
     combine_failures,
     with_remark,
 )
+from rmqkit.client.protocol.codes import ResponseCode, response_name
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OWNER_LABELS, Owner
+from rmqkit.cluster.spec.layout import LABEL_ROLE
+from rmqkit.cluster.spec.spec import NET_SERVICE
 from rmqkit.drivers import JAVA, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import DriverError, DriverMissingError, EngineError, ReadOnlyClusterError, UsageError
 from rmqkit.history import Outcome
-from rmqkit.protocol.codes import ResponseCode, response_name
 from rmqkit.resources import Closing
-from rmqkit.spec.layout import LABEL_ROLE
-from rmqkit.spec.spec import NET_SERVICE
 from rmqkit.waiting import Deadline
 
 # -- Outcomes of sends

@@ -16,6 +16,7 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason, store_of
+from rmqkit.cluster.spec.rules import store_limit
 from rmqkit.errors import BrokerExitedError, NotReadyError, UsageError
 from rmqkit.faults.fault import (
     Features,
@@ -29,7 +30,6 @@ from rmqkit.faults.fault import (
 from rmqkit.faults.network import spec_of
 from rmqkit.faults.process import ProcessFault
 from rmqkit.resources import program
-from rmqkit.spec.rules import store_limit
 
 OWN_DISKS: Final[Mapping[str, Any]] = {"store": "limited:1g"}
 """The argument of ``ClusterSpec.local`` that gives each broker its own disk. Unused space costs nothing."""

@@ -18,6 +18,7 @@ from typing import Any, Self, TypeVar
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
@@ -41,7 +42,6 @@ from rmqkit.history.history import (
 )
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, throttled, wait_until
 
 logger = logging.getLogger(__name__)

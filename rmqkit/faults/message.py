@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Self
 
 from rmqkit.checks import Category, Traffic
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import NotSupportedError, UsageError, plural
@@ -23,7 +24,6 @@ from rmqkit.interceptor.producers import EndTransaction, Send
 from rmqkit.interceptor.retries import SendBack
 from rmqkit.interceptor.server import Interceptor
 from rmqkit.interceptor.triggers import Stage, Trigger
-from rmqkit.protocol.codes import ResponseCode
 
 _ANSWER_S: Final = 0.8
 """The longest delay of an answer by default. Some services shorten their timeout for sends to 1 s."""

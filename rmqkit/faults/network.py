@@ -14,11 +14,11 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import Sidecar, SidecarTask, sidecar_unsupported_reason
+from rmqkit.cluster.spec.layout import LOOPBACK
+from rmqkit.cluster.spec.spec import ClusterSpec, GroupSpec, PeerSpec, Topology
 from rmqkit.errors import NotFoundError, ReadOnlyClusterError, UsageError
 from rmqkit.faults.fault import Features, PeerFault, Revert, SidecarFault, select
 from rmqkit.resources import program
-from rmqkit.spec.layout import LOOPBACK
-from rmqkit.spec.spec import ClusterSpec, GroupSpec, PeerSpec, Topology
 
 CHAIN_PREFIX: Final = "RMQKIT-"
 """The prefix of the name of every chain. Names are limited to 28 characters."""

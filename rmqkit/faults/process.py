@@ -12,10 +12,10 @@ from rmqkit.client.broker import Capabilities
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.cluster import Cluster, start_after_terminate, wait_exited
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.replication.mode import TRANSFER_TIMEOUT_S
+from rmqkit.cluster.spec.broker_conf import broker_config
 from rmqkit.errors import EngineError, FaultError, NotFoundError, UsageError, WaitTimeoutError
 from rmqkit.faults.fault import Fault, Features, PeerFault, Revert, apply_to_all, ensure_reverted
-from rmqkit.replication.mode import TRANSFER_TIMEOUT_S
-from rmqkit.spec.broker_conf import broker_config
 from rmqkit.waiting import Pending, wait_until
 
 FREEZE_TIMEOUT_S = 10.0

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.bodies import READ_PERMISSION, WRITE_PERMISSION, parse_cluster_info, parse_route
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import replace_store_host
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame
 from rmqkit.interceptor.exchange import Exchange, Queue, Shared
-from rmqkit.protocol.bodies import READ_PERMISSION, WRITE_PERMISSION, parse_cluster_info, parse_route
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import replace_store_host
 
 _ADDRESS_TABLE = re.compile(rb'("brokerAddrs"\s*:\s*)\{([^}]*)\}')
 _ENTRY = re.compile(rb'("?)(-?\d+)"?\s*:\s*"([^"]*)"')

@@ -9,11 +9,11 @@ from ipaddress import IPv4Address
 from itertools import count
 from typing import Any, Final, NamedTuple
 
+from rmqkit.client.protocol.codes import ResponseCode
+from rmqkit.client.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like, sender_header
 from rmqkit.errors import WireError
 from rmqkit.history import NO_ANSWER
 from rmqkit.interceptor.exposure import View
-from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.frames import FLAG_ONEWAY, Command, FrameDecoder, encode, encode_like, sender_header
 
 VERSION_5: Final = 412
 """The lowest :attr:`Frame.version` of RocketMQ 5 (MQVersion.V5_0_0_SNAPSHOT)."""

@@ -8,6 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from rmqkit.client.protocol.bodies import parse_cached_messages, parse_consumer_ids
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.errors import DamagedMessageError, WireError
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
@@ -16,9 +19,6 @@ from rmqkit.interceptor.exchange import Exchange, Queue, parse_int
 from rmqkit.interceptor.groups import REBALANCE_S, ConsumerGroups, Delivered, Duplicates, Rewind, StaleDuplicate
 from rmqkit.interceptor.holding import HEAD_START_S
 from rmqkit.interceptor.triggers import Stage, count_all
-from rmqkit.protocol.bodies import parse_cached_messages, parse_consumer_ids
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 COMMIT_TIMEOUT_S: Final = 10.0
 """How long a duplicate waits for the commit of its original. It holds up its queue meanwhile."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
 
+from rmqkit.client.protocol.messages import StoredMessage, decode_messages, split_records
 from rmqkit.history import EventKind
 from rmqkit.interceptor.addresses import with_own_store_host
 from rmqkit.interceptor.connection import Frame
 from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import message_fields
 from rmqkit.interceptor.triggers import EventFields, Hit, count_all
-from rmqkit.protocol.messages import StoredMessage, decode_messages, split_records
 
 MADE_DUE: Final = "MADE_DUE_BY_TEST"
 """The property of a message that a test has made due. It has the born time, because a handler may send it anew."""

@@ -9,6 +9,8 @@ from functools import partial
 from itertools import count
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.codes import RequestCode, request_name
+from rmqkit.client.protocol.messages import decode_messages
 from rmqkit.client.pull import READER_GROUP
 from rmqkit.errors import WireError
 from rmqkit.history import EventKind, History
@@ -17,8 +19,6 @@ from rmqkit.interceptor.connection import Connection, Endpoint, Frame, Write
 from rmqkit.interceptor.exchange import Clock, Exchange, Shared
 from rmqkit.interceptor.groups import ConsumerGroups
 from rmqkit.interceptor.triggers import Trigger
-from rmqkit.protocol.codes import RequestCode, request_name
-from rmqkit.protocol.messages import decode_messages
 
 
 class Dispatcher:

@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from cachetools import LRUCache
 
+from rmqkit.client.protocol.frames import ACCESS_KEY, Command
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import Connection, Endpoint, Frame, OnAnswer
 from rmqkit.interceptor.holding import Holding
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
-from rmqkit.protocol.frames import ACCESS_KEY, Command
 
 MAX_ENTRIES: Final = 50_000
 """The size of each table of topics, queues, groups or messages. The least recently used entries are dropped."""

@@ -10,15 +10,15 @@ from typing import Final, NamedTuple, Protocol, TypeVar, cast
 from cachetools import LRUCache, TTLCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
+from rmqkit.client.protocol.bodies import ConsumerData, parse_heartbeat
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.errors import plural
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.deliveries import Record, identity_of
 from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, is_internal
 from rmqkit.interceptor.triggers import EventFields, Hit, Trigger
-from rmqkit.protocol.bodies import ConsumerData, parse_heartbeat
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 REBALANCE_S: Final = 2.0
 """How long a forced rebalance waits for the members. Java clients of 5.x rebalance at most once per second."""

@@ -13,6 +13,8 @@ from cachetools import LRUCache, TTLCache
 
 from rmqkit.client.message import RETRY_PREFIX, retry_topic
 from rmqkit.client.pop import ack_command
+from rmqkit.client.protocol.codes import ResponseCode
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.errors import DamagedMessageError, plural
 from rmqkit.history import EventKind
 from rmqkit.interceptor.connection import Connection, Frame
@@ -21,8 +23,6 @@ from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, pa
 from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups, is_hit_of
 from rmqkit.interceptor.holding import HEAD_START_S
 from rmqkit.interceptor.triggers import EventFields, Stage, Trigger, count_all
-from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.messages import StoredMessage
 
 HEARTBEAT_TOPIC: Final = "DefaultHeartBeatSyncerTopic"
 """Proxies tell each other about their consumers in this topic (HeartbeatSyncer)."""

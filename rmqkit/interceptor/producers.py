@@ -14,17 +14,9 @@ from typing import Final, Protocol
 from cachetools import LRUCache
 
 from rmqkit.client.message import SHARDING_KEY
-from rmqkit.errors import WireError
-from rmqkit.history import NO_ANSWER, TEST_PRODUCER, EventKind, TransactionEnd
-from rmqkit.interceptor.addresses import with_own_ids
-from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
-from rmqkit.interceptor.delays import Schedule, schedule_of
-from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
-from rmqkit.interceptor.holding import HeldSend
-from rmqkit.interceptor.triggers import EventFields, Hit, Stage
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import (
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import (
     FLAG_COMPRESSED,
     KEYS,
     UNIQUE_KEY,
@@ -35,6 +27,14 @@ from rmqkit.protocol.messages import (
     encode_properties,
     encode_record,
 )
+from rmqkit.errors import WireError
+from rmqkit.history import NO_ANSWER, TEST_PRODUCER, EventKind, TransactionEnd
+from rmqkit.interceptor.addresses import with_own_ids
+from rmqkit.interceptor.connection import Connection, Frame, OnAnswer
+from rmqkit.interceptor.delays import Schedule, schedule_of
+from rmqkit.interceptor.exchange import MAX_ENTRIES, Exchange, Queue, Shared, parse_int
+from rmqkit.interceptor.holding import HeldSend
+from rmqkit.interceptor.triggers import EventFields, Hit, Stage
 
 BODY_CHARACTERS: Final = 200
 """How much of a body is recorded."""

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.history import EventKind
 from rmqkit.interceptor.addresses import with_own_ids
 from rmqkit.interceptor.connection import VERSION_5, Connection, Frame
@@ -13,7 +14,6 @@ from rmqkit.interceptor.deliveries import identity_of
 from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.groups import ConsumerGroups
 from rmqkit.interceptor.producers import SendFields
-from rmqkit.protocol.codes import ResponseCode
 
 _FIRST_LEVEL: Final = "1"
 """The delay level of a retry whose delay the service did not choose: 1 s, instead of 10 s to 2 h."""

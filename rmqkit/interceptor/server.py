@@ -17,6 +17,8 @@ from typing import Any, Final, TypeVar, cast
 
 from cachetools import LRUCache
 
+from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.transport.connect import Tunnel, dial, parse_address
 from rmqkit.errors import ConnectFailedError, MachineError, UsageError, WaitTimeoutError, WireError, printable
 from rmqkit.history import ClientEvent, EventKind, History
 from rmqkit.interceptor.connection import MAX_WAITING_BYTES, Connection, Endpoint
@@ -26,10 +28,8 @@ from rmqkit.interceptor.exchange import Queue
 from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure
 from rmqkit.interceptor.producers import Send, message_fields
 from rmqkit.interceptor.triggers import Trigger
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
 from rmqkit.system.signals import signals_deferred
-from rmqkit.transport.connect import Tunnel, dial, parse_address
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

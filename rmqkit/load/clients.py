@@ -16,6 +16,9 @@ from rmqkit.client.consumer import GroupConsumer, QueueLag
 from rmqkit.client.message import MessageQueue, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.drivers import BUILT_IN
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History
@@ -29,10 +32,7 @@ from rmqkit.load.recording import (
     send_record,
     unique_key,
 )
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.resources import Closing
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 T = TypeVar("T")

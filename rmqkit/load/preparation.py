@@ -8,15 +8,15 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from rmqkit.client.broker import BrokerClient, Capabilities
 from rmqkit.client.nameserver import NameServerClient, no_nameserver_error
+from rmqkit.client.protocol.bodies import ClusterInfo
+from rmqkit.client.transport.connect import parse_address
+from rmqkit.client.transport.pool import ChannelPool, Requester
 from rmqkit.cluster import topics
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.consumer_groups import Inspector
 from rmqkit.drivers import Target
 from rmqkit.errors import NoLeaderError, NotFoundError, RmqkitError, UsageError
 from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
-from rmqkit.protocol.bodies import ClusterInfo
-from rmqkit.transport.connect import parse_address
-from rmqkit.transport.pool import ChannelPool, Requester
 
 logger = logging.getLogger(__name__)
 

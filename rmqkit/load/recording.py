@@ -15,8 +15,12 @@ from typing import Any, Final, NamedTuple, Self
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
+from rmqkit.client.protocol.bodies import QueueRange
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
 from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.client.transport.pool import ChannelPool, Requester
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import RmqkitError, WaitTimeoutError, error_summary
 from rmqkit.history import (
@@ -33,10 +37,6 @@ from rmqkit.history import (
     SendRecord,
 )
 from rmqkit.load.plan import ReceivePlan
-from rmqkit.protocol.bodies import QueueRange
-from rmqkit.protocol.messages import StoredMessage
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
-from rmqkit.transport.pool import ChannelPool, Requester
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 

@@ -13,6 +13,7 @@ from functools import partial
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.pull import read_queue
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.consumer_groups import NO_MEMBER, Inspector
 from rmqkit.drivers import Target
 from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError, error_summary, plural
@@ -29,7 +30,6 @@ from rmqkit.load.statistics import (
     without_duration,
 )
 from rmqkit.system.signals import INTERRUPTS, ignore_repeated_hangup, signals_handled, sigterm_as_exception
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

@@ -17,8 +17,11 @@ from rmqkit.client.message import DLQ_PREFIX, TIMER_DELAY, OutgoingMessage, retr
 from rmqkit.client.nameserver import Routes
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.pop import INVISIBLE_S, PopConsumer
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_queue
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.client.transport.connect import ClientSecurity
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_s
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, JAVA, NATIVE
 from rmqkit.errors import NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
@@ -26,9 +29,6 @@ from rmqkit.history import Cause, History, Outcome, SendRecord, WorkloadRecord
 from rmqkit.load.clients import Member, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
 from rmqkit.load.plan import SendPlan
 from rmqkit.load.recording import ReceivedRow, property_id, record_transaction, send_record, unique_key
-from rmqkit.protocol.messages import StoredMessage
-from rmqkit.transport.connect import ClientSecurity
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 logger = logging.getLogger(__name__)

@@ -9,10 +9,12 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import ClassVar
 
 from rmqkit.client.access import access_of
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.cluster.backends.backend import ComposeProjects, ProcessState, ProjectContainer
 from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import NamespaceOptions
 from rmqkit.cluster.sidecar import revert_orphaned
 from rmqkit.cluster.start import attach_cluster
 from rmqkit.errors import EngineError
@@ -23,9 +25,7 @@ from rmqkit.ops.engine import (
     engines_of,
     fetch_hosts,
 )
-from rmqkit.runs.options import NamespaceOptions
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 
 logger = logging.getLogger(__name__)
 

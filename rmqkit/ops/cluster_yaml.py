@@ -21,6 +21,9 @@ from pydantic import (
     with_config,
 )
 
+from rmqkit.cluster.replication import DLEDGER
+from rmqkit.cluster.spec.security import AclSpec, TlsMode, TlsSpec
+from rmqkit.cluster.spec.yaml_text import YAML_LOADER, bounded_yaml
 from rmqkit.errors import SpecError, UsageError, plural
 from rmqkit.ops.deployment import (
     BrokerSettings,
@@ -34,9 +37,6 @@ from rmqkit.ops.deployment import (
     Ports,
     place_processes,
 )
-from rmqkit.replication import DLEDGER
-from rmqkit.spec.security import AclSpec, TlsMode, TlsSpec
-from rmqkit.spec.yaml_text import YAML_LOADER, bounded_yaml
 
 _MAX_FILE_BYTES: Final = 1024 * 1024
 _EMPTY: Final = object()

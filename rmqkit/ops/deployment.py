@@ -8,13 +8,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from rmqkit.errors import SpecError, plural
-from rmqkit.replication import MODES
-from rmqkit.spec import layout, rules
-from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.rules import Config, validate_config
-from rmqkit.spec.security import AclSpec, TlsSpec
-from rmqkit.spec.spec import (
+from rmqkit.cluster.replication import MODES
+from rmqkit.cluster.spec import layout, rules
+from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.cluster.spec.rules import Config, validate_config
+from rmqkit.cluster.spec.security import AclSpec, TlsSpec
+from rmqkit.cluster.spec.spec import (
     BROKER_OWNED_KEYS,
     LISTEN_PORT_GAP,
     NAMESERVER_OWNED_KEYS,
@@ -25,7 +24,8 @@ from rmqkit.spec.spec import (
     Topology,
     check_unique,
 )
-from rmqkit.spec.versions import check_version
+from rmqkit.cluster.spec.versions import check_version
+from rmqkit.errors import SpecError, plural
 from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 
 AUTO: Final = "auto"

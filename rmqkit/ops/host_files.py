@@ -11,13 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from rmqkit.cluster.spec.broker_conf import DATA_DIR, nameserver_config
+from rmqkit.cluster.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
+from rmqkit.cluster.spec.security import SECRET_NAME
+from rmqkit.cluster.spec.spec import GroupSpec, NameServerSpec, PeerSpec
 from rmqkit.errors import UsageError, plural, without_secrets
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec
 from rmqkit.resources import program, replacing
-from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config
-from rmqkit.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
-from rmqkit.spec.security import SECRET_NAME
-from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec
 from rmqkit.timing import STOCK
 
 COMPOSE_NAME: Final = "docker-compose.yml"

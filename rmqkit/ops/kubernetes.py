@@ -8,17 +8,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from rmqkit.cluster.replication import DLEDGER
+from rmqkit.cluster.spec import layout, rules
+from rmqkit.cluster.spec.broker_conf import DATA_DIR, nameserver_config, proxy_config
+from rmqkit.cluster.spec.compose import escape_dollars, with_tls
+from rmqkit.cluster.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, SECRET_NAME
+from rmqkit.cluster.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
+from rmqkit.cluster.spec.versions import release
+from rmqkit.cluster.spec.yaml_text import Commented, Node, yaml_text
 from rmqkit.errors import SpecError, without_secrets
 from rmqkit.ops.deployment import DeploymentPlan, HostSpec, PodNetwork, parse_size_mb
-from rmqkit.replication import DLEDGER
 from rmqkit.resources import program
-from rmqkit.spec import layout, rules
-from rmqkit.spec.broker_conf import DATA_DIR, nameserver_config, proxy_config
-from rmqkit.spec.compose import escape_dollars, with_tls
-from rmqkit.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, SECRET_NAME
-from rmqkit.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
-from rmqkit.spec.versions import release
-from rmqkit.spec.yaml_text import Commented, Node, yaml_text
 from rmqkit.timing import STOCK
 
 NODE_LABEL: Final = layout.LABEL_HOST

@@ -12,6 +12,17 @@ from typing import Annotated, Any, Final, Self
 
 from rmqkit.checks import Thresholds, Traffic
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import (
+    BACKEND,
+    CONFIG,
+    FIXES,
+    GROUP,
+    Option,
+    broker_keys,
+    check_duration,
+    declared_options,
+)
+from rmqkit.cluster.replication import mode_of
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
 from rmqkit.errors import NotSupportedError, UsageError
 from rmqkit.faults import (
@@ -31,17 +42,6 @@ from rmqkit.faults.schedule import random_schedule, split_supported
 from rmqkit.fields import changed_fields
 from rmqkit.history import query_memory
 from rmqkit.load.workloads import WORKLOADS, parse_workloads
-from rmqkit.replication import mode_of
-from rmqkit.runs.options import (
-    BACKEND,
-    CONFIG,
-    FIXES,
-    GROUP,
-    Option,
-    broker_keys,
-    check_duration,
-    declared_options,
-)
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 

@@ -21,12 +21,12 @@ from rmqkit.artifacts.saving import save_run, timestamped_name, write_with_fallb
 from rmqkit.checks import VerdictStatus
 from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import command_line
+from rmqkit.cluster.spec.security import hide_secrets
 from rmqkit.errors import MachineError, error_summary
 from rmqkit.history import History, record_history, save_history
 from rmqkit.runs.execution import RunResult, drill_schedule, run_schedule
-from rmqkit.runs.options import command_line
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
-from rmqkit.spec.security import hide_secrets
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 
 logger = logging.getLogger(__name__)

@@ -8,21 +8,21 @@ from pathlib import Path
 
 from rmqkit.cluster.backends.choice import connect_backend
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import broker_keys, reject_cluster_options
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.ports import FIRST_PORT
+from rmqkit.cluster.replication import mode_of
+from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.versions import DLEDGER_BRANCH, release
 from rmqkit.cluster.start import start_cluster
 from rmqkit.drivers import GRPC
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
 from rmqkit.load.official_clients import check_client
 from rmqkit.load.workloads import Pop, supported_workloads
-from rmqkit.replication import mode_of
 from rmqkit.runs.execution import RunResult
-from rmqkit.runs.options import broker_keys, reject_cluster_options
 from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.runs.recorder import RunRecorder, Watch
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.spec.versions import DLEDGER_BRANCH, release
 from rmqkit.timing import FAST, STOCK
 
 

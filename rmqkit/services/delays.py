@@ -15,6 +15,8 @@ from typing import Final
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.messages import TEMPLATE_TOPIC, StoredMessage, encode_properties
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.request import send_request
 from rmqkit.clock import unix_s
@@ -24,8 +26,6 @@ from rmqkit.errors import NotSupportedError, WireError
 from rmqkit.interceptor.deliveries import MADE_DUE
 from rmqkit.interceptor.exchange import Queue, is_internal
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.messages import TEMPLATE_TOPIC, StoredMessage, encode_properties
 from rmqkit.settings import parse_duration
 
 LEVEL_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import chain, pairwise
 from typing import Final
 
-from rmqkit.protocol.threads import JavaThread
+from rmqkit.client.protocol.threads import JavaThread
 
 _MAX_ERRORS: Final = 3
 _MAX_LINE: Final = 2000

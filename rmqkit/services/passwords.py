@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from typing import Any, Final
 from urllib.parse import unquote
 
+from rmqkit.cluster.spec.security import HIDDEN, SECRET_NAME
 from rmqkit.errors import RmqkitError
 from rmqkit.services.command import is_shell_script
-from rmqkit.spec.security import HIDDEN, SECRET_NAME
 
 _NAME: Final = (
     r"(?:password|passwd|[._-]pwd|\b(?-i:pwd)|(?<=[._&?-])pass|secret|(?:secret|access|api|private)[._-]?key|token"

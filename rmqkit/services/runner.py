@@ -21,12 +21,12 @@ from rmqkit.artifacts.saving import create_folder
 from rmqkit.bugs.matching import match_bugs
 from rmqkit.checks import traces
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import Option, check_duration, check_namesrv_env, command_line
 from rmqkit.errors import UsageError
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
-from rmqkit.runs.options import Option, check_duration, check_namesrv_env, command_line
 from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment

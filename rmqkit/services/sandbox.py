@@ -12,9 +12,21 @@ from rmqkit.client.group import check_client_group
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_ns
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.interception import check_fixed_ports, intercept, resolve_advertise
+from rmqkit.cluster.options import (
+    BACKEND,
+    CONFIG,
+    NamespaceFaultOptions,
+    Option,
+    broker_keys,
+    reject_cluster_options,
+)
+from rmqkit.cluster.replication import mode_of
+from rmqkit.cluster.spec.layout import LOOPBACK
+from rmqkit.cluster.spec.versions import release
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
 from rmqkit.errors import ClusterError, NotFoundError, UsageError, WaitTimeoutError
@@ -25,21 +37,9 @@ from rmqkit.fields import changed_fields
 from rmqkit.history import TEST_PRODUCER, Cause, History
 from rmqkit.interceptor.exposure import Exposure
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.replication import mode_of
-from rmqkit.runs.options import (
-    BACKEND,
-    CONFIG,
-    NamespaceFaultOptions,
-    Option,
-    broker_keys,
-    reject_cluster_options,
-)
 from rmqkit.services.delays import DelayedMessages
 from rmqkit.settings import SERVICE_VERSION, Settings, variable_of
-from rmqkit.spec.layout import LOOPBACK
-from rmqkit.spec.versions import release
 from rmqkit.timing import FAST, heartbeat_ms
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 WAIT_S: Final = 60.0

@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Mapping
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.protocol.messages import StoredMessage
-from rmqkit.replication import DLEDGER
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.timing import FAST, heartbeat_ms
 

@@ -15,10 +15,10 @@ from testcontainers.core.config import testcontainers_config
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import RemoteError
 from rmqkit.fixtures.helpers import RmqAdmin
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 

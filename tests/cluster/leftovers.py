@@ -6,8 +6,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_OWNER_PID
 from rmqkit.resources import TEMP_PREFIX
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_OWNER_PID
 
 LISTS = {
     "container": ["docker", "ps", "--all"],

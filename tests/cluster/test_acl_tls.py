@@ -25,11 +25,18 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.bodies import Subscription
+from rmqkit.client.protocol.frames import Credentials, Secret
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import new_cluster_name
 from rmqkit.cluster.consumer_groups import Inspector
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.broker_conf import DATA_DIR
+from rmqkit.cluster.spec.security import raft_connects_with_tls
+from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.errors import (
@@ -43,14 +50,7 @@ from rmqkit.errors import (
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.protocol.bodies import Subscription
-from rmqkit.protocol.frames import Credentials, Secret
 from rmqkit.settings import Settings
-from rmqkit.spec.broker_conf import DATA_DIR
-from rmqkit.spec.security import raft_connects_with_tls
-from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:

@@ -20,11 +20,11 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.security import redact, secret_keys
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import delete_topic
 from rmqkit.history import load_history
 from rmqkit.runs.plan import RunPlan
-from rmqkit.spec.layout import LABEL_CLUSTER
-from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 

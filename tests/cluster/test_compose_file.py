@@ -29,18 +29,18 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.frames import Credentials, Secret
+from rmqkit.client.transport.connect import ClientSecurity, Tls
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import ReadOnlyClusterError, RemoteError, RmqkitError
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.protocol.frames import Credentials, Secret
-from rmqkit.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.connect import ClientSecurity, Tls
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:

@@ -14,23 +14,23 @@ from broken_worlds import update_topic
 from rmqkit.checks import VerdictStatus
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import heartbeat_command
+from rmqkit.client.protocol.bodies import SQL92, Subscription
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.pull import pull_once
 from rmqkit.client.request import send_request
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.consumer_groups import ConsumerGroupStatus
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer
 from rmqkit.errors import NotFoundError, RemoteError, UsageError
 from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.protocol.bodies import SQL92, Subscription
-from rmqkit.protocol.codes import RequestCode
 from rmqkit.runs.execution import drill_schedule, run_schedule
 from rmqkit.runs.plan import RunPlan
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]

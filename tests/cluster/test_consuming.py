@@ -19,12 +19,12 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
 from rmqkit.client.message import DLQ_PREFIX, MessageQueue, retry_topic
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.cluster import Cluster
 from rmqkit.errors import NotFoundError, OtherSubscriptionError, TransportError, UsageError
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Deadline, Pending, wait_until
 
 pytestmark = [pytest.mark.cluster]

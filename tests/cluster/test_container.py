@@ -19,17 +19,17 @@ from rmqkit.cli import main
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import LOCAL_BASES, DockerBackend
 from rmqkit.cluster.build import dockerfile_defaults, image_name
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.drivers import GRPC, Target, open_consumer, open_producer
 from rmqkit.errors import BrokerExitedError, ReadOnlyClusterError, UsageError
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.testcontainers import DLedgerCluster, RocketMQContainer
-from rmqkit.transport.pool import ChannelPool
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("without_ryuk"), pytest.mark.docker]
 

@@ -18,12 +18,12 @@ from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, queue_offsets, wait_leaders
 from rmqkit.faults import create_fault, inject
 from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]

@@ -16,16 +16,16 @@ from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import BUILT_IN, DRIVERS, NATIVE, Target, message_id_of, open_producer
 from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 from rmqkit.errors import DriverError
 from rmqkit.faults.process import freeze
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.testcontainers import RocketMQContainer
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]

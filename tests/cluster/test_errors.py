@@ -20,6 +20,7 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import BuildRequest, image_name
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.ports import PortBlock, reserve_block
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import (
     BrokerExitedError,
@@ -36,7 +37,6 @@ from rmqkit.errors import (
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.plugin import versions
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]

@@ -21,6 +21,7 @@ from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_OK
 from rmqkit.client.broker import Capabilities
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.transport.connect import dial
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import ConnectFailedError, FaultError, NoLeaderError, NotFoundError, NotSupportedError
@@ -44,7 +45,6 @@ from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 from rmqkit.runs.execution import run_schedule
-from rmqkit.transport.connect import dial
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

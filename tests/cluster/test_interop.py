@@ -11,13 +11,13 @@ import pytest
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import Received, Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer, to_received
 from rmqkit.errors import DriverError
 from rmqkit.fixtures.helpers import RmqConsumer
-from rmqkit.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]

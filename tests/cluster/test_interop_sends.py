@@ -11,12 +11,12 @@ from broker_requests import view_message
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.messages import FLAG_COMPRESSED
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.drivers import Received, Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
 from rmqkit.errors import NotSupportedError
-from rmqkit.protocol.messages import FLAG_COMPRESSED
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]

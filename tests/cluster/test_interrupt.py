@@ -19,9 +19,9 @@ from leftovers import resources_of
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import PortInUseError
 from rmqkit.fixtures.plugin import versions
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]

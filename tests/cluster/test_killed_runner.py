@@ -24,8 +24,8 @@ import pytest
 from leftovers import resources_of
 
 from rmqkit.cluster.ports import ports_in_use, reserve_block
+from rmqkit.cluster.spec.spec import local_ports_needed
 from rmqkit.fixtures.plugin import versions
-from rmqkit.spec.spec import local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version, pytest.mark.scenario]
@@ -44,7 +44,7 @@ import pytest
 
 from rmqkit.cluster.ports import PortBlock
 from rmqkit.faults import inject, create_fault
-from rmqkit.spec.spec import local_ports_needed
+from rmqkit.cluster.spec.spec import local_ports_needed
 
 
 @pytest.fixture(scope="session")

@@ -14,16 +14,16 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.codes import ResponseCode
+from rmqkit.client.protocol.messages import UNIQUE_KEY, StoredMessage
 from rmqkit.client.pull import FIRST, LAST, StartPosition
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.errors import RemoteError
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
-from rmqkit.protocol.codes import ResponseCode
-from rmqkit.protocol.messages import UNIQUE_KEY, StoredMessage
 from rmqkit.services.sandbox import Sandbox
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]

@@ -21,8 +21,11 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import ROLE_SIDECAR
 from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.options import NamespaceOptions
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.errors import FaultError, RequestTimeoutError
 from rmqkit.faults import (
     ClockSkew,
@@ -45,10 +48,7 @@ from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
 from rmqkit.ops.attach import attach
-from rmqkit.replication import DLEDGER
-from rmqkit.runs.options import NamespaceOptions
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]

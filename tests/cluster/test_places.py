@@ -12,12 +12,12 @@ from rmqkit.checks import lost_ids
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.sidecar import copy_store, run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
 from rmqkit.errors import EngineError
 from rmqkit.faults import Stop, inject
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
-from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger]  # these tests read DLedger's folders
 

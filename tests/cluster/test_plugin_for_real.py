@@ -12,9 +12,9 @@ import pytest
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import LABEL_CLUSTER
-from rmqkit.spec.spec import ClusterSpec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
@@ -118,7 +118,7 @@ def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
     pytester.makepyfile(
         """
         from pathlib import Path
-        from rmqkit.spec.layout import LABEL_CLUSTER
+        from rmqkit.cluster.spec.layout import LABEL_CLUSTER
 
         def test_breaks_it_for_good(rmq_fresh_cluster):
             Path("broken").write_text(rmq_fresh_cluster.name)

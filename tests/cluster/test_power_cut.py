@@ -10,14 +10,14 @@ from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import ROLE_DISKS, DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_ROLE
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.errors import EngineError
 from rmqkit.faults import PowerCut, Stop, inject
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.runs.execution import replica_addresses
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_ROLE
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

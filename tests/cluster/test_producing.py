@@ -17,6 +17,7 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer, QueueTarget, send_batch_to
+from rmqkit.client.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_topic, wait_topic_everywhere
@@ -25,7 +26,6 @@ from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
 from rmqkit.load import read_back
-from rmqkit.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 

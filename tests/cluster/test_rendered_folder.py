@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from rmqkit.cluster.backends.docker_command import LOCAL
+from rmqkit.cluster.spec.broker_conf import broker_config, nameserver_config
 from rmqkit.ops.cluster_yaml import load_deployment
 from rmqkit.ops.host_files import deployment_files, write_folder
 from rmqkit.ops.processes import fetch_processes
-from rmqkit.spec.broker_conf import broker_config, nameserver_config
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

@@ -17,14 +17,14 @@ from rmqkit.cluster.build import image_name
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import Kill, inject
 from rmqkit.history import History, Outcome
 from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.report.overview import reasons
 from rmqkit.runs.execution import replica_addresses
-from rmqkit.spec.broker_conf import STORE_DIR
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger, pytest.mark.kills_broker, pytest.mark.scenario]

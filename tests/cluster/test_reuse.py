@@ -15,9 +15,9 @@ import pytest
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OwnedCluster
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import ClusterError
 from rmqkit.fixtures import reuse
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]

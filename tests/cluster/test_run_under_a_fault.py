@@ -16,7 +16,7 @@ ORDER_DESK = """
 import os, pathlib, sys
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
-from rmqkit.transport.pool import ChannelPool
+from rmqkit.client.transport.pool import ChannelPool
 
 with ChannelPool() as pool:
     outcome = Producer(pool, [os.environ["NAMESRV_ADDR"]], timeout_s=30).send("orders", b"tea")

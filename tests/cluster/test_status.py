@@ -15,6 +15,7 @@ from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import discover
 from rmqkit.cluster.start import start_cluster
@@ -22,7 +23,6 @@ from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import ClusterError
 from rmqkit.faults import DiskFull, Isolate, inject
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.protocol.frames import Command
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

@@ -17,19 +17,19 @@ from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.faults import kill_leader
 from rmqkit.history import History, Outcome
 from rmqkit.load import read_back, record_check_backs, record_transaction
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.runs.execution import replica_addresses
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario, pytest.mark.long]

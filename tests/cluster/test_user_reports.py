@@ -16,6 +16,8 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage, retry_topic
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.request import send_request
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
@@ -23,8 +25,6 @@ from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_topic, delete_topic
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

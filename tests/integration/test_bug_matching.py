@@ -33,6 +33,8 @@ from rmqkit.checks import (
 from rmqkit.checks.verdict import ADVICE
 from rmqkit.cli.report import report
 from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.replication import MODES
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.faults import CutLink
 from rmqkit.faults.registry import UnderTest, all_faults
 from rmqkit.history import (
@@ -47,10 +49,8 @@ from rmqkit.history import (
     query,
     save_history,
 )
-from rmqkit.replication import MODES
 from rmqkit.report import write_report
 from rmqkit.resources import known_bugs_file
-from rmqkit.spec.spec import ClusterSpec
 
 HIDDEN, GONE, ON_ONE = Loss("not dispatched", ("n0",)), Loss("data loss"), Loss("lost on some replicas", ("n0",))
 OURS = {"brokerRole": "SLAVE", "recheckReputOffsetFromCq": "true", "allAckInSyncStateSet": "true"}

@@ -17,7 +17,7 @@ import yaml
 from script_machine import run
 
 from rmqkit.cluster.backends import java
-from rmqkit.spec.versions import LAST_PATCH, vulnerabilities
+from rmqkit.cluster.spec.versions import LAST_PATCH, vulnerabilities
 from rmqkit.timing import heartbeat_ms
 
 RUNTIME = Path(__file__).resolve().parents[2] / "images" / "rocketmq" / "runtime"

@@ -15,9 +15,9 @@ from loopback_broker import LoopbackBroker
 
 import rmqkit
 from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.drivers import Target, open_producer
-from rmqkit.transport.pool import ChannelPool
 
 TOPIC = "TopicTest"
 

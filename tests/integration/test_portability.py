@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.transport.channel import Channel, read_any
 from rmqkit.errors import RequestTimeoutError
 from rmqkit.history.table import connect, read_parquet_sql, write_parquet
-from rmqkit.protocol.frames import Command
-from rmqkit.transport.channel import Channel, read_any
 
 
 @pytest.mark.timeout(30)

@@ -22,11 +22,11 @@ import yaml
 from broker_requests import update_config
 
 from rmqkit import attach_namespace
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.errors import NotSupportedError
 from rmqkit.ops.cluster_yaml import load_deployment, read_deployment
 from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 from rmqkit.runs.execution import drill_schedule, run_schedule
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -15,8 +15,8 @@ import yaml
 from hosts import Host
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.errors import RmqkitError
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 VERSION = "4.9.7"

@@ -18,9 +18,9 @@ from commands import VERSION, CommandResult, ship
 from hosts import Host
 
 from rmqkit.client.access import read_client_config
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster import Cluster
-from rmqkit.spec.layout import TEST_JAVA_OPTS
-from rmqkit.transport.connect import NO_SECURITY
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

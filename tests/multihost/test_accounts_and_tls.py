@@ -23,11 +23,11 @@ from doc_runner import (
 from hosts import Host
 
 from rmqkit.client.outcomes import Refused
+from rmqkit.client.protocol.frames import Credentials, Secret
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.protocol.frames import Credentials, Secret
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

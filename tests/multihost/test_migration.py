@@ -22,9 +22,11 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
 from rmqkit.errors import RmqkitError
@@ -32,8 +34,6 @@ from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
 from rmqkit.load import read_back
 from rmqkit.load.clients import ThreadGroup
 from rmqkit.load.recording import send_record
-from rmqkit.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -13,7 +13,7 @@ from commands import ship
 from doc_runner import DOCS
 from hosts import Host
 
-from rmqkit.spec.layout import TEST_JAVA_OPTS
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -15,9 +15,9 @@ from loads import under_load
 
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.cluster.topics import create_topic
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -13,9 +13,9 @@ from commands import VERSION, rmqkit, ship
 from hosts import Host
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.cluster.topics import create_topic
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 pytestmark = pytest.mark.cluster
 

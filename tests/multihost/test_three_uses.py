@@ -16,7 +16,7 @@ from hosts import Host
 from power_cuts import assert_nothing_lost_after_a_power_cut
 
 from rmqkit.cluster import Cluster
-from rmqkit.spec.layout import TEST_JAVA_OPTS
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 
 pytestmark = pytest.mark.cluster
 

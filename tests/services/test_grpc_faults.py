@@ -22,16 +22,16 @@ import rmqkit
 from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.cluster import interception
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.ports import ports_in_use, reserve_block
+from rmqkit.cluster.spec.broker_conf import proxy_config
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent
-from rmqkit.protocol.codes import RequestCode
 from rmqkit.services.sandbox import Sandbox
-from rmqkit.spec.broker_conf import proxy_config
 from rmqkit.testcontainers import RocketMQContainer
 from rmqkit.waiting import Pending, wait_until
 

@@ -18,7 +18,7 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.producer import Producer
-from rmqkit.protocol.codes import RequestCode
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 

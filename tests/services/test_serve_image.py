@@ -26,7 +26,7 @@ TOKEN = secrets.token_hex(8)
 NEIGHBOUR = """
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
-from rmqkit.transport.pool import ChannelPool
+from rmqkit.client.transport.pool import ChannelPool
 
 with ChannelPool() as pool:
     outcome = Producer(pool, ["rocketmq:9876"]).send("orders", b"from-neighbour")

@@ -8,10 +8,10 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import QueueTarget, send_to
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.messages import StoredMessage, decode_messages
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.errors import WireError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.messages import StoredMessage, decode_messages
-from rmqkit.transport.pool import ChannelPool
 
 
 def update_config(broker: BrokerClient, values: Mapping[str, str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from scripted_pool import Handler
 from single_frame import decode
 
-from rmqkit.protocol.frames import Command
+from rmqkit.client.protocol.frames import Command
 
 VECTORS = Path(__file__).parents[1] / "vectors"
 VERSIONS = ("4.5.1", "4.9.8")

@@ -11,8 +11,8 @@ from typing_extensions import override
 from rmqkit.cluster.backends.backend import ComposeProjects, Containers, Launcher, ProcessState, SidecarSpec
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.sidecar import CHANGED_PREFIX
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import EngineError
-from rmqkit.spec.spec import ClusterSpec
 
 
 def _not_faked(*_arguments: object, **_options: object) -> Any:

@@ -15,8 +15,8 @@ from urllib.parse import parse_qs, urlsplit
 from loopback_peer import LoopbackPeer
 from websocket import ABNF, frame_buffer
 
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, FrameDecoder, encode
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command, FrameDecoder, encode
 
 Object = dict[str, Any]
 WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455

@@ -16,12 +16,12 @@ from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cluster.build import BuildInfo
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.faults import Injection, Schedule
 from rmqkit.history import Event, History, Outcome, ReadRecord, ReceiveRecord, SendRecord
 from rmqkit.runs.execution import RunResult
 from rmqkit.runs.plan import RunPlan
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
 
 BUILD = BuildInfo.parse(
     b'{"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", '

@@ -18,9 +18,9 @@ from loopback_peer import LoopbackPeer, commands_from
 from memory_broker import stored
 from stored_bytes import encode_stored
 
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command, encode
-from rmqkit.protocol.messages import decode_properties
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command, encode
+from rmqkit.client.protocol.messages import decode_properties
 
 QUEUES = 4
 Answer = Callable[[Command], Command | None]

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-from rmqkit.protocol.frames import Command, FrameDecoder, encode
+from rmqkit.client.protocol.frames import Command, FrameDecoder, encode
 
 Behaviour = Callable[[socket.socket], None]
 

@@ -8,9 +8,9 @@ import zlib
 from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
 
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage, encode_properties
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage, encode_properties
 
 NAMESERVER = "127.0.0.1:1"
 HOST = host_bytes("127.0.0.1", 30_911)

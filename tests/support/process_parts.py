@@ -6,13 +6,13 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import INFO_FILE, Cache, Distribution, publish
 from rmqkit.cluster.backends.java import Java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.peers import from_spec
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
+from rmqkit.cluster.spec.spec import ClusterSpec
 
 NOT_ROOT = "its owner is not root"
 USER = 21999

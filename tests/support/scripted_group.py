@@ -9,13 +9,13 @@ from typing import Any, cast
 
 from scripted_pool import Handler, ScriptedPool
 
+from rmqkit.client.protocol.codes import DLedgerCode, RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.peers import Peer, PeerSet
+from rmqkit.cluster.replication import CONTROLLER
+from rmqkit.cluster.replication.dledger import follower_broker_id
 from rmqkit.cluster.status import GroupStatus, fetch_status
 from rmqkit.errors import RequestTimeoutError
-from rmqkit.protocol.codes import DLedgerCode, RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.replication import CONTROLLER
-from rmqkit.replication.dledger import follower_broker_id
 
 GROUP, NAMESRV = "RaftNode00", "127.0.0.1:9876"
 FIVE_PEERS = tuple(

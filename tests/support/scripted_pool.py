@@ -8,9 +8,9 @@ from typing import Self
 
 from single_frame import decode
 
+from rmqkit.client.protocol.frames import Command, Request
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.errors import ConnectFailedError
-from rmqkit.protocol.frames import Command, Request
-from rmqkit.transport.connect import NO_SECURITY
 
 Handler = Callable[[Command], Command]
 """Takes the request; returns the answer (``Command.answer(request, …)``) or raises an error of the transport."""
@@ -25,7 +25,7 @@ class RecordedRequest:
 
 
 class ScriptedPool:
-    """Replaces a :class:`~rmqkit.transport.pool.ChannelPool`. ``on`` sets the handlers of a request.
+    """Replaces a :class:`~rmqkit.client.transport.pool.ChannelPool`. ``on`` sets the handlers of a request.
 
     A request without a handler fails like a connection to a closed port. Several handlers are used in order, and the
     last one repeats.

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from rmqkit.client.protocol.frames import Command, FrameDecoder
 from rmqkit.errors import WireError
-from rmqkit.protocol.frames import Command, FrameDecoder
 
 
 def decode(frame: bytes) -> Command:

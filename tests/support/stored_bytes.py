@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from ipaddress import ip_address
 
-from rmqkit.protocol.messages import MAGIC_V1, StoredMessage
+from rmqkit.client.protocol.messages import MAGIC_V1, StoredMessage
 
 
 def host_bytes(ip: str, port: int) -> bytes:

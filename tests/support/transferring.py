@@ -8,9 +8,9 @@ from typing import Any
 
 from scripted_group import IDLE_RUNTIME, PEERS, ScriptedGroup
 
+from rmqkit.client.protocol.codes import DLedgerCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.peers import Peer
-from rmqkit.protocol.codes import DLedgerCode
-from rmqkit.protocol.frames import Command
 
 
 class Transferring(ScriptedGroup):

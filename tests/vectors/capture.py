@@ -23,12 +23,12 @@ from broker_requests import send_once, view_message
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import CLIENT_VERSION, Command, FrameDecoder, Request
+from rmqkit.client.protocol.messages import encode_properties
 from rmqkit.client.pull import pull_once
+from rmqkit.cluster.replication.dledger import RaftClient
 from rmqkit.errors import NotFoundError, RemoteError, TransportError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import CLIENT_VERSION, Command, FrameDecoder, Request
-from rmqkit.protocol.messages import encode_properties
-from rmqkit.replication.dledger import RaftClient
 from rmqkit.waiting import Pending, wait_until
 
 NAMESERVER, BINARY_NAMESERVER = "127.0.0.1:21076", "127.0.0.1:21077"

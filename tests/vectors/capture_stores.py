@@ -18,11 +18,11 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import copy_store
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
 
 TOPIC = "VectorTopic"
 SPARE = 64

@@ -25,7 +25,7 @@ compile() { # NAME
     rm -rf "$ROOT"/out/driver/classes "$ROOT"/out/driver/javac.log
 }
 
-# The releases are FIXED_RELEASES of rmqkit/spec/versions.py.
+# The releases are FIXED_RELEASES of rmqkit/cluster/spec/versions.py.
 compile_fixes() {
     if ! ls "$ROOT"/out/rocketmq/lib/rocketmq-broker-4.9.[78].jar "$ROOT"/out/rocketmq/lib/dledger-0.3.1.2.jar >/dev/null 2>&1; then
         note fixes "no: they fit only 4.9.7 and 4.9.8"

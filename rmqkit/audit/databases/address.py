@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from rmqkit.audit import waits
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.errors import DatabaseError
-from rmqkit.spec.layout import LOOPBACK
 
 LOCAL_HOSTS: Final = (LOOPBACK, "localhost", "::1")
 _PASSWORD: Final = re.compile(r"(://[^:/]*:)(?!\d+(?:/[^@]*)?\?\w+=)(.*)@")

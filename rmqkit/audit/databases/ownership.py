@@ -30,9 +30,9 @@ from rmqkit.audit.state import State
 from rmqkit.clock import unix_s
 from rmqkit.cluster.locks import try_lock
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.errors import DatabaseError, RmqkitError
 from rmqkit.resources import Closing
-from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.processes import GuardedProcess, guarded_folder
 from rmqkit.system.signals import signals_deferred
 

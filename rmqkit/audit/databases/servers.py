@@ -25,10 +25,10 @@ from rmqkit.audit import waits
 from rmqkit.audit.databases.address import LOCAL_HOSTS, MYSQL, POSTGRESQL, REDIS, Address, DatabaseKind
 from rmqkit.audit.databases.database import Version, connect
 from rmqkit.cluster.backends.docker_command import DockerCommand
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.errors import DatabaseError, MachineError, error_summary
 from rmqkit.resources import Closing
 from rmqkit.services.command import read_tail
-from rmqkit.spec.layout import LOOPBACK
 from rmqkit.system.processes import GuardedProcess, guard_cleanup, guarded_folder
 from rmqkit.waiting import Pending, wait_until
 

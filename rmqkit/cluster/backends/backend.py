@@ -11,8 +11,8 @@ from typing import IO, Any, ClassVar, Final, Generic, TypeVar
 
 from rmqkit.cluster.build import BuildInfo, BuildRequest
 from rmqkit.cluster.ownership import OwnedCluster
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.resources import Closing
-from rmqkit.spec.spec import ClusterSpec
 
 AUTO: Final = "auto"
 DOCKER: Final = "docker"

@@ -56,10 +56,10 @@ from rmqkit.cluster.build import (
     tag_of,
 )
 from rmqkit.cluster.locks import try_file_lock, wait_for_lock
+from rmqkit.cluster.spec.versions import NO_SOURCE_RELEASE
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
 from rmqkit.resources import images_dir, program, replacing, temp_prefix
 from rmqkit.settings import Settings
-from rmqkit.spec.versions import NO_SOURCE_RELEASE
 from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)

@@ -75,11 +75,9 @@ from rmqkit.cluster.locks import locked_on_this_machine
 from rmqkit.cluster.ownership import OWNER_LABELS, OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, FIRST_PORT, LAST_PORT, check_ports, port_in_use
 from rmqkit.cluster.security import SecretFile, secret_files
-from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
-from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
-from rmqkit.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
-from rmqkit.spec.compose import local_compose_file
-from rmqkit.spec.layout import (
+from rmqkit.cluster.spec.broker_conf import CONF, DATA_DIR, STORE_DIR
+from rmqkit.cluster.spec.compose import local_compose_file
+from rmqkit.cluster.spec.layout import (
     LABEL_CLUSTER,
     LABEL_CREATOR,
     LABEL_HOST,
@@ -96,8 +94,10 @@ from rmqkit.spec.layout import (
     PROXY_UID,
     proxy_java_opts,
 )
-from rmqkit.spec.rules import store_limit
-from rmqkit.spec.spec import NET_SERVICE, ClusterSpec, Topology
+from rmqkit.cluster.spec.rules import store_limit
+from rmqkit.cluster.spec.spec import NET_SERVICE, ClusterSpec, Topology
+from rmqkit.errors import ComposeError, EngineError, ImageError, NotFoundError, WaitTimeoutError
+from rmqkit.resources import images_dir, program, remove_stale_files, temp_prefix
 from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Pending, wait_until
 

@@ -18,16 +18,16 @@ from typing import IO, Any, Final
 
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH, BuildInfo
-from rmqkit.errors import ComposeError, EngineError, EngineTimeoutError
-from rmqkit.resources import temp_prefix
-from rmqkit.settings import Settings
-from rmqkit.spec.layout import (
+from rmqkit.cluster.spec.layout import (
     LABEL_CLUSTER,
     LABEL_KEPT,
     LABEL_SPEC,
     LABEL_STARTED_FROM,
     LABEL_VERSION,
 )
+from rmqkit.errors import ComposeError, EngineError, EngineTimeoutError
+from rmqkit.resources import temp_prefix
+from rmqkit.settings import Settings
 from rmqkit.system.platforms import detached, kill_group
 from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Deadline

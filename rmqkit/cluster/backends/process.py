@@ -64,13 +64,13 @@ from rmqkit.cluster.backends.java import (
 from rmqkit.cluster.build import BuildInfo, BuildRequest, image_name
 from rmqkit.cluster.ownership import OwnedCluster, Owner, machine_id
 from rmqkit.cluster.ports import ANY_ADDRESS, check_ports
+from rmqkit.cluster.spec import rules
+from rmqkit.cluster.spec.broker_conf import broker_config, nameserver_config, proxy_config
+from rmqkit.cluster.spec.layout import LOOPBACK, PROXY_UID, proxy_java_opts
+from rmqkit.cluster.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
 from rmqkit.errors import EngineError, MachineError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.resources import remove_stale_files, replacing
 from rmqkit.settings import Settings
-from rmqkit.spec import rules
-from rmqkit.spec.broker_conf import broker_config, nameserver_config, proxy_config
-from rmqkit.spec.layout import LOOPBACK, PROXY_UID, proxy_java_opts
-from rmqkit.spec.spec import PROXY_SERVICE, ClusterSpec, Topology
 from rmqkit.system import platforms
 from rmqkit.system.processes import psutil_folder
 from rmqkit.system.signals import signals_deferred

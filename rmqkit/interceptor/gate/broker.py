@@ -7,6 +7,9 @@ from collections.abc import Callable
 from typing import Final, TypeVar, cast
 
 from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.protocol.bodies import TAG, Subscription, parse_heartbeat
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.interceptor.connection import Connection, Frame
 from rmqkit.interceptor.exchange import Exchange, is_internal
 from rmqkit.interceptor.gate.model import Copy, CopyState, Message
@@ -17,9 +20,6 @@ from rmqkit.interceptor.groups import ConsumerGroup, ConsumerGroups
 from rmqkit.interceptor.pop import PopGroup, named_places
 from rmqkit.interceptor.producers import SendFields
 from rmqkit.interceptor.retries import DEFAULT_MAX_RETRIES
-from rmqkit.protocol.bodies import TAG, Subscription, parse_heartbeat
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 R = TypeVar("R", bound=Reader)
 

@@ -7,6 +7,11 @@ from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Final
 
+from rmqkit.client.protocol.bodies import SQL92, Subscription, parse_thread_dump
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import TEMPLATE_TOPIC, encode_properties
+from rmqkit.client.protocol.threads import JavaThread, threads_in
 from rmqkit.client.pull import READER_GROUP, pull_command
 from rmqkit.errors import ClusterError, NotFoundError, WireError
 from rmqkit.interceptor.connection import Frame
@@ -14,11 +19,6 @@ from rmqkit.interceptor.gate.broker import StandInBroker
 from rmqkit.interceptor.gate.model import Copy, Fate, Handler, Message, Send, Transaction
 from rmqkit.interceptor.gate.readers import PullReader, info_request
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.protocol.bodies import SQL92, Subscription, parse_thread_dump
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import TEMPLATE_TOPIC, encode_properties
-from rmqkit.protocol.threads import JavaThread, threads_in
 from rmqkit.waiting import Pending, wait_until
 
 _SCRATCH_TOPIC: Final = "BenchmarkTest"

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from rmqkit.client.protocol.messages import KEYS, TAGS
 from rmqkit.clock import unix_ns
 from rmqkit.history import TransactionEnd
-from rmqkit.protocol.messages import KEYS, TAGS
 
 
 def new_id() -> str:

@@ -11,6 +11,9 @@ from functools import partial
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
+from rmqkit.client.protocol.bodies import Subscription, parse_client_commits, parse_has_one_thread
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.clock import unix_ns
 from rmqkit.errors import WireError
 from rmqkit.interceptor.connection import Connection, Frame
@@ -20,9 +23,6 @@ from rmqkit.interceptor.gate.model import Copy, CopyState, Handler
 from rmqkit.interceptor.gate.records import Records
 from rmqkit.interceptor.groups import ConsumerGroup
 from rmqkit.interceptor.pop import NOTHING_NEW, RETRY_MS
-from rmqkit.protocol.bodies import Subscription, parse_client_commits, parse_has_one_thread
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 _MAY_WAIT: Final = 2  # PullSysFlag
 _IDLE_HOLD_S: Final = 8.0

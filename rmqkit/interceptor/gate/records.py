@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import count
 from typing import Final
 
+from rmqkit.client.protocol.messages import UNIQUE_KEY, encode_properties, encode_record
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.exchange import Shared
 from rmqkit.interceptor.gate.model import Message
-from rmqkit.protocol.messages import UNIQUE_KEY, encode_properties, encode_record
 
 _FIRST_POSITION: Final = 1 << 40
 """Far beyond the log of the real broker."""

@@ -6,15 +6,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import FLAG_COMPRESSED, UNIQUE_KEY, decompress, inflate
 from rmqkit.history import Delay, TransactionEnd
 from rmqkit.interceptor.connection import Connection
 from rmqkit.interceptor.exchange import Exchange, Shared
 from rmqkit.interceptor.gate.model import Fate, Message, Send, Transaction, new_id
 from rmqkit.interceptor.gate.records import Records
 from rmqkit.interceptor.producers import DECISIONS, SendFields
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import FLAG_COMPRESSED, UNIQUE_KEY, decompress, inflate
 
 _GZIP: Final = b"\x1f\x8b"
 _BUSY: Final = "[REJECTREQUEST]system busy, start flow control for a while"

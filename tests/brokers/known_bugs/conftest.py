@@ -14,8 +14,8 @@ from rmqkit.artifacts.collect import copy_logs
 from rmqkit.artifacts.saving import create_folder
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.replication import DLEDGER
 from rmqkit.fixtures.failure import artifacts_root, folder_name
-from rmqkit.replication import DLEDGER
 from rmqkit.settings import Settings
 from rmqkit.timing import STOCK
 

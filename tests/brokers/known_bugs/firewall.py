@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import engine_errors
 from rmqkit.cluster.ownership import Owner
-from rmqkit.spec.broker_conf import DATA_DIR
-from rmqkit.spec.spec import NET_SERVICE
+from rmqkit.cluster.spec.broker_conf import DATA_DIR
+from rmqkit.cluster.spec.spec import NET_SERVICE
 
 
 def in_network(cluster: Cluster, script: str) -> str:

@@ -18,11 +18,11 @@ from rmqkit.checks import Verdict
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.status import GroupStatus
 from rmqkit.faults import Fault
 from rmqkit.history import History
 from rmqkit.runs.execution import find_lost
-from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import Pending, wait_until
 
 FIXES = "+fixes"

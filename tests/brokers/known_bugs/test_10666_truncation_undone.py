@@ -23,10 +23,10 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.cluster.replication.controller import ControllerClient
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
-from rmqkit.replication.controller import ControllerClient
 from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 

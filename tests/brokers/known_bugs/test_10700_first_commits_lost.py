@@ -16,10 +16,10 @@ from itertools import product
 import pytest
 from known_bug import BugFinding, BugStatus, Check
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.pull import pull_once
 from rmqkit.cluster import Cluster
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -23,10 +23,10 @@ from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import NotReadyError
 from rmqkit.fixtures.helpers import RmqProducer
-from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -42,10 +42,10 @@ from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic
 from rmqkit.faults import Kill, PowerCut, TransferLeadership, inject
 from rmqkit.history import History
-from rmqkit.spec.broker_conf import STORE_DIR
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

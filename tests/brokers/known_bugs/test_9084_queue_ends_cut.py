@@ -36,12 +36,12 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import PROBE_TOPIC
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import EngineError
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
 from rmqkit.runs.execution import find_lost
-from rmqkit.spec.broker_conf import STORE_DIR
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

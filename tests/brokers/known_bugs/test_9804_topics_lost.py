@@ -19,9 +19,9 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
-from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -27,9 +27,9 @@ from rmqkit.checks import judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import RESTART_AFTER_S
+from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import CutNameServer, inject, kill_leader
-from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

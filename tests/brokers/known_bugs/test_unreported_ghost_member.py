@@ -29,14 +29,14 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.client.group import heartbeat_command
 from rmqkit.client.message import retry_topic
+from rmqkit.client.protocol.bodies import Subscription
+from rmqkit.client.transport.channel import Channel
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.protocol.bodies import Subscription
-from rmqkit.transport.channel import Channel
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -32,11 +32,11 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
-from rmqkit.replication import CONTROLLER
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

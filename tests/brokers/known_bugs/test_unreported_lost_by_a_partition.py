@@ -26,11 +26,11 @@ from known_bug import BugFinding, Check, raw_fault, red_and_green
 
 from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.replication.controller import ControllerClient
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
-from rmqkit.replication.controller import ControllerClient
 from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 

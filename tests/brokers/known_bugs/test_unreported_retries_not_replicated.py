@@ -17,6 +17,7 @@ from held_back import read_when_due, wait_successor
 from known_bug import BugFinding, BugStatus, Check, raw_fault
 
 from rmqkit.client.message import retry_topic
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -24,7 +25,6 @@ from rmqkit.cluster.topics import create_topic, prepare_consumer_group, wait_top
 from rmqkit.errors import RemoteError, RequestTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
-from rmqkit.protocol.messages import StoredMessage
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -14,7 +14,7 @@ from rmqkit.artifacts.store import (
     MAGIC,
     QUEUE_UNIT,
 )
-from rmqkit.protocol.messages import MAGIC_V1, StoredMessage
+from rmqkit.client.protocol.messages import MAGIC_V1, StoredMessage
 
 TOPIC = "T"
 

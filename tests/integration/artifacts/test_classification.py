@@ -20,8 +20,8 @@ from rmqkit.artifacts.locate import (
     find_sends,
 )
 from rmqkit.checks import judge, lost_ids
+from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, ReceiveRecord, SendRecord
-from rmqkit.replication import CONTROLLER
 
 ENTRY = LogEntryLocation(index=7, term=2, position=900, queue=1, offset=3, committed=True, dispatched=True)
 UNCOMMITTED = replace(ENTRY, committed=False, dispatched=False)

@@ -20,11 +20,11 @@ from rmqkit.artifacts.collect import (
     artifact_folder,
     collecting_artifacts,
 )
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec
 from rmqkit.errors import EngineError
 from rmqkit.faults import Kill, Schedule, Step
-from rmqkit.spec.spec import AclSpec, ClusterSpec
-from rmqkit.transport.connect import NO_SECURITY
 from rmqkit.waiting import Pending, wait_until
 
 SPEC = ClusterSpec.local(base_port=20000, name="t")

@@ -10,14 +10,14 @@ import pytest
 from store_builder import StoreBuilder
 
 from rmqkit.artifacts.locate import LocationReport, MessageState, ReplicaQuery, SendInfo, locate
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
+from rmqkit.cluster.replication import CONTROLLER, DLEDGER, Replication
+from rmqkit.cluster.replication.fixed_master import FixedMaster
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
-from rmqkit.replication import CONTROLLER, DLEDGER, Replication
-from rmqkit.replication.fixed_master import FixedMaster
-from rmqkit.transport.pool import ChannelPool
 
 NOBODY = "127.0.0.1:1"
 

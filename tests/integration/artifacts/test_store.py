@@ -18,8 +18,8 @@ from rmqkit.artifacts.store import (
     QUEUE_UNIT,
     read_store,
 )
+from rmqkit.client.protocol.messages import MAGIC_FILLER
 from rmqkit.errors import StoreError
-from rmqkit.protocol.messages import MAGIC_FILLER
 
 
 def build_store(count: int = 5, **options: int) -> StoreBuilder:

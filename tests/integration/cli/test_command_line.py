@@ -24,6 +24,7 @@ from rmqkit.cli.attach import choose_cluster
 from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.options import duration
 from rmqkit.cli.output import EXIT_BUG, EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.errors import (
     BrokerExitedError,
@@ -44,7 +45,6 @@ from rmqkit.errors import (
     WaitTimeoutError,
     WireError,
 )
-from rmqkit.transport.connect import NO_SECURITY
 
 NAMES = [name for section in COMMANDS.values() for name in section]
 NO_ENGINE = "unix:///nonexistent/rmqkit-test.sock"

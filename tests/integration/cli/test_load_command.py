@@ -19,9 +19,9 @@ from rmqkit.cli import main
 from rmqkit.cli.load import find_failures, summary_lines
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.client.broker import BrokerClient
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.errors import ClusterError
 from rmqkit.load.statistics import ConsumerSummary, Ending, ErrorCount, Statistics, Summary
-from rmqkit.protocol.codes import RequestCode
 
 Result = tuple[int, str, str]
 

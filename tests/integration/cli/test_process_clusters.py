@@ -15,7 +15,7 @@ from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend, cluster_records, end_cluster
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.ports import reserve_block
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.spec import ClusterSpec
 
 
 @pytest.fixture

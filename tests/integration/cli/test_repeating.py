@@ -17,11 +17,11 @@ import rmqkit
 from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.options import declared_options, option_name
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.history import load_history
-from rmqkit.runs.options import declared_options, option_name
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.settings import Settings
-from rmqkit.spec.spec import ClusterSpec
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 

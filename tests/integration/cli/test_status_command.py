@@ -23,12 +23,12 @@ from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cli.status import watch_status
 from rmqkit.cli.status_table import show_status
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends import docker_command, process
 from rmqkit.cluster.backends.backend import RunningCluster
 from rmqkit.cluster.build import BUILD_INFO_PATH
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.status import ClusterStatus, fetch_status
-from rmqkit.transport.connect import NO_SECURITY
 
 INFO = {"version": "4.9.8", "source": "release", "rocketmq_version": "4.9.8", "dledger_version": "0.3.1.2"}
 BUILD = "4.9.8: RocketMQ 4.9.8 from release"

@@ -12,8 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from scripted_group import FOLLOWING, GROUP, LEADING, N0, N1, N2, NAMESRV, PEER_SET, ControlledGroup, ScriptedGroup
 
 from rmqkit.cli.metrics import HELP, collect_metrics
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.cluster.peers import PeerSet
-from rmqkit.protocol.codes import RequestCode
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -17,12 +17,12 @@ from scripted_group import GROUP, IDLE_RUNTIME, N0, N1, N2, NAMESRV, PEER_SET, C
 from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli import main
 from rmqkit.cli import status as command
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import problems, rolling
 from rmqkit.cluster import status as views
 from rmqkit.cluster.peers import Peer, PeerSet, discover
 from rmqkit.errors import ClusterError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 OTHER_NAMESRV, ELSEWHERE = "127.0.0.1:9875", "172.17.0.2:10911"
 SEND, BOTH = ["send"], ["send", "receive"]

@@ -16,11 +16,11 @@ from scripted_pool import Handler
 from stored_bytes import encode_stored
 
 from rmqkit.cli.metrics import collect_metrics
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import copies
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import ClusterStatus, fetch_status
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 
 RANGE = {"nextBeginOffset": 10, "minOffset": 0, "maxOffset": 10}
 EMPTY = partial(Command.answer, code=ResponseCode.PULL_RETRY_IMMEDIATELY, ext=RANGE)

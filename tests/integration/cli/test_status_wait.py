@@ -12,10 +12,10 @@ import pytest
 import yaml
 from scripted_group import N0, N2, NAMESRV, PEER_SET, PEERS, ScriptedGroup
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import fetch_status
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 Run = Callable[..., tuple[int, str, str]]
 SPEC = """\

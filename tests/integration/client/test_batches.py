@@ -14,11 +14,11 @@ from rmqkit.client.broker import Capabilities
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer, check_batch
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import decode_properties
 from rmqkit.errors import NotSupportedError, RequestTimeoutError, UsageError
 from rmqkit.history import Outcome
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import decode_properties
 
 BATCH, CONFIG, RUNTIME = (
     RequestCode.SEND_BATCH_MESSAGE,

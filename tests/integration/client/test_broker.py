@@ -9,10 +9,10 @@ from scripted_pool import ScriptedPool
 from stored_bytes import encode_stored, host_bytes
 
 from rmqkit.client.broker import BrokerClient
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import encode
+from rmqkit.client.protocol.messages import StoredMessage, encode_properties
 from rmqkit.errors import RemoteError, UsageError, WaitTimeoutError, WireError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import encode
-from rmqkit.protocol.messages import StoredMessage, encode_properties
 
 ADDRESS = "127.0.0.1:30911"
 TOPIC = "VectorTopic"

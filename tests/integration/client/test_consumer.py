@@ -19,6 +19,9 @@ from stored_bytes import encode_stored
 import rmqkit.client.consumer
 from rmqkit.client.consumer import GroupConsumer, QueueState
 from rmqkit.client.message import MessageQueue
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import FLAG_ONEWAY, Command
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.request import request_all
 from rmqkit.errors import (
     ClusterError,
@@ -30,9 +33,6 @@ from rmqkit.errors import (
     UsageError,
     WireError,
 )
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import FLAG_ONEWAY, Command
-from rmqkit.protocol.messages import StoredMessage
 
 
 @pytest.fixture

@@ -11,6 +11,9 @@ from single_frame import decode
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import decode_properties
 from rmqkit.errors import (
     ConnectFailedError,
     ConnectionLostError,
@@ -20,9 +23,6 @@ from rmqkit.errors import (
 )
 from rmqkit.history import Cause, Outcome
 from rmqkit.load.recording import send_record
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import decode_properties
 
 NAMESERVER, OLD, NEW = "127.0.0.1:9876", "127.0.0.1:30911", "127.0.0.1:30921"
 ROUTE, SEND = RequestCode.GET_ROUTEINTO_BY_TOPIC, RequestCode.SEND_MESSAGE_V2

@@ -12,10 +12,10 @@ from scripted_pool import ScriptedPool
 from single_frame import decode
 from stored_bytes import encode_stored
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.pull import OffsetGap, PullStatus, pull_once, read_queue, read_topic_from
 from rmqkit.errors import ClusterError, RemoteError, RequestTimeoutError, WaitTimeoutError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 ADDRESS = "127.0.0.1:30911"
 

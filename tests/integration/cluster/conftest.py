@@ -11,7 +11,7 @@ from process_parts import fake_distribution, fake_java
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.ports import reserve_block
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.spec import ClusterSpec
 
 
 @pytest.fixture(autouse=True)

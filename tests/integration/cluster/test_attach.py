@@ -10,12 +10,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.peers import Peer, PeerSet, discover
 from rmqkit.cluster.readiness import proxy_error
 from rmqkit.errors import ClusterError, NotFoundError, UsageError
-from rmqkit.transport.pool import ChannelPool
 
 
 @contextmanager

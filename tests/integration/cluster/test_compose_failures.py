@@ -14,10 +14,10 @@ import pytest
 
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_error, compose_up
+from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_SPEC
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import ComposeError
 from rmqkit.resources import start_time
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_SPEC
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.waiting import Pending, wait_until
 
 SPEC = ClusterSpec.local(base_port=20_000)

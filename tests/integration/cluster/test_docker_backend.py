@@ -23,9 +23,9 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.docker_command import compose_up
 from rmqkit.cluster.build import BuildRequest
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.drivers.java import JavaContainer, JavaProcess
 from rmqkit.errors import EngineError, RmqkitError, UsageError
-from rmqkit.spec.spec import ClusterSpec
 from rmqkit.testcontainers import RocketMQContainer
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from loopback_broker import LoopbackBroker
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import consumer_groups
 from rmqkit.cluster.consumer_groups import ConsumerGroupStatus, Inspector
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.transport.pool import ChannelPool
 
 
 def by_queue(items: dict[int, Any]) -> str:

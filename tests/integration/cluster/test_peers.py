@@ -8,11 +8,11 @@ from collections.abc import Mapping
 import pytest
 from scripted_pool import ScriptedPool
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.peers import Peer, PeerSet, discover, from_spec
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import ClusterError, ConnectFailedError, NotFoundError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.spec.spec import ClusterSpec
 
 NAMESRV, NAMESRV2 = "127.0.0.1:9876", "127.0.0.1:9877"
 BROKERS = {f"n{i}": f"127.0.0.1:{30911 + 10 * i}" for i in range(3)}

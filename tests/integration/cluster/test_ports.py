@@ -12,8 +12,8 @@ import pytest
 
 from rmqkit.cluster import ports as port_range
 from rmqkit.cluster.ports import PortBlock, exposure_warning, ports_in_use, reserve_block
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import PortInUseError
-from rmqkit.spec.spec import ClusterSpec
 
 HOLDER = """
 import sys

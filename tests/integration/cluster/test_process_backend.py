@@ -17,17 +17,17 @@ import pytest
 from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 
 from rmqkit.artifacts.collect import copy_logs
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import SIDECARS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
 from rmqkit.cluster.backends.supervisor import Supervisor
 from rmqkit.cluster.sidecar import copy_store, run_beside
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import EngineError, MachineError, NotSupportedError
 from rmqkit.faults.network import NetworkFault
 from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.resources import start_time
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 SERVICES = ["namesrv0", "n0", "n1", "n2"]
@@ -204,7 +204,7 @@ from pathlib import Path
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.spec import ClusterSpec
 machine = ProcessBackend(cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2])))
 with machine.launch(ClusterSpec.from_json(sys.argv[3]), cluster_name="r") as up:
     print(json.dumps([machine.pid(each) for each in up.values()]), flush=True)

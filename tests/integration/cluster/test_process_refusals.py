@@ -9,6 +9,8 @@ import pytest
 
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.cluster.spec.security import AclSpec
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import (
     EngineError,
     MachineError,
@@ -17,8 +19,6 @@ from rmqkit.errors import (
     PortInUseError,
     UsageError,
 )
-from rmqkit.spec.security import AclSpec
-from rmqkit.spec.spec import ClusterSpec
 
 
 def refused(machine: ProcessBackend, spec: ClusterSpec, error: type[Exception], expected: str) -> str:

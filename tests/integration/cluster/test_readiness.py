@@ -10,12 +10,12 @@ import pytest
 import scripted_group
 from scripted_group import GROUP, N0, N1, N2, NAMESRV, PEER_SET, ScriptedGroup
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import status
 from rmqkit.cluster.readiness import wait_caught_up, wait_ready
 from rmqkit.cluster.status import ClusterStatus
 from rmqkit.errors import BrokerExitedError, NotReadyError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 WRITES = {RequestCode.SEND_MESSAGE_V2, RequestCode.UPDATE_AND_CREATE_TOPIC, RequestCode.UPDATE_BROKER_CONFIG}
 

@@ -7,16 +7,16 @@ from dataclasses import replace
 import pytest
 from scripted_group import FOLLOWING, GROUP, LEADING, N1, N2, NAMESRV, PEER_SET, ControlledGroup
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.problems import examine
 from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
+from rmqkit.cluster.replication import CONTROLLER, MODES
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.status import fetch_status
 from rmqkit.errors import WaitTimeoutError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.replication import CONTROLLER, MODES
-from rmqkit.spec.spec import ClusterSpec
 
 
 def test_the_leading_controller_names_the_master_and_its_epoch() -> None:

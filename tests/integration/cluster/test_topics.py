@@ -12,12 +12,12 @@ import pytest
 from scripted_group import GROUP, N0, NAMESRV, PEER_SET, PEERS, ScriptedGroup
 from scripted_pool import Handler
 
+from rmqkit.client.protocol.bodies import QueueRange, TopicConfig
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, delete_created_consumer_group, delete_topic
 from rmqkit.errors import ConnectFailedError, NoLeaderError, RequestTimeoutError, UsageError, WaitTimeoutError
-from rmqkit.protocol.bodies import QueueRange, TopicConfig
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 QUEUES = {"readQueueNums": 16, "writeQueueNums": 16, "perm": 6}
 

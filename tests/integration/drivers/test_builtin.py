@@ -7,10 +7,10 @@ from typing import Any, Self
 import pytest
 from memory_broker import stored
 
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.drivers import Target, builtin
 from rmqkit.drivers.builtin import BuiltInConsumer
 from rmqkit.errors import ConnectFailedError, UsageError
-from rmqkit.protocol.messages import StoredMessage
 
 TARGET = Target(nameservers=("127.0.0.1:1",))
 

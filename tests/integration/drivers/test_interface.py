@@ -10,12 +10,12 @@ import pytest
 from loopback_broker import LoopbackBroker
 from memory_broker import ONLINE
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command, Credentials, Secret
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
+from rmqkit.cluster.spec.spec import ClusterSpec, TlsSpec
 from rmqkit.drivers import DRIVERS, Target, check_driver, open_consumer, open_producer
 from rmqkit.errors import OtherSubscriptionError, UsageError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, Credentials, Secret
-from rmqkit.spec.spec import ClusterSpec, TlsSpec
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity
 
 TARGET = Target(nameservers=("127.0.0.1:1",))
 

@@ -17,11 +17,11 @@ from loopback_broker import LoopbackBroker
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.drivers import Target
 from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 from rmqkit.errors import DriverError, DriverMissingError, UsageError
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
 
 TARGET = Target(nameservers=("127.0.0.1:1",))

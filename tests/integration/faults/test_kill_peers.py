@@ -11,13 +11,13 @@ import pytest
 from fake_engine import FakeEngine, fake_cluster
 from killed_peers import kill_peers
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
+from rmqkit.cluster.replication.fixed_master import FixedMaster
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import NotSupportedError, ReadOnlyClusterError, UsageError
 from rmqkit.faults import kill_leader, stop_leader
-from rmqkit.replication.fixed_master import FixedMaster
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
+from rmqkit.cluster.spec.spec import ClusterSpec, PeerSpec
 from rmqkit.errors import NotFoundError
 from rmqkit.faults import network
 from rmqkit.faults.network import FirewallRules, Flow
-from rmqkit.spec.spec import ClusterSpec, PeerSpec
 
 SPEC = ClusterSpec.local(base_port=20000, nameservers=2)
 GROUP = SPEC.groups[0]

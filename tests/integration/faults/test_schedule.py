@@ -14,6 +14,7 @@ from fake_engine import FakeEngine, fake_cluster
 from rmqkit import faults
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import NotFoundError, NotSupportedError, UsageError
 from rmqkit.faults import (
     ClockSkew,
@@ -32,7 +33,6 @@ from rmqkit.faults.schedule import (
     split_supported,
 )
 from rmqkit.fields import changed_fields
-from rmqkit.spec.spec import ClusterSpec
 
 EVERY = list(all_faults(UnderTest.CLUSTER).values())
 

@@ -13,10 +13,12 @@ from types import SimpleNamespace
 import pytest
 from sidecar_store import Store
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.sidecar import CHANGED_PREFIX, EXIT_NOT_REVERTED, SidecarTask
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults import (
     ClockSkew,
@@ -33,8 +35,6 @@ from rmqkit.faults.disk_clock import PARTS
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.network import Latency, NetworkFault, SlowNetwork
 from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 
 SPEC = ClusterSpec.local(base_port=20000)
 NETWORK = [kind for kind in all_faults(UnderTest.CLUSTER).values() if issubclass(kind, NetworkFault)]

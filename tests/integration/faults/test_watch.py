@@ -16,12 +16,12 @@ from fake_engine import FakeEngine, fake_cluster
 from scripted_group import FIVE_PEERS, N0, N1, N2, PEERS, ScriptedGroup
 from scripted_pool import Handler
 
+from rmqkit.client.protocol.codes import DLedgerCode, RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.peers import Peer
 from rmqkit.errors import FaultError, RequestTimeoutError
 from rmqkit.faults import Injection, kill_leader
 from rmqkit.history import History
-from rmqkit.protocol.codes import DLedgerCode, RequestCode
-from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
 
 RAFT, BROKER, TABLE = DLedgerCode.METADATA, RequestCode.GET_BROKER_CONFIG, RequestCode.GET_BROKER_CLUSTER_INFO

@@ -11,13 +11,13 @@ import pytest
 from loopback_peer import Behaviour, LoopbackPeer, commands_from, echo, until
 
 from rmqkit.checks import judge_clients
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.faults import Busy, FlushTimeout
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.server import Interceptor
-from rmqkit.protocol.frames import Command
-from rmqkit.transport.connect import parse_address
 
 
 @contextmanager

@@ -12,8 +12,8 @@ from memory_broker import stored
 
 from rmqkit.client.consumer import QueueLag
 from rmqkit.client.message import MessageQueue
+from rmqkit.client.protocol.messages import StoredMessage, encode_properties
 from rmqkit.errors import RmqkitError
-from rmqkit.protocol.messages import StoredMessage, encode_properties
 
 QUEUES = 4
 

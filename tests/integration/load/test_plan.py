@@ -8,12 +8,12 @@ import threading
 import pytest
 from loopback_broker import QUEUES, LoopbackBroker
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.errors import ClusterError, NoLeaderError, NotFoundError, NotSupportedError, UsageError
 from rmqkit.load.plan import Pacer, ReceivePlan, SendPlan
 from rmqkit.load.preparation import prepare_load
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.transport.pool import ChannelPool
 
 
 def test_the_defaults_match_the_benchmark_of_the_tutorial() -> None:

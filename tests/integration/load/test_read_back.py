@@ -10,12 +10,12 @@ from memory_broker import MemoryBroker, stored
 from scripted_pool import ScriptedPool
 
 from rmqkit.checks import Thresholds, VerdictStatus, judge, lost_ids
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import encode_properties
 from rmqkit.drivers import RMQKIT_ID
 from rmqkit.history import History, Outcome, RangeRecord, ReadRecord, SendRecord
 from rmqkit.load import read_back
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import encode_properties
 
 REPLICAS = {"n0": "127.0.0.1:30911", "n1": "127.0.0.1:30921"}
 

@@ -12,6 +12,8 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.checks import Thresholds, judge
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.history import History, OffsetRecord, Outcome, ReceiveRecord
 from rmqkit.load.plan import ReceivePlan
 from rmqkit.load.recording import (
@@ -21,8 +23,6 @@ from rmqkit.load.recording import (
     sample_offsets,
     send_record,
 )
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
 
 

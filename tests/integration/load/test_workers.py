@@ -16,11 +16,11 @@ from test_statistics import BUSY_OR_STORED, receipt, refused, unknown
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.load.clients import MIN_RETRY_INTERVAL_S, ThreadGroup, Worker, WorkerPool
 from rmqkit.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.load.recording import SendRow
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 from rmqkit.waiting import Pending, wait_until
 
 

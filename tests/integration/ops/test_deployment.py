@@ -12,13 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmqkit.cli import main
+from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.errors import SpecError
 from rmqkit.ops.cluster_yaml import load_deployment, parse_deployment
 from rmqkit.ops.deployment import DeploymentPlan
 from rmqkit.ops.host_files import deployment_files
 from rmqkit.ops.kubernetes import kubernetes_files
-from rmqkit.spec.broker_conf import broker_config
-from rmqkit.spec.spec import AclSpec, ClusterSpec, TlsSpec
 
 SPEC = """\
 name: orders

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 import pytest
 from loopback_peer import LoopbackPeer
 
-from rmqkit.protocol.frames import Command, encode
+from rmqkit.client.protocol.frames import Command, encode
 from rmqkit.resources import program
 
 Server = Callable[..., str]

@@ -21,13 +21,13 @@ from stored_bytes import encode_stored
 from rmqkit.artifacts.run_folder import load
 from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.checks import judge, longest_gap_s
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.errors import MachineError, NotReadyError
 from rmqkit.faults import ClockSkew, DiskFull, Fault, Injection, Kill, Schedule, Step
 from rmqkit.history import History, Outcome, SendRecord, load_history
 from rmqkit.load.workloads import QUEUES
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import StoredMessage
 from rmqkit.runs.execution import (
     RunResult,
     _retention_is_possible,

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from process_parts import cluster_of, fake_distribution, fake_java
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import features, process
 from rmqkit.cluster.backends.distribution import Cache
@@ -22,11 +23,10 @@ from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.backends.supervisor import Disk
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.faults import CutNameServer, Isolate
 from rmqkit.faults.network import CHAIN_PREFIX
 from rmqkit.resources import start_time
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 # Listens on all addresses, like RocketMQ 4.x, and echoes its input with its uid.

@@ -11,8 +11,8 @@ import pytest
 from rmqkit.cluster.backends.distribution import compile_listen_on
 from rmqkit.cluster.backends.java import LISTEN_ON, LISTEN_ON_OPENS, MAIN_CLASSES, jvm_options, pick_java, required_java
 from rmqkit.cluster.backends.process import ProcessBackend
+from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.resources import images_dir
-from rmqkit.spec.layout import TEST_JAVA_OPTS
 
 
 @pytest.mark.parametrize("role", MAIN_CLASSES)

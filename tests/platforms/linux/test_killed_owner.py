@@ -19,7 +19,7 @@ from rmqkit.cluster.backends import distribution
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ANY_ADDRESS, ProcessBackend, cluster_records
 from rmqkit.cluster.ports import ports_in_use, reserve_block
-from rmqkit.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
@@ -34,7 +34,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.spec.spec import ClusterSpec
+from rmqkit.cluster.spec.spec import ClusterSpec
 machine = ProcessBackend(cache=Cache(Path(sys.argv[1])), javas=find_javas(Path(sys.argv[2])))
 with Cluster.start(ClusterSpec.from_json(sys.argv[3]), backend=machine, timeout_s=180):
     print("it serves", flush=True)

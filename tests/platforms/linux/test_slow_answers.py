@@ -11,17 +11,17 @@ from functools import partial
 
 import pytest
 
+from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import process
 from rmqkit.cluster.backends.choice import build_if_missing
+from rmqkit.cluster.replication import MODES, Membership
+from rmqkit.cluster.replication.dledger import DLedger
+from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.cluster.topics import create_topic
 from rmqkit.history import History
 from rmqkit.load import SteadyTraffic
-from rmqkit.replication import MODES, Membership
-from rmqkit.replication.dledger import DLedger
 from rmqkit.settings import Settings
-from rmqkit.spec.layout import LOOPBACK
-from rmqkit.transport.connect import parse_address
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

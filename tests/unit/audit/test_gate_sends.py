@@ -4,13 +4,13 @@ import gzip
 
 import pytest
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
+from rmqkit.client.protocol.messages import FLAG_COMPRESSED
 from rmqkit.errors import WireError
 from rmqkit.interceptor.connection import Frame
 from rmqkit.interceptor.gate.sends import messages_of
 from rmqkit.interceptor.producers import SendFields
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
-from rmqkit.protocol.messages import FLAG_COMPRESSED
 
 PACKED = gzip.compress(b"order 7")
 

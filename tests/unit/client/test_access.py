@@ -8,13 +8,13 @@ import pytest
 
 from rmqkit.client.access import access_of, read_client_config
 from rmqkit.client.outcomes import classify
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command, Credentials, Secret
 from rmqkit.client.request import refusal_error
+from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 from rmqkit.errors import UsageError
 from rmqkit.history import Outcome
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, Credentials, Secret
 from rmqkit.settings import Settings
-from rmqkit.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 
 
 def security(environ: dict[str, str] | None = None, **options: object) -> ClientSecurity:

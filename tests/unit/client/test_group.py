@@ -20,10 +20,10 @@ from rmqkit.client.group import (
     parse_subscription,
 )
 from rmqkit.client.message import MessageQueue, java_order
+from rmqkit.client.protocol.bodies import ConsumerConnections, Subscription, parse_consume_stats, parse_reset_offsets
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.pull import filter_by_tags
 from rmqkit.errors import ClusterError, OtherSubscriptionError, RemoteError, UsageError
-from rmqkit.protocol.bodies import ConsumerConnections, Subscription, parse_consume_stats, parse_reset_offsets
-from rmqkit.protocol.codes import RequestCode
 
 
 def test_expressions_are_parsed_as_in_java() -> None:

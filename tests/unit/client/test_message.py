@@ -11,10 +11,10 @@ import pytest
 
 from rmqkit.client.message import OutgoingMessage, new_message_id, pack_body
 from rmqkit.client.producer import TopicTargets
+from rmqkit.client.protocol.bodies import BrokerData, QueueData, TopicRoute
+from rmqkit.client.protocol.frames import MAX_FRAME_BYTES
+from rmqkit.client.protocol.messages import SendHeader, SendRequest, decode_properties
 from rmqkit.errors import UsageError
-from rmqkit.protocol.bodies import BrokerData, QueueData, TopicRoute
-from rmqkit.protocol.frames import MAX_FRAME_BYTES
-from rmqkit.protocol.messages import SendHeader, SendRequest, decode_properties
 
 
 def test_ids_keys_delay_and_sharding_key_travel_as_properties() -> None:

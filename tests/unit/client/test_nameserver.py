@@ -9,9 +9,9 @@ from captured_answers import VERSIONS, fail, replay, request, respond
 from scripted_pool import Handler, ScriptedPool
 
 from rmqkit.client.nameserver import NameServerClient, Routes
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command, encode
 from rmqkit.errors import ConnectFailedError, UsageError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command, encode
 
 ONE, TWO = "127.0.0.1:9876", "127.0.0.1:9877"
 ROUTE = RequestCode.GET_ROUTEINTO_BY_TOPIC

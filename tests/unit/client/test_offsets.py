@@ -12,11 +12,11 @@ from scripted_pool import ScriptedPool
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.pull import FIRST, LAST, StartPosition, first_offset
 from rmqkit.client.request import request_all
 from rmqkit.errors import ConnectFailedError, RemoteError, RmqkitError, UsageError
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.frames import Command
 
 ADDRESS, DEAD = "127.0.0.1:30911", "127.0.0.1:1"
 QUEUE = MessageQueue("T", "b", 0)

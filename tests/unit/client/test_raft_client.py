@@ -8,10 +8,10 @@ import pytest
 from captured_answers import VERSIONS, answer, replay, request, respond
 from scripted_pool import ScriptedPool
 
+from rmqkit.client.protocol.codes import DLedgerCode
+from rmqkit.client.protocol.frames import encode
+from rmqkit.cluster.replication.dledger import RaftClient
 from rmqkit.errors import RemoteError, UsageError
-from rmqkit.protocol.codes import DLedgerCode
-from rmqkit.protocol.frames import encode
-from rmqkit.replication.dledger import RaftClient
 
 ADDRESS = "127.0.0.1:40911"
 

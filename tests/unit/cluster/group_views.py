@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from rmqkit.cluster.peers import Peer, PeerSet
+from rmqkit.cluster.replication.dledger import follower_broker_id
 from rmqkit.cluster.status import GroupStatus, NameServerStatus, PeerStatus, join_views
-from rmqkit.replication.dledger import follower_broker_id
 
 GROUP = "RaftNode00"
 N0, N1, N2 = PEERS = tuple(

@@ -10,14 +10,21 @@ from typing import Any, cast
 
 import pytest
 
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.cluster.spec.layout import (
+    LABEL_CLUSTER,
+    LABEL_HOST,
+    LABEL_KEPT,
+    LABEL_OWNER_PID,
+    LABEL_SPEC,
+    LABEL_STARTED_FROM,
+)
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import EngineError
-from rmqkit.spec.layout import LABEL_CLUSTER, LABEL_HOST, LABEL_KEPT, LABEL_OWNER_PID, LABEL_SPEC, LABEL_STARTED_FROM
-from rmqkit.spec.spec import ClusterSpec
-from rmqkit.transport.pool import ChannelPool
 
 OWNED = {
     LABEL_CLUSTER: "run-1",

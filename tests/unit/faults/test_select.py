@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from rmqkit.cluster.peers import PeerSet, from_spec
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import NotFoundError, UsageError
 from rmqkit.faults.fault import select
-from rmqkit.spec.spec import ClusterSpec
 
 
 def of(peers: int, *, groups: int = 1) -> Any:

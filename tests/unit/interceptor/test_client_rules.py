@@ -8,11 +8,11 @@ import pytest
 from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 
 from rmqkit.checks import activity_of, traces
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import join_frame
+from rmqkit.client.protocol.messages import encode_batch, encode_properties, encode_record
 from rmqkit.faults import DeliverConcurrently, LostCommit, LostRollback
 from rmqkit.history import History
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import join_frame
-from rmqkit.protocol.messages import encode_batch, encode_properties, encode_record
 
 V4_9_8 = 409
 V5_0_0 = 413

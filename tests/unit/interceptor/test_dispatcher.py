@@ -14,14 +14,14 @@ from hypothesis import strategies as st
 from wire import FOLLOWER, MASTER, NAMESERVER, QUEUE, STABLE, Client, Wire, consuming
 
 from rmqkit.checks import activity_of, judge, judge_clients, traces, traffic_of
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command, FrameDecoder, join_frame
+from rmqkit.client.protocol.messages import decode_messages
 from rmqkit.errors import UsageError, WireError
 from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent, EventKind, load_history, query, save_history
 from rmqkit.interceptor import connection
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command, FrameDecoder, join_frame
-from rmqkit.protocol.messages import decode_messages
 
 OK = ResponseCode.SUCCESS
 BUSY = ResponseCode.SYSTEM_BUSY

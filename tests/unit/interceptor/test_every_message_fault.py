@@ -13,6 +13,9 @@ from wire import LANGUAGES, NAMESERVER, QUEUE, Client, Wire, consuming
 
 from rmqkit.bugs.matching import Circumstances, match_bugs
 from rmqkit.checks import judge_clients, traces, traffic_of
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command, encode
+from rmqkit.client.protocol.messages import decode_messages, encode_record
 from rmqkit.faults import Batch, ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import EventKind, History, load_history, save_history
@@ -22,9 +25,6 @@ from rmqkit.interceptor.deliveries import Delivery
 from rmqkit.interceptor.exchange import Exchange
 from rmqkit.interceptor.producers import EndTransaction, Send
 from rmqkit.interceptor.retries import SendBack
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command, encode
-from rmqkit.protocol.messages import decode_messages, encode_record
 
 SUCCESS = ResponseCode.SUCCESS
 UNDECIDED = 0  # MessageSysFlag

@@ -7,8 +7,8 @@ from itertools import permutations
 import pytest
 from wire import QUEUE, Client, Wire, consuming
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.faults import Busy, Redeliver, Reorder, ReorderSends, SlowAck, create_fault
-from rmqkit.protocol.codes import RequestCode, ResponseCode
 
 OK = ResponseCode.SUCCESS
 BUSY = ResponseCode.SYSTEM_BUSY

@@ -7,15 +7,15 @@ import json
 import pytest
 from wire import Client, Wire
 
+from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.messages import decode_messages, encode_record
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.interception import run_proxy
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import SpecError
 from rmqkit.faults import DeliverConcurrently, Redeliver
 from rmqkit.interceptor import pop
-from rmqkit.protocol.codes import RequestCode
-from rmqkit.protocol.messages import decode_messages, encode_record
-from rmqkit.spec.spec import ClusterSpec
 
 GROUP = {"consumerGroup": "billing", "topic": "orders"}
 

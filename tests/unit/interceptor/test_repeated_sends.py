@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from wire import Client, Wire
 
-from rmqkit.protocol.codes import ResponseCode
+from rmqkit.client.protocol.codes import ResponseCode
 
 REFUSED = ResponseCode.SERVICE_NOT_AVAILABLE
 

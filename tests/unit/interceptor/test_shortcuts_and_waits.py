@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command, encode
+from rmqkit.client.protocol.messages import decode_messages, encode_record
 from rmqkit.faults import LostCommit, Redeliver
 from rmqkit.history import History
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command, encode
-from rmqkit.protocol.messages import decode_messages, encode_record
 
 UNKNOWN = 0
 COMMIT = 8

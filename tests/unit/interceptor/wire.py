@@ -6,13 +6,13 @@ import json
 from collections.abc import Callable
 
 from rmqkit.checks import judge_clients
+from rmqkit.client.protocol.codes import RequestCode, ResponseCode
+from rmqkit.client.protocol.frames import Command, FrameDecoder, encode, join_frame
+from rmqkit.client.protocol.messages import encode_record
 from rmqkit.faults import MessageFault
 from rmqkit.history import EventKind, History
 from rmqkit.interceptor.connection import Endpoint
 from rmqkit.interceptor.dispatcher import Dispatcher
-from rmqkit.protocol.codes import RequestCode, ResponseCode
-from rmqkit.protocol.frames import Command, FrameDecoder, encode, join_frame
-from rmqkit.protocol.messages import encode_record
 
 NAMESERVER = Endpoint("127.0.0.1", 20002, ("ns:9876",))
 MASTER = Endpoint("127.0.0.1", 20005, ("b0:1",), "g")

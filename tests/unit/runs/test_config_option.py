@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from rmqkit.cluster.options import broker_keys
 from rmqkit.errors import UsageError
-from rmqkit.runs.options import broker_keys
 
 
 def test_only_a_release_newer_than_the_list_may_have_unknown_keys() -> None:

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.errors import UsageError
 from rmqkit.faults import Schedule
 from rmqkit.history import History
 from rmqkit.load.workloads import Clients, Ordered
 from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.runs.start import new_cluster
-from rmqkit.transport.connect import NO_SECURITY
 
 
 @pytest.fixture(autouse=True)

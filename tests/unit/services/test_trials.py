@@ -14,13 +14,13 @@ from trial_records import REFUSED, attempt, results_of, trial
 from rmqkit.bugs.matching import BugMatch, BugMatches
 from rmqkit.checks import Trace, Verdict, VerdictStatus
 from rmqkit.cli import main
+from rmqkit.cluster.options import NamespaceFaultOptions, declared_options
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, NameServerKill
 from rmqkit.history import ClientEvent
 from rmqkit.history.history import EventKind
 from rmqkit.report.assessment import render_markdown
 from rmqkit.report.trials import render_page, result_json
-from rmqkit.runs.options import NamespaceFaultOptions, declared_options
 from rmqkit.services.accepted import read_accepted
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import Attempt, TrialResults

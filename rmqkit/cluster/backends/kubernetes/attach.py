@@ -10,6 +10,7 @@ from pathlib import PurePosixPath
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend
 from rmqkit.cluster.backends.kubernetes.safety import NO_CONSENT
 from rmqkit.cluster.cluster import Cluster
@@ -20,7 +21,6 @@ from rmqkit.errors import (
 )
 from rmqkit.settings import Settings
 from rmqkit.system.signals import sigterm_as_exception
-from rmqkit.transport.pool import ChannelPool
 from rmqkit.waiting import Pending, wait_until
 
 

@@ -15,6 +15,7 @@ from typing import IO, ClassVar, Final
 from cachetools.func import ttl_cache
 
 from rmqkit.client.access import access_of
+from rmqkit.client.transport.connect import ClientSecurity
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature, Pods, ProcessState
 from rmqkit.cluster.backends.kubernetes.api import (
@@ -31,6 +32,7 @@ from rmqkit.cluster.backends.kubernetes.jvm import Hold, find_jvm, signal_jvm
 from rmqkit.cluster.backends.kubernetes.lease import Lease
 from rmqkit.cluster.backends.kubernetes.safety import NO_CONSENT, Obstacles, check_staging, find_obstacles
 from rmqkit.cluster.backends.kubernetes.tunnel import PortForwarding
+from rmqkit.cluster.spec.broker_conf import DATA_DIR
 from rmqkit.errors import (
     EngineError,
     FaultError,
@@ -41,9 +43,7 @@ from rmqkit.errors import (
 )
 from rmqkit.resources import remove_stale_files
 from rmqkit.settings import Settings
-from rmqkit.spec.broker_conf import DATA_DIR
 from rmqkit.system.signals import signals_deferred
-from rmqkit.transport.connect import ClientSecurity
 from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)

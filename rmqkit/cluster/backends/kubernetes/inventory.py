@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster.backends.kubernetes.api import Object
-from rmqkit.transport.connect import parse_address
 
 _NAMESERVER: Final = re.compile(r"name-?(srv|serv)")
 _NAMESERVER_PORT: Final = 9876

@@ -10,12 +10,12 @@ from typing import Final
 
 from rmqkit.cluster.backends.kubernetes.api import Api, Object, becomes_true
 from rmqkit.cluster.ownership import Owner
+from rmqkit.cluster.spec.layout import LABEL_STARTED_FROM
 from rmqkit.errors import (
     FaultError,
     ReadOnlyClusterError,
     RmqkitError,
 )
-from rmqkit.spec.layout import LABEL_STARTED_FROM
 from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
+from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster.backends.kubernetes.api import Api, Object
 from rmqkit.cluster.backends.kubernetes.inventory import Inventory, labels_of, name_of
+from rmqkit.cluster.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST
 from rmqkit.errors import (
     ReadOnlyClusterError,
 )
-from rmqkit.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST
-from rmqkit.transport.connect import parse_address
 
 NO_CONSENT: Final = "a namespace is read-only without --allow-faults (--rmq-allow-faults)"
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import psutil
 
+from rmqkit.client.transport.connect import dial, parse_address
 from rmqkit.cluster.backends.kubernetes.api import Api
 from rmqkit.cluster.backends.kubernetes.inventory import Inventory, name_of
 from rmqkit.errors import (
@@ -22,7 +23,6 @@ from rmqkit.errors import (
     NotFoundError,
     RmqkitError,
 )
-from rmqkit.transport.connect import dial, parse_address
 
 # Opcodes of RFC 6455.
 _BINARY: Final = 2

@@ -18,8 +18,8 @@ from typing import Any
 from _pairs import timed
 
 from rmqkit import Cluster, RunPlan, run_schedule, start_cluster
-from rmqkit.checks import lost_ids
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import lost_ids
 from rmqkit.faults import Kill, PowerCut, Schedule, Step, inject, stop_leader
 from rmqkit.history import Outcome
 

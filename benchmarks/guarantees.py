@@ -16,12 +16,12 @@ from typing import Any
 
 from matplotlib.figure import Figure
 
-from rmqkit.artifacts.saved_runs import recheck_run
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.runs.plan import RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.faults import Isolate, Kill, Pause, Restart, Schedule, Step, Stop
 from rmqkit.history.history import INJECTED
 from rmqkit.report.figures import WIDTH, colour, fixed_settings, save_figure, series_colour
-from rmqkit.runs.plan import RunPlan
-from rmqkit.runs.start import run_plan
 
 Run = dict[str, Any]
 

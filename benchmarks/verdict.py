@@ -18,7 +18,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
 from rmqkit.history import Event, History, load_history
 from rmqkit.history.table import connect, write_parquet
 

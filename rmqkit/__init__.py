@@ -8,8 +8,8 @@ from importlib import import_module
 __version__ = "0.1.0"
 
 _EXPORTS = {
-    "artifacts.saved_runs": ["recheck_run"],
-    "checks": ["Thresholds", "VerdictStatus", "judge", "judge_clients", "traces"],
+    "drills.artifacts.saved_runs": ["recheck_run"],
+    "drills.checks": ["Thresholds", "VerdictStatus", "judge", "judge_clients", "traces"],
     "client.access": ["read_client_config"],
     "client.consumer": ["GroupConsumer"],
     "client.group": ["Sql92"],
@@ -28,11 +28,11 @@ _EXPORTS = {
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
     "fixtures.service": ["RmqService"],
     "history": ["History", "load_history", "query", "record_history"],
-    "load": ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"],
+    "drills.load": ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"],
     "report": ["write_report"],
-    "runs.execution": ["replica_addresses", "run_schedule"],
-    "runs.plan": ["RandomFaults", "RunPlan"],
-    "runs.start": ["run_plan"],
+    "drills.runs.execution": ["replica_addresses", "run_schedule"],
+    "drills.runs.plan": ["RandomFaults", "RunPlan"],
+    "drills.runs.start": ["run_plan"],
     "services.assessment": ["Assessment"],
     "settings": ["Settings"],
     "cluster.spec.spec": ["AclSpec", "ClusterSpec", "TlsSpec"],

@@ -1,6 +1,4 @@
 # The public API for type checkers and editors. __init__.py imports these names on first use.
-from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.checks import Thresholds, VerdictStatus, judge, judge_clients, traces
 from rmqkit.client.access import read_client_config
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import Sql92
@@ -17,14 +15,16 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import PortBlock
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.cluster.start import attach_cluster, start_cluster
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge, judge_clients, traces
+from rmqkit.drills.load import SteadyTraffic, read_back, record_check_backs, record_transaction
+from rmqkit.drills.runs.execution import replica_addresses, run_schedule
+from rmqkit.drills.runs.plan import RandomFaults, RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.fixtures.service import RmqService
 from rmqkit.history import History, load_history, query, record_history
-from rmqkit.load import SteadyTraffic, read_back, record_check_backs, record_transaction
 from rmqkit.report import write_report
-from rmqkit.runs.execution import replica_addresses, run_schedule
-from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.start import run_plan
 from rmqkit.services.assessment import Assessment
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import Settings

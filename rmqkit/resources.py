@@ -51,7 +51,7 @@ def broker_keys() -> str:
 
 
 def known_bugs_file() -> str:
-    """Return the text of ``bugs/known_bugs.toml``."""
+    """Return the text of ``drills/bugs/known_bugs.toml``."""
     return (_PACKAGE / "bugs" / "known_bugs.toml").read_text(encoding="utf-8")
 
 

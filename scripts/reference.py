@@ -28,12 +28,12 @@ from rmqkit.api.routes import router
 from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
 from rmqkit.audit.experiments.pairs import PAIR_EXPERIMENTS
 from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
-from rmqkit.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
-from rmqkit.checks.rules import RULES, Rule
-from rmqkit.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.cli.app import app
 from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.output import EXIT_CODES
+from rmqkit.drills.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
+from rmqkit.drills.checks.rules import RULES, Rule
+from rmqkit.drills.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.fixtures import plugin

@@ -16,15 +16,15 @@ from itertools import islice
 from typing import Any, Final
 
 from rmqkit.api.window import KEPT_EVENTS, Dropped, Totals, Window
-from rmqkit.checks import Role, Trace, Verdict, judge_clients
-from rmqkit.checks.client_rules import CLIENT_RULES
-from rmqkit.checks.traffic import follow_messages
-from rmqkit.checks.verdict import ADVICE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import pull_once, read_queue
+from rmqkit.drills.checks import Role, Trace, Verdict, judge_clients
+from rmqkit.drills.checks.client_rules import CLIENT_RULES
+from rmqkit.drills.checks.traffic import follow_messages
+from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.errors import (
     FaultError,
     NotFoundError,

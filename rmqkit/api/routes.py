@@ -23,9 +23,9 @@ from rmqkit.api import page
 from rmqkit.api.access import foreign_site_error, has_token
 from rmqkit.api.live import BrokerStatus, Overview
 from rmqkit.api.session import Addresses, FaultStatus, Session
-from rmqkit.checks import traces
 from rmqkit.cluster import topics
 from rmqkit.cluster.consumer_groups import Inspector
+from rmqkit.drills.checks import traces
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Step, create_fault
 from rmqkit.faults.registry import fault_schemas, registered_faults

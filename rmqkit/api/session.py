@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from rmqkit.api.live import BoundedLive, Live
-from rmqkit.checks import Verdict
+from rmqkit.drills.checks import Verdict
 from rmqkit.errors import FaultError, NotFoundError
 from rmqkit.faults import Injection, Kill, Step
 from rmqkit.history import History

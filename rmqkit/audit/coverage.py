@@ -14,7 +14,7 @@ from rmqkit.audit.exactly_once import exhausted_amounts
 from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import DataRole, Roles
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, party_of
-from rmqkit.checks import Party
+from rmqkit.drills.checks import Party
 from rmqkit.interceptor.gate import Handler
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed

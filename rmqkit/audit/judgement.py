@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from rmqkit.audit.results import Result
-from rmqkit.checks import Party, VerdictStatus
+from rmqkit.drills.checks import Party, VerdictStatus
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 

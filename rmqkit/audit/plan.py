@@ -9,8 +9,8 @@ from typing import Annotated
 from urllib.parse import urlsplit
 
 from rmqkit.audit.waits import LONG_WAIT_S
-from rmqkit.checks import Party
 from rmqkit.cluster.options import Option, check_duration, check_namesrv_env
+from rmqkit.drills.checks import Party
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import ACCEPTED_FILE
 

@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, ClassVar
 
 from rmqkit.audit.roles import Declaration
-from rmqkit.checks import Party
+from rmqkit.drills.checks import Party
 from rmqkit.errors import RmqkitError
 from rmqkit.services.assessment import Assessment, DataRow, Outcome
 

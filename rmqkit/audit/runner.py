@@ -32,11 +32,11 @@ from rmqkit.audit.recording import Recorder, record
 from rmqkit.audit.results import AuditSummary, Result, UntestableError, gap
 from rmqkit.audit.source import locate
 from rmqkit.audit.steps import AnyStep, DeliveryStep, Site, Step, identify, party_of
-from rmqkit.checks import Party, VerdictStatus
 from rmqkit.cluster.spec.layout import LOOPBACK
+from rmqkit.drills.checks import Party, VerdictStatus
+from rmqkit.drills.runs.recorder import unfinished
 from rmqkit.errors import RmqkitError, ServiceError, UsageError
 from rmqkit.interceptor.gate import open_gate
-from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, add_accepted, read_accepted
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed

@@ -16,8 +16,8 @@ from rmqkit.audit.requests import Answer, Request
 from rmqkit.audit.results import Result, gap
 from rmqkit.audit.roles import Roles
 from rmqkit.audit.state import State
-from rmqkit.checks import Party, Role
-from rmqkit.checks.activity import stable_name
+from rmqkit.drills.checks import Party, Role
+from rmqkit.drills.checks.activity import stable_name
 from rmqkit.interceptor.gate import Handler, Message
 
 _TYPE_FIELD: Final = re.compile(r"[a-z_]*(type|kind|status)|event|action|op|operation", re.IGNORECASE)

@@ -6,13 +6,13 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.artifacts.run_folder import check_target
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder, Without
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_results
+from rmqkit.drills.artifacts.run_folder import check_target
 from rmqkit.report.trials import save_results
 from rmqkit.services.results import PASSED
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox

@@ -11,7 +11,6 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.checks import timelines
 from rmqkit.cli.attach import announce, choose_cluster, chosen_name, confirm, started_here
 from rmqkit.cli.options import (
     AsJson,
@@ -40,6 +39,7 @@ from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.cluster.replication import MODES, mode_of
 from rmqkit.cluster.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 from rmqkit.cluster.start import start_cluster
+from rmqkit.drills.checks import timelines
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History

@@ -12,21 +12,21 @@ from typing import Annotated, Any
 
 import typer
 
-from rmqkit.artifacts.collect import SCHEDULE
-from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options import OutputOptions, Verbose
 from rmqkit.cli.output import show, show_json
 from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
+from rmqkit.drills.artifacts.collect import SCHEDULE
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.execution import RunResult
+from rmqkit.drills.runs.plan import Faults, RandomFaults, RunPlan
+from rmqkit.drills.runs.recorder import OnResult, RunRecorder
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
 from rmqkit.ops.attach import attach
-from rmqkit.runs.execution import RunResult
-from rmqkit.runs.plan import Faults, RandomFaults, RunPlan
-from rmqkit.runs.recorder import OnResult, RunRecorder
-from rmqkit.runs.start import run_plan
 
 logger = logging.getLogger(__name__)
 

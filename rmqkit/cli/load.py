@@ -23,11 +23,11 @@ from rmqkit.cli.options import (
 )
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, show, show_json
 from rmqkit.client.access import access_of
+from rmqkit.drills.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
+from rmqkit.drills.load.runner import Load
+from rmqkit.drills.load.statistics import ConsumerSummary, Ending, Percentiles, ProducerSummary, Summary
 from rmqkit.drivers import Target
 from rmqkit.errors import plural
-from rmqkit.load.plan import DEFAULT_GROUP, ReceivePlan, SendPlan
-from rmqkit.load.runner import Load
-from rmqkit.load.statistics import ConsumerSummary, Ending, Percentiles, ProducerSummary, Summary
 from rmqkit.system.signals import sigterm_as_exception
 
 logger = logging.getLogger(__name__)

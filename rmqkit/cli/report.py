@@ -9,12 +9,12 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.artifacts.locate import LocationReport
-from rmqkit.artifacts.run_folder import MANIFEST, SERVICE_RESULTS, SavedRun
-from rmqkit.artifacts.saved_runs import RecheckResult, RunFolder, recheck_run
 from rmqkit.cli.options import AsJson, Verbose
 from rmqkit.cli.output import EXIT_OK, show, show_json
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, result_lines, show_marked, show_results
+from rmqkit.drills.artifacts.locate import LocationReport
+from rmqkit.drills.artifacts.run_folder import MANIFEST, SERVICE_RESULTS, SavedRun
+from rmqkit.drills.artifacts.saved_runs import RecheckResult, RunFolder, recheck_run
 from rmqkit.errors import MachineError, marked_breaks
 from rmqkit.report import load_report, render_report
 from rmqkit.report.trials import assessment_of, saved_results

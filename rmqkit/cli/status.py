@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli.attach import choose_cluster, chosen_name, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, Consumption, fetch_consumption
 from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
@@ -31,6 +30,7 @@ from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync
 from rmqkit.cluster.security import verify_access_control
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
+from rmqkit.drills.bugs.risks import with_warnings
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, plural, printable
 from rmqkit.ops.attach import attach
 from rmqkit.ops.deployment import Deployment

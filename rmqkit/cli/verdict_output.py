@@ -6,12 +6,12 @@ import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from rmqkit.artifacts.locate import LocationReport
-from rmqkit.artifacts.saved_runs import RunFolder
-from rmqkit.bugs.matching import BugMatches
-from rmqkit.checks import Outage, Timeline, Verdict
 from rmqkit.cli.output import show, show_json, show_unwrapped, table, terminal_width
 from rmqkit.cluster.options import command_line
+from rmqkit.drills.artifacts.locate import LocationReport
+from rmqkit.drills.artifacts.saved_runs import RunFolder
+from rmqkit.drills.bugs.matching import BugMatches
+from rmqkit.drills.checks import Outage, Timeline, Verdict
 from rmqkit.errors import UsageError, marked_breaks, plural
 from rmqkit.report import render_report, trials
 from rmqkit.report.assessment import abridged, render_markdown, terminal_lines

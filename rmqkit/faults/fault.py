@@ -10,11 +10,11 @@ from enum import Enum, auto
 from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from rmqkit.checks import Category, Traffic
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.drills.checks import Category, Traffic
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 from rmqkit.system.signals import signals_deferred
 

@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, Self
 
-from rmqkit.checks import Category, Traffic
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.drills.checks import Category, Traffic
 from rmqkit.errors import NotSupportedError, UsageError, plural
 from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
 from rmqkit.history import TEST_PRODUCER, TransactionEnd

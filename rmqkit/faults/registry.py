@@ -12,7 +12,7 @@ from importlib.metadata import entry_points
 from random import Random
 from typing import Any, Final, Self, TypeVar
 
-from rmqkit.checks import Traffic
+from rmqkit.drills.checks import Traffic
 from rmqkit.errors import UsageError
 from rmqkit.faults import disk_clock, message, network, pods, process
 from rmqkit.faults.fault import Fault

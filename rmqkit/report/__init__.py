@@ -6,9 +6,9 @@ import importlib
 from pathlib import Path
 from typing import Any
 
-from rmqkit.artifacts import run_folder
-from rmqkit.artifacts.run_folder import check_target, write_files
-from rmqkit.artifacts.saved_runs import RunFolder, judge_run, write_artifacts
+from rmqkit.drills.artifacts import run_folder
+from rmqkit.drills.artifacts.run_folder import check_target, write_files
+from rmqkit.drills.artifacts.saved_runs import RunFolder, judge_run, write_artifacts
 from rmqkit.errors import MachineError
 from rmqkit.report import trials
 from rmqkit.resources import ignoring_matplotlibrc, install_extra_command

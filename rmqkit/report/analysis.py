@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 from duckdb import DuckDBPyConnection
 
-from rmqkit.checks import Timeline, fault_intervals, outages, timelines
+from rmqkit.drills.checks import Timeline, fault_intervals, outages, timelines
 from rmqkit.history import Event, History, open_database
 from rmqkit.history.history import FIRST_ACK, FIRST_CONSUMED, LAST_ACK
 from rmqkit.report.overview import is_without_outage

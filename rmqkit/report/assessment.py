@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import astuple, replace
 from typing import Final
 
-from rmqkit.artifacts.run_folder import escape_markdown
-from rmqkit.checks import Role
+from rmqkit.drills.artifacts.run_folder import escape_markdown
+from rmqkit.drills.checks import Role
 from rmqkit.errors import printable
 from rmqkit.services.assessment import Assessment, Cell, Outcome, ServiceFinding
 from rmqkit.system.terminal import table_lines

@@ -18,7 +18,7 @@ from matplotlib.axis import Axis
 from matplotlib.figure import Figure
 from matplotlib.ticker import EngFormatter, FuncFormatter, MaxNLocator, NullLocator
 
-from rmqkit.checks import Outage
+from rmqkit.drills.checks import Outage
 from rmqkit.history.history import CAUGHT_UP, FAULT_UNDONE
 from rmqkit.report.analysis import (
     CLOSEUPS,

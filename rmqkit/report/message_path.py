@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from rmqkit.checks import Role, Trace
-from rmqkit.checks.traffic import describe_event
+from rmqkit.drills.checks import Role, Trace
+from rmqkit.drills.checks.traffic import describe_event
 from rmqkit.history import ClientEvent, EventKind
 
 MAX_STEPS: Final = 30

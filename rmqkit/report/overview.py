@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.checks import Timeline, Verdict
+from rmqkit.drills.checks import Timeline, Verdict
 from rmqkit.history.history import (
     CAUGHT_UP,
     ELECTED,

@@ -8,8 +8,8 @@ from typing import Any
 
 from markupsafe import Markup
 
-from rmqkit.artifacts.run_folder import SavedRun
-from rmqkit.checks import Verdict
+from rmqkit.drills.artifacts.run_folder import SavedRun
+from rmqkit.drills.checks import Verdict
 from rmqkit.report.analysis import (
     NO_VALUE,
     Analysis,

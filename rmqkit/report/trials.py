@@ -8,10 +8,10 @@ from typing import Any, Final, TypeAlias
 
 from pydantic import TypeAdapter
 
-from rmqkit.artifacts.run_folder import FORMAT, SERVICE_RESULTS, RenderedVerdict, SavedRun
-from rmqkit.artifacts.saved_runs import RunFolder
-from rmqkit.artifacts.saving import save_run, timestamped_name
 from rmqkit.audit.results import AuditSummary
+from rmqkit.drills.artifacts.run_folder import FORMAT, SERVICE_RESULTS, RenderedVerdict, SavedRun
+from rmqkit.drills.artifacts.saved_runs import RunFolder
+from rmqkit.drills.artifacts.saving import save_run, timestamped_name
 from rmqkit.history import History
 from rmqkit.report.assessment import (
     ANSWERS_CAPTION,

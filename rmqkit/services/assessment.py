@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
-from rmqkit.checks import Party, Trace, VerdictStatus
+from rmqkit.drills.checks import Party, Trace, VerdictStatus
 
 
 class Outcome(StrEnum):

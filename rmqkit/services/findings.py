@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
-from rmqkit.checks import Category, Effect, Role, Trace
+from rmqkit.drills.checks import Category, Effect, Role, Trace
 from rmqkit.errors import plural
 from rmqkit.services.assessment import Outcome, ServiceFinding
 from rmqkit.services.evidence.cases import CAUSED_BY

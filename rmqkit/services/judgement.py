@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from rmqkit.checks import Category, Effect, Finding, Party, Role, VerdictStatus, stable_name
-from rmqkit.checks.verdict import ADVICE
+from rmqkit.drills.checks import Category, Effect, Finding, Party, Role, VerdictStatus, stable_name
+from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.errors import plural
 from rmqkit.history import TEST_PRODUCER
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from typing import Final
 
-from rmqkit.checks import Party, Role, Traffic, stable_name
+from rmqkit.drills.checks import Party, Role, Traffic, stable_name
 from rmqkit.faults import Fault, MessageFault
 from rmqkit.faults.message import ConsumerFault, DuplicateSend
 from rmqkit.faults.registry import FaultChoice

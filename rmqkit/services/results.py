@@ -10,8 +10,8 @@ from typing import Any, Final, Self, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
-from rmqkit.bugs.matching import BugMatches
-from rmqkit.checks import (
+from rmqkit.drills.bugs.matching import BugMatches
+from rmqkit.drills.checks import (
     Activity,
     Category,
     Effect,
@@ -23,7 +23,7 @@ from rmqkit.checks import (
     Verdict,
     VerdictStatus,
 )
-from rmqkit.checks.verdict import ADVICE
+from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.errors import UsageError, installed_paths, plural
 from rmqkit.faults.registry import FaultChoice
 

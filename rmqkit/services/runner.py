@@ -14,20 +14,20 @@ from pathlib import Path
 from statistics import median
 from typing import Annotated, Final
 
-from rmqkit.artifacts.circumstances import read_circumstances
-from rmqkit.artifacts.collect import ArtifactCollector, save_logs
-from rmqkit.artifacts.run_folder import HISTORY
-from rmqkit.artifacts.saving import create_folder
-from rmqkit.bugs.matching import match_bugs
-from rmqkit.checks import traces
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import Option, check_duration, check_namesrv_env, command_line
+from rmqkit.drills.artifacts.circumstances import read_circumstances
+from rmqkit.drills.artifacts.collect import ArtifactCollector, save_logs
+from rmqkit.drills.artifacts.run_folder import HISTORY
+from rmqkit.drills.artifacts.saving import create_folder
+from rmqkit.drills.bugs.matching import match_bugs
+from rmqkit.drills.checks import traces
+from rmqkit.drills.runs.recorder import unfinished
 from rmqkit.errors import UsageError
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
-from rmqkit.runs.recorder import unfinished
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
 from rmqkit.services.passwords import Passwords

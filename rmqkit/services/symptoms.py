@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from rmqkit.checks import Activity, Effect, Incident, Party, Role, stable_name
+from rmqkit.drills.checks import Activity, Effect, Incident, Party, Role, stable_name
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults, TriedFault
 

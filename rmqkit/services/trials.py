@@ -17,8 +17,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 
-from rmqkit.checks import Effect, Party, activity_of, judge_clients, traffic_of
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.drills.checks import Effect, Party, activity_of, judge_clients, traffic_of
 from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice

@@ -19,7 +19,7 @@ import pytest
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.programs import Services
 from rmqkit.audit.runner import Auditor
-from rmqkit.checks import VerdictStatus
+from rmqkit.drills.checks import VerdictStatus
 from rmqkit.errors import UsageError
 from rmqkit.services.passwords import Passwords
 from rmqkit.waiting import Pending, wait_until

@@ -18,7 +18,7 @@ from rmqkit.audit.lab import Lab
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.results import AuditSummary
 from rmqkit.audit.runner import Auditor
-from rmqkit.checks import VerdictStatus
+from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.trials import render_page, result_json
 from rmqkit.services.accepted import ACCEPTED_FILE

@@ -16,8 +16,8 @@ from renaming import STYLES, renamer
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
-from rmqkit.checks import VerdictStatus
 from rmqkit.cli.options_file import read_options_file
+from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment

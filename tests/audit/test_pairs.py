@@ -14,7 +14,7 @@ from database_accounts import Account
 from rmqkit import Cluster
 from rmqkit.audit.plan import AuditPlan
 from rmqkit.audit.runner import Auditor
-from rmqkit.checks import VerdictStatus
+from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment

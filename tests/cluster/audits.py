@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.status import fetch_peer_status
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.history import History
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.timing import FAST, heartbeat_ms
 
 

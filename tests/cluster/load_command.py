@@ -12,9 +12,9 @@ from typing import Any
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import wait_topic_everywhere
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.history import History
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from audits import assert_nothing_lost
 
-from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.consumer import GroupConsumer
@@ -39,6 +38,8 @@ from rmqkit.cluster.spec.security import raft_connects_with_tls
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import wait_topic_everywhere
+from rmqkit.drills.artifacts.collect import copy_logs
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import (
     BrokerExitedError,
     ClusterError,
@@ -49,7 +50,6 @@ from rmqkit.errors import (
 )
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 
@@ -389,7 +389,7 @@ def test_commands_take_credentials_from_a_file_or_the_environment(
     assert json.loads(done.stdout)["healthy"] is True
     assert "certificate-expires" not in done.stdout
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(StringIO()) as text:
-        patch.setattr("rmqkit.bugs.risks.CERTIFICATE_WARNING_S", float("inf"))
+        patch.setattr("rmqkit.drills.bugs.risks.CERTIFICATE_WARNING_S", float("inf"))
         main(["status", *namesrv, "--json", "--client-config", str(file)])
     assert "certificate-expires" in text.getvalue()
     assert not any(secret in done.stdout + done.stderr for secret in SECRETS)

@@ -15,16 +15,16 @@ from typing import Any
 import pytest
 from audits import shortest_outage_s
 
-from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.spec.layout import LABEL_CLUSTER
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import delete_topic
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.history import load_history
-from rmqkit.runs.plan import RunPlan
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 

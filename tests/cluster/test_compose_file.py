@@ -36,11 +36,11 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import ReadOnlyClusterError, RemoteError, RmqkitError
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 if TYPE_CHECKING:

@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing
 import pytest
 from broken_worlds import update_topic
 
-from rmqkit.checks import VerdictStatus
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.group import heartbeat_command
 from rmqkit.client.protocol.bodies import SQL92, Subscription
@@ -23,13 +22,14 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.consumer_groups import ConsumerGroupStatus
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.execution import drill_schedule, run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer
 from rmqkit.errors import NotFoundError, RemoteError, UsageError
 from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.runs.execution import drill_schedule, run_schedule
-from rmqkit.runs.plan import RunPlan
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

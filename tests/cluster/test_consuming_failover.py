@@ -13,11 +13,11 @@ from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import MessageQueue
 from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.cluster import Cluster
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import NoLeaderError, RemoteError, TransportError
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.failover, pytest.mark.kills_broker]

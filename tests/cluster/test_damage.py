@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import SteadyTraffic, read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import Damage, inject
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

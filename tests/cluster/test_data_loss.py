@@ -10,8 +10,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmqkit.artifacts.locate import DEFAULT_LIMIT, LocationReport, MessageState, locate
-from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cluster import Cluster
@@ -19,10 +17,12 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.artifacts.locate import DEFAULT_LIMIT, LocationReport, MessageState, locate
+from rmqkit.drills.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
+from rmqkit.drills.load import SteadyTraffic, read_back
+from rmqkit.drills.runs.execution import find_lost, replica_addresses
 from rmqkit.errors import NoLeaderError, RmqkitError
 from rmqkit.history import History, Outcome
-from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.runs.execution import find_lost, replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger, pytest.mark.kills_broker, pytest.mark.scenario]

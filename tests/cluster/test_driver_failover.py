@@ -15,14 +15,14 @@ from audits import shortest_outage_s
 from driver_traffic import DriverTraffic, drivers_of
 from killed_peers import kill_peers
 
-from rmqkit.checks import Outage, Thresholds, Verdict, VerdictStatus, judge, outages
 from rmqkit.cluster import Cluster
+from rmqkit.drills.checks import Outage, Thresholds, Verdict, VerdictStatus, judge, outages
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.drivers import BUILT_IN, GRPC, JAVA, NATIVE, Target, open_producer
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import Outcome
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.kills_broker, pytest.mark.scenario]
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from driver_traffic import drivers_of
 
-from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
@@ -20,6 +19,7 @@ from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
+from rmqkit.drills.artifacts.locate import MessageState, locate
 from rmqkit.drivers import BUILT_IN, DRIVERS, NATIVE, Target, message_id_of, open_producer
 from rmqkit.drivers.python_client import NativeConsumer, NativeProducer
 from rmqkit.errors import DriverError

@@ -12,11 +12,11 @@ import pytest
 from audits import assert_nothing_lost
 
 from rmqkit.cluster import Cluster
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.faults import Fault, create_fault, inject
 from rmqkit.faults.registry import UnderTest, all_faults
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 
 pytestmark = [pytest.mark.cluster, pytest.mark.scenario]
 

@@ -12,15 +12,15 @@ import pytest
 from audits import assert_nothing_lost, shortest_outage_s, term_of
 from killed_peers import kill_peers
 
-from rmqkit.checks import longest_gap_s
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProcessState
+from rmqkit.drills.checks import longest_gap_s
+from rmqkit.drills.load import SteadyTraffic, read_back
 from rmqkit.faults import Injection, kill_leader, stop_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.failover, pytest.mark.kills_broker]

@@ -16,7 +16,6 @@ import pytest
 from audits import assert_nothing_lost, shortest_outage_s, term_of
 from logged import each_message
 
-from rmqkit.checks import VerdictStatus
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_OK
 from rmqkit.client.broker import Capabilities
@@ -24,6 +23,9 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.transport.connect import dial
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.load import SteadyTraffic
+from rmqkit.drills.runs.execution import run_schedule
 from rmqkit.errors import ConnectFailedError, FaultError, NoLeaderError, NotFoundError, NotSupportedError
 from rmqkit.faults import (
     CutClients,
@@ -43,8 +45,6 @@ from rmqkit.faults import (
 )
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
-from rmqkit.runs.execution import run_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

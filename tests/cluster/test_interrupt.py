@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 from leftovers import resources_of
 
-from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.saved_runs import recheck_run
 from rmqkit.errors import PortInUseError
 from rmqkit.fixtures.plugin import versions
 from rmqkit.waiting import Pending, wait_until

@@ -24,8 +24,8 @@ from projects import copy_project
 
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
+from rmqkit.drills.runs import execution
 from rmqkit.history import History
-from rmqkit.runs import execution
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from killed_peers import kill_peers
 
-from rmqkit.artifacts.locate import MessageState, locate
-from rmqkit.checks import lost_ids
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_PEER, LABEL_ROLE
+from rmqkit.drills.artifacts.locate import MessageState, locate
+from rmqkit.drills.checks import lost_ids
 from rmqkit.errors import EngineError
 from rmqkit.faults import Stop, inject
 from rmqkit.fixtures.helpers import RmqProducer

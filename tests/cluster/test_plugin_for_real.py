@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.artifacts.saved_runs import recheck_run
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.spec.layout import LABEL_CLUSTER
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.saved_runs import recheck_run
 from rmqkit.settings import Settings
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
@@ -32,7 +32,7 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
     pytester.makepyfile(
         """
         from pathlib import Path
-        from rmqkit.fixtures.failure import samples_of
+        from rmqkit.drills.failed_tests import samples_of
         from rmqkit.waiting import Pending, wait_until
 
         def meet(worker_id, cluster):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.checks import Thresholds, judge, lost_ids
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import ROLE_DISKS, DockerBackend
@@ -12,12 +11,13 @@ from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_ROLE
 from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit.drills.checks import Thresholds, judge, lost_ids
+from rmqkit.drills.load import SteadyTraffic, read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.errors import EngineError
 from rmqkit.faults import PowerCut, Stop, inject
 from rmqkit.fixtures.helpers import RmqAdmin
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

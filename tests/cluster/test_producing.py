@@ -13,7 +13,6 @@ from typing import Self
 import pytest
 from audits import held_by_every_replica
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused, SendOutcome
 from rmqkit.client.producer import Producer, QueueTarget, send_batch_to
@@ -21,12 +20,13 @@ from rmqkit.client.protocol.messages import FLAG_COMPRESSED, StoredMessage
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, delete_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.errors import ClusterError, NotSupportedError, UsageError
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.artifacts.locate import MessageState, locate
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
+from rmqkit.drills.artifacts.locate import MessageState, locate
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.errors import NotSupportedError
 from rmqkit.faults import Kill, inject, kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from rmqkit.artifacts.locate import MessageState, locate
-from rmqkit.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.process import ProcessBackend
@@ -20,11 +18,13 @@ from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.artifacts.locate import MessageState, locate
+from rmqkit.drills.checks import Thresholds, Verdict, VerdictStatus, judge, lost_ids
+from rmqkit.drills.load import SteadyTraffic, read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import Kill, inject
 from rmqkit.history import History, Outcome
-from rmqkit.load import SteadyTraffic, read_back
 from rmqkit.report.overview import reasons
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.dledger, pytest.mark.kills_broker, pytest.mark.scenario]

@@ -13,7 +13,6 @@ import pytest
 from audits import held_by_every_replica
 from broker_requests import send_once
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, OutcomeUnknown, Refused
 from rmqkit.client.producer import Producer
@@ -25,10 +24,11 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import read_back, record_check_backs, record_transaction
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import kill_leader
 from rmqkit.history import History, Outcome
-from rmqkit.load import read_back, record_check_backs, record_transaction
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

@@ -14,12 +14,16 @@ from typing import Any
 import pytest
 from fake_engine import fake_cluster
 
-from rmqkit.artifacts.circumstances import group_losses, read_circumstances
-from rmqkit.artifacts.locate import LocationReport, MessageLocation, MessageState, ReplicaView
-from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.bugs.catalog import known_bugs
-from rmqkit.bugs.matching import BugMatches, Circumstances, Loss, match_bugs
-from rmqkit.checks import (
+from rmqkit.cli.report import report
+from rmqkit.cluster.peers import from_spec
+from rmqkit.cluster.replication import MODES
+from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.circumstances import group_losses, read_circumstances
+from rmqkit.drills.artifacts.locate import LocationReport, MessageLocation, MessageState, ReplicaView
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.bugs.catalog import known_bugs
+from rmqkit.drills.bugs.matching import BugMatches, Circumstances, Loss, match_bugs
+from rmqkit.drills.checks import (
     Finding,
     Thresholds,
     Verdict,
@@ -30,11 +34,7 @@ from rmqkit.checks import (
     traffic,
     workload_rules,
 )
-from rmqkit.checks.verdict import ADVICE
-from rmqkit.cli.report import report
-from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.replication import MODES
-from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.faults import CutLink
 from rmqkit.faults.registry import UnderTest, all_faults
 from rmqkit.history import (

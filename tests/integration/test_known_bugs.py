@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from known_bugs_page import PAGE, render
 
-from rmqkit.bugs.catalog import known_bugs
-from rmqkit.checks import Thresholds, judge
+from rmqkit.drills.bugs.catalog import known_bugs
+from rmqkit.drills.checks import Thresholds, judge
 from rmqkit.history import load_history
 
 ROOT = Path(__file__).parents[2]
@@ -102,7 +102,7 @@ def test_a_violation_of_its_kind_reproduces_a_bug_and_a_passed_run_does_not(monk
 
 def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
-    assert render(page) == page, "edit rmqkit/bugs/known_bugs.toml, and run scripts/known-bugs"
+    assert render(page) == page, "edit rmqkit/drills/bugs/known_bugs.toml, and run scripts/known-bugs"
     for bug in known_bugs().values():
         assert f"scripts/known-bugs: {bug.section} " in page, f"the page has no section {bug.section}"
         targets = page.count(f"### {bug.title}\n") + page.count(f'<a id="{bug.anchor[1:]}">')

@@ -11,10 +11,10 @@ from hosts import Host
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.drivers.java import JavaContainer, JavaProcess
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 
 IMAGE = f"rmqkit/rocketmq:{VERSION}"
 ENOUGH_TO_FLUSH = 600

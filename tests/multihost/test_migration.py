@@ -17,7 +17,6 @@ import pytest
 from doc_runner import commands
 from java_consumers import assigned_queues
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
@@ -27,13 +26,14 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import read_back
+from rmqkit.drills.load.clients import ThreadGroup
+from rmqkit.drills.load.recording import send_record
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
 from rmqkit.errors import RmqkitError
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
-from rmqkit.load import read_back
-from rmqkit.load.clients import ThreadGroup
-from rmqkit.load.recording import send_record
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

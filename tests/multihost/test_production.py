@@ -24,11 +24,11 @@ from doc_runner import (
 from hosts import Host
 from loads import prepare, under_load
 
-from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.execution import drill_schedule, run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import Kill, Schedule, Step
-from rmqkit.runs.execution import drill_schedule, run_schedule
-from rmqkit.runs.plan import RunPlan
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

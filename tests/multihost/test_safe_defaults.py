@@ -20,14 +20,14 @@ from hosts import Host
 from loads import under_load
 from power_cuts import ENOUGH_TO_FLUSH, IMAGE, assert_nothing_lost_after_a_power_cut
 
-from rmqkit.checks import longest_gap_s
 from rmqkit.client.outcomes import Refused
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import longest_gap_s
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.drivers.java import JavaContainer, JavaProcess
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -19,7 +19,6 @@ import pytest
 from official_clients import QUICK_START
 
 import rmqkit
-from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.protocol.codes import RequestCode
@@ -27,6 +26,7 @@ from rmqkit.cluster import interception
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.spec.broker_conf import proxy_config
+from rmqkit.drills.checks import judge_clients, traces, traffic_of
 from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
 from rmqkit.faults.registry import registered_faults

@@ -11,8 +11,8 @@ from broken_worlds import EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR, losing_stored
 
 from rmqkit.cli import main
 from rmqkit.cluster import Cluster
-from rmqkit.load.clients import Consumers, WorkerPool
-from rmqkit.load.runner import Load
+from rmqkit.drills.load.clients import Consumers, WorkerPool
+from rmqkit.drills.load.runner import Load
 
 pytestmark = pytest.mark.cluster
 NOTHING_LOST = "no acknowledged message was lost"
@@ -76,7 +76,7 @@ def test_a_load_misses_messages_that_its_group_skips(
         skip_under_traffic(rmq_cluster, rmq_topic, "skipping")
 
     monkeypatch.setattr(WorkerPool, "start", start_and_skip)
-    monkeypatch.setattr("rmqkit.load.runner.IDLE_TIMEOUT_S", 5)
+    monkeypatch.setattr("rmqkit.drills.load.runner.IDLE_TIMEOUT_S", 5)
     code, output = rmqkit(f"load run --topic {rmq_topic} --consumer-group skipping --rate 50 --count 250 --threads 1")
     assert (code, NOTHING_LOST in output) == (1, False), output
     assert re.search(r"the consumer group did not receive \d+ acknowledged messages", output), output

@@ -16,7 +16,7 @@ import pytest
 from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Client, command_of
 
 from rmqkit import RmqAdmin, open_sandbox, start_cluster
-from rmqkit.checks import judge_clients, traces, traffic_of
+from rmqkit.drills.checks import judge_clients, traces, traffic_of
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Injection, MessageFault, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.execution import run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import Schedule, Step, create_fault
-from rmqkit.runs.execution import run_schedule
-from rmqkit.runs.plan import RunPlan
 
 pytestmark = pytest.mark.cluster
 

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.checks import judge, traces
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.cluster.backends.choice import docker_gateway
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.drills.checks import judge, traces
+from rmqkit.drills.failed_tests import read_after_failure
 from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.faults import Busy
-from rmqkit.fixtures.failure import read_after_failure
 from rmqkit.resources import start_time
 from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.settings import DEFAULT_VERSION

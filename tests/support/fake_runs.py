@@ -11,16 +11,16 @@ from typing import IO, Any, cast
 from fake_engine import FakeEngine
 from scripted_group import NAMESRV, ScriptedGroup
 
-from rmqkit.artifacts.locate import LocationReport
-from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cluster.build import BuildInfo
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import from_spec
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.locate import LocationReport
+from rmqkit.drills.checks import Thresholds, Verdict, judge
+from rmqkit.drills.runs.execution import RunResult
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import Injection, Schedule
 from rmqkit.history import Event, History, Outcome, ReadRecord, ReceiveRecord, SendRecord
-from rmqkit.runs.execution import RunResult
-from rmqkit.runs.plan import RunPlan
 from rmqkit.settings import Settings
 
 BUILD = BuildInfo.parse(

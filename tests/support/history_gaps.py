@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.checks.availability import AckGap, query_ack_gaps
+from rmqkit.drills.checks.availability import AckGap, query_ack_gaps
 from rmqkit.history import History, open_database
 
 

@@ -33,7 +33,7 @@ def frozen_heap() -> None:
 def no_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """For replicas that lack a topic or a message for good: a reader waits only briefly for them."""
     monkeypatch.setattr("rmqkit.client.pull.COPY_TIMEOUT_S", 0.05)
-    monkeypatch.setattr("rmqkit.load.recording.CATCH_UP_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("rmqkit.drills.load.recording.CATCH_UP_TIMEOUT_S", 0.05)
 
 
 @pytest.fixture(scope="session")

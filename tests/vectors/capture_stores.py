@@ -20,9 +20,9 @@ from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.sidecar import copy_store
 from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 
 TOPIC = "VectorTopic"
 SPARE = 64

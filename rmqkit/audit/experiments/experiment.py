@@ -16,7 +16,7 @@ from rmqkit.audit.lab import Lab
 from rmqkit.audit.results import Result, UntestableError
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, Site
-from rmqkit.checks import Party
+from rmqkit.drills.checks import Party
 from rmqkit.errors import LockBusyError, ServiceError
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.findings import listed

@@ -31,7 +31,7 @@ from rmqkit.audit.requests import Answer
 from rmqkit.audit.results import Result, UntestableError, gap
 from rmqkit.audit.state import State
 from rmqkit.audit.steps import AnyStep, DeliveryStep, RequestStep, Site, sender_of
-from rmqkit.checks import Party
+from rmqkit.drills.checks import Party
 from rmqkit.history import TransactionEnd
 from rmqkit.interceptor.gate import Copy, Fate, Handler, Message, Send, Transaction, new_id
 from rmqkit.services.assessment import Outcome

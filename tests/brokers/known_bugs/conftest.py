@@ -10,12 +10,12 @@ import pytest
 from known_bug import FIXES, BugFinding, BugStatus, Check, TriggerMissedError, assert_recognized
 
 from rmqkit import start_cluster
-from rmqkit.artifacts.collect import copy_logs
-from rmqkit.artifacts.saving import create_folder
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.replication import DLEDGER
-from rmqkit.fixtures.failure import artifacts_root, folder_name
+from rmqkit.drills.artifacts.collect import copy_logs
+from rmqkit.drills.artifacts.saving import create_folder
+from rmqkit.drills.failed_tests import artifacts_root, folder_name
 from rmqkit.settings import Settings
 from rmqkit.timing import STOCK
 

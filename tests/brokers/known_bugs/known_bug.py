@@ -11,18 +11,18 @@ from enum import StrEnum
 
 import pytest
 
-from rmqkit.artifacts.circumstances import read_circumstances
-from rmqkit.bugs.catalog import known_bugs
-from rmqkit.bugs.matching import match_bugs
-from rmqkit.checks import Verdict
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.status import GroupStatus
+from rmqkit.drills.artifacts.circumstances import read_circumstances
+from rmqkit.drills.bugs.catalog import known_bugs
+from rmqkit.drills.bugs.matching import match_bugs
+from rmqkit.drills.checks import Verdict
+from rmqkit.drills.runs.execution import find_lost
 from rmqkit.faults import Fault
 from rmqkit.history import History
-from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 FIXES = "+fixes"

@@ -24,13 +24,13 @@ from by_verdict import MIN_ACKED, finding_from, judge_topic
 from firewall import dropped
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -20,14 +20,14 @@ import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders, store_unacknowledged
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication.controller import ControllerClient
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.runs.execution import find_lost
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
-from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -22,12 +22,12 @@ from by_verdict import MIN_ACKED, finding_from, judge_topic
 from history_gaps import ack_gaps
 from known_bug import ONCE_A_MINUTE, BugFinding, Check, StatusWatcher, red_and_green, wait_registered_for
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

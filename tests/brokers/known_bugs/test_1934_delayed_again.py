@@ -20,12 +20,12 @@ from by_verdict import finding_from, judge_topic
 from held_back import wait_copied_by_followers
 from known_bug import BugFinding, Check, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.faults import kill_leader
 from rmqkit.history import History, Outcome, SendRecord
 from rmqkit.waiting import Pending, wait_until

@@ -21,13 +21,13 @@ from broker_requests import update_config
 from by_verdict import MIN_ACKED, finding_from, judge_topic
 from known_bug import BugFinding, Check, StatusWatcher, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

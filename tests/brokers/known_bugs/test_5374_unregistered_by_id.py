@@ -38,12 +38,12 @@ from known_bug import (
     wait_registered_for,
 )
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.history import History, query
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

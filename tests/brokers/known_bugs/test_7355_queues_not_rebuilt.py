@@ -38,12 +38,12 @@ from known_bug import (
     raw_fault,
 )
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.faults import Kill, PowerCut, TransferLeadership, inject
 from rmqkit.history import History
 

@@ -27,13 +27,13 @@ from known_bug import (
     Check,
 )
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load.recording import sample_offsets
 from rmqkit.faults import kill_leader
 from rmqkit.history import History
-from rmqkit.load.recording import sample_offsets
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

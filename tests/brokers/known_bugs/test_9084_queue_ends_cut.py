@@ -30,7 +30,6 @@ from by_verdict import finding_from, judge_topic, send_acked
 from killed_peers import kill_peers
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
@@ -38,10 +37,11 @@ from rmqkit.cluster.readiness import PROBE_TOPIC
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.broker_conf import STORE_DIR
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.runs.execution import find_lost
 from rmqkit.errors import EngineError
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
-from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

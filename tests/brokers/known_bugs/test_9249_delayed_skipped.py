@@ -18,9 +18,9 @@ from by_verdict import finding_from
 from known_bug import BugFinding, Check, red_and_green
 
 from rmqkit.cluster import Cluster
+from rmqkit.drills.runs.execution import run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import DiskFull, Schedule, Step
-from rmqkit.runs.execution import run_schedule
-from rmqkit.runs.plan import RunPlan
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -27,9 +27,9 @@ from known_bug import (
     raw_fault,
 )
 
-from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds, VerdictStatus
 from rmqkit.faults import PowerCut
 from rmqkit.history import History
 

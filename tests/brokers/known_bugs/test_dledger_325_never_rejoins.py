@@ -38,13 +38,13 @@ from known_bug import (
     term_of,
 )
 
-from rmqkit.checks import VerdictStatus
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.execution import run_schedule
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import CutLink, Isolate, Schedule, Step
 from rmqkit.faults.process import freeze, thaw
-from rmqkit.runs.execution import run_schedule
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -22,9 +22,9 @@ import pytest
 from by_verdict import finding_from, judge_topic, send_acked
 from known_bug import BugFinding, BugStatus, Check, raw_fault
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.errors import DriverError
 from rmqkit.faults import Damage
 from rmqkit.fixtures.helpers import RmqConsumer

@@ -30,9 +30,9 @@ import pytest
 from by_verdict import SENDERS, finding_from, judge_topic, send_acked, senders
 from known_bug import BugFinding, BugStatus, Check, raw_fault
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.faults import Fault, Isolate, Kill, PowerCut
 from rmqkit.history import History, Outcome
 from rmqkit.waiting import Pending, wait_until

@@ -23,7 +23,7 @@ from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
-from rmqkit.load.workloads import Timer
+from rmqkit.drills.load.workloads import Timer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

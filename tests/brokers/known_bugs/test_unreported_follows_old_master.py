@@ -23,11 +23,11 @@ import pytest
 from firewall import ports_towards
 from known_bug import BugFinding, BugStatus, Check, raw_fault
 
-from rmqkit.checks import judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.readiness import RESTART_AFTER_S
 from rmqkit.cluster.replication import CONTROLLER
+from rmqkit.drills.checks import judge
 from rmqkit.errors import NotReadyError
 from rmqkit.faults import CutNameServer, inject, kill_leader
 from rmqkit.waiting import Pending, wait_until

@@ -41,15 +41,15 @@ from known_bug import (
 )
 from test_2178_lagging_peer_leads import wait_led
 
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import PowerCut
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History
-from rmqkit.load import read_back
-from rmqkit.runs.execution import replica_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -26,17 +26,17 @@ import pytest
 from by_verdict import judge_topic, send_acked
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.checks import Thresholds, VerdictStatus
 from rmqkit.client.group import heartbeat_command
 from rmqkit.client.message import retry_topic
 from rmqkit.client.protocol.bodies import Subscription
 from rmqkit.client.transport.channel import Channel
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds, VerdictStatus
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.fixtures.helpers import RmqConsumer
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

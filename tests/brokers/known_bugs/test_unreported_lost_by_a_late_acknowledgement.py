@@ -27,13 +27,13 @@ from by_verdict import finding_from, judge_topic, send_acked, senders
 from firewall import accepted_from, dropped, ports_towards
 from known_bug import BugFinding, BugStatus, Check, raw_fault, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.replication import CONTROLLER
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History

@@ -24,14 +24,14 @@ import pytest
 from by_verdict import finding_from, judge_topic, send_acked, senders
 from known_bug import BugFinding, Check, raw_fault, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.replication.controller import ControllerClient
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.runs.execution import find_lost
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults import Isolate
 from rmqkit.history import History
-from rmqkit.runs.execution import find_lost
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -26,14 +26,14 @@ from known_bug import (
     times_logged,
 )
 
-from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -17,9 +17,9 @@ from known_bug import BugFinding, BugStatus, Check
 from rmqkit.client.pop import PopConsumer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, prepare_consumer_group
+from rmqkit.drills.load.workloads import Pop
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.history import History
-from rmqkit.load.workloads import Pop
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

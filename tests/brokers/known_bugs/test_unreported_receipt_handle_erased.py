@@ -13,10 +13,10 @@ import pytest
 from by_verdict import send_acked
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.artifacts.circumstances import read_circumstances
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.readiness import probe_write
 from rmqkit.cluster.topics import create_topic, prepare_consumer_group
+from rmqkit.drills.artifacts.circumstances import read_circumstances
 from rmqkit.drivers import GRPC, Target, open_consumer
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.history import History

@@ -13,11 +13,11 @@ from by_verdict import finding_from
 from known_bug import BugFinding, BugStatus, Check
 
 from rmqkit.cluster import Cluster
+from rmqkit.drills.load.workloads import Timer
+from rmqkit.drills.runs.execution import run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import Schedule
 from rmqkit.history import query
-from rmqkit.load.workloads import Timer
-from rmqkit.runs.execution import run_schedule
-from rmqkit.runs.plan import RunPlan
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

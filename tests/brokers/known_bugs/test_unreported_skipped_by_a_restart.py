@@ -14,10 +14,10 @@ import pytest
 from by_verdict import finding_from, judge_topic, send_acked, store_unacknowledged
 from known_bug import BugFinding, BugStatus, Check
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.faults.process import freeze, thaw
 from rmqkit.history import History
 

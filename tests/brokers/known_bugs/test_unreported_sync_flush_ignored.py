@@ -15,12 +15,12 @@ import pytest
 from by_verdict import finding_from, judge_topic, send_acked
 from known_bug import WITH_FIXES, BugFinding, BugStatus, Check, in_store, raw_fault, red_and_green
 
-from rmqkit.checks import Thresholds
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.faults import PowerCut, SlowDisk
 from rmqkit.history import History, Outcome
-from rmqkit.load import SteadyTraffic
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

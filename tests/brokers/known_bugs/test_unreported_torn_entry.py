@@ -17,11 +17,11 @@ from by_verdict import finding_from, judge_topic, send_acked
 from known_bug import WITH_FIXES, BugFinding, BugStatus, Check, in_store, red_and_green, times_logged
 from test_2178_lagging_peer_leads import wait_led
 
-from rmqkit.checks import Thresholds
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.producer import QueueTarget, send_to
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.errors import NotReadyError
 from rmqkit.history import History
 

@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.checks import VerdictStatus
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.cluster import Cluster
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.load.workloads import WORKLOADS
+from rmqkit.drills.runs.execution import run_schedule
+from rmqkit.drills.runs.plan import RandomFaults, RunPlan
+from rmqkit.drills.runs.start import new_cluster, run_plan
 from rmqkit.errors import NotSupportedError
 from rmqkit.faults import Schedule, Step, create_fault
-from rmqkit.load.workloads import WORKLOADS
-from rmqkit.runs.execution import run_schedule
-from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.start import new_cluster, run_plan
 
 pytestmark = pytest.mark.cluster
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.artifacts.saved_runs import recheck_run
-from rmqkit.checks import VerdictStatus
+from rmqkit.drills.artifacts.saved_runs import recheck_run
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.load.workloads import WORKLOADS
+from rmqkit.drills.runs.plan import Faults, RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.faults import Schedule, Step, create_fault
-from rmqkit.load.workloads import WORKLOADS
-from rmqkit.runs.plan import Faults, RunPlan
-from rmqkit.runs.start import run_plan
 
 pytestmark = pytest.mark.cluster
 

@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from rmqkit.artifacts.locate import MessageState, locate
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.artifacts.locate import MessageState, locate
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.failed_tests import locate_lost, read_after_failure
+from rmqkit.drills.runs.plan import RandomFaults, RunPlan
+from rmqkit.drills.runs.start import new_cluster, run_plan
 from rmqkit.faults import Kill, Pause, Schedule, Step
-from rmqkit.fixtures.failure import locate_lost, read_after_failure
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.history import History, Outcome, SendRecord
-from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.start import new_cluster, run_plan
 
 pytestmark = pytest.mark.cluster
 

@@ -14,7 +14,7 @@ from rmqkit.api import ApiServer, page, serve_api
 from rmqkit.api.live import BrokerStatus, Content, Flow, GroupStatus, LiveFinding, Message, MessagePage, Overview
 from rmqkit.api.session import Addresses, FaultStatus
 from rmqkit.api.window import Dropped
-from rmqkit.checks import Role, Trace
+from rmqkit.drills.checks import Role, Trace
 from rmqkit.history import ClientEvent, EventKind
 
 EVIL = '"evil<evil>\x00\u202e\ud800'

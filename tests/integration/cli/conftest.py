@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from fake_runs import FakeRuns
 
-from rmqkit.artifacts import saving
 from rmqkit.cli import main
+from rmqkit.drills.artifacts import saving
 
 
 @pytest.fixture(autouse=True)
@@ -24,8 +24,8 @@ def runs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPat
 def fake(monkeypatch: pytest.MonkeyPatch) -> FakeRuns:
     """Replace the cluster and the traffic of every run. Drawing is left out, too: it is slow, and has its own tests."""
     fake = FakeRuns()
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", fake.start_cluster)
-    monkeypatch.setattr("rmqkit.runs.recorder.run_schedule", fake.run_schedule)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", fake.start_cluster)
+    monkeypatch.setattr("rmqkit.drills.runs.recorder.run_schedule", fake.run_schedule)
     monkeypatch.setattr("rmqkit.report.page.render_files", lambda *_: {"index.html": b"a page"})
     return fake
 

@@ -17,7 +17,7 @@ import pytest
 from rmqkit.audit.programs import Log
 from rmqkit.audit.results import Result
 from rmqkit.audit.runner import Auditor
-from rmqkit.checks import Party, Role
+from rmqkit.drills.checks import Party, Role
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import read_accepted
 from rmqkit.services.assessment import Outcome

@@ -279,7 +279,7 @@ def test_an_unreadable_file_is_a_usage_error(
     def refused(*_: object, **__: object) -> int:
         raise PermissionError(13, "Permission denied", "/theirs/run.jsonl")
 
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", refused)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", refused)
     assert run_rmqkit("drill") == (
         2,
         "",
@@ -293,7 +293,7 @@ def test_ctrl_c_that_breaks_a_lock_is_still_an_interruption(monkeypatch: pytest.
             lock.release()
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", interrupted)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", interrupted)
     assert main(["drill"]) == EXIT_INTERRUPTED
 
 
@@ -314,7 +314,7 @@ def test_a_bug_shows_its_traceback_and_has_its_own_exit_code(
     def failing(*_: object, **__: object) -> int:
         raise error
 
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", failing)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", failing)
     assert main(["drill"]) == EXIT_BUG
     out, err = capsys.readouterr()
     assert out == ""
@@ -332,7 +332,7 @@ def test_ctrl_c_is_exit_code_130_and_no_traceback(
     def interrupted(*_: object, **__: object) -> int:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", interrupted)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", interrupted)
     assert run_rmqkit("drill") == (
         EXIT_INTERRUPTED,
         "",

@@ -153,7 +153,7 @@ def test_printed_commands_quote_the_folder(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("rmqkit.artifacts.saving.RUNS_FOLDER", tmp_path / "张 三")
+    monkeypatch.setattr("rmqkit.drills.artifacts.saving.RUNS_FOLDER", tmp_path / "张 三")
     fake.verdict_of = lambda _run: FAILED
     printed = run_rmqkit("drill")[2].rpartition("for details: ")[2].splitlines()[0]
     assert shlex.split(printed) == ["rmqkit", "report", "-v", str(next((tmp_path / "张 三").iterdir()))]

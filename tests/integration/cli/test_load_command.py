@@ -20,8 +20,8 @@ from rmqkit.cli.load import find_failures, summary_lines
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_FAILED, EXIT_INCONCLUSIVE, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.drills.load.statistics import ConsumerSummary, Ending, ErrorCount, Statistics, Summary
 from rmqkit.errors import ClusterError
-from rmqkit.load.statistics import ConsumerSummary, Ending, ErrorCount, Statistics, Summary
 
 Result = tuple[int, str, str]
 

@@ -14,13 +14,13 @@ import pytest
 from fake_runs import FAILED, FakeRuns
 
 import rmqkit
-from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import declared_options, option_name
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.run_folder import load
+from rmqkit.drills.runs.plan import RandomFaults, RunPlan
 from rmqkit.history import load_history
-from rmqkit.runs.plan import RandomFaults, RunPlan
 from rmqkit.settings import Settings
 
 RunRmqkit = Callable[..., tuple[int, str, str]]

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from fake_runs import FAILED, INCONCLUSIVE, PASSED, FakeRuns, raising
 
-from rmqkit.artifacts.locate import LocationReport, ReplicaView, SendInfo, classify
-from rmqkit.artifacts.run_folder import load
-from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
 from rmqkit.cli.output import EXIT_CLUSTER, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.drills.artifacts.locate import LocationReport, ReplicaView, SendInfo, classify
+from rmqkit.drills.artifacts.run_folder import load
+from rmqkit.drills.artifacts.saved_runs import recheck_run, write_artifacts
 from rmqkit.errors import ClusterError, EngineError
 from rmqkit.history import History
 
@@ -141,7 +141,7 @@ def test_a_run_is_complete_and_printed_even_if_its_cluster_does_not_go_down(
             yield cluster
         raise ClusterError("it would not go down")
 
-    monkeypatch.setattr("rmqkit.runs.start.start_cluster", start_cluster)
+    monkeypatch.setattr("rmqkit.drills.runs.start.start_cluster", start_cluster)
     code, out, _ = run_rmqkit("drill", "--report", tmp_path)
     assert (code, out.partition(":")[0]) == (EXIT_CLUSTER, PASSED)
     saved = load(tmp_path)

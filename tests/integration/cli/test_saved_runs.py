@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from rmqkit.artifacts.locate import LocationReport, ReplicaView, classify
-from rmqkit.artifacts.saved_runs import write_artifacts
-from rmqkit.checks import Thresholds, Verdict, judge
 from rmqkit.cli.output import EXIT_FAILED
+from rmqkit.drills.artifacts.locate import LocationReport, ReplicaView, classify
+from rmqkit.drills.artifacts.saved_runs import write_artifacts
+from rmqkit.drills.checks import Thresholds, Verdict, judge
 from rmqkit.history import History, load_history
 from rmqkit.resources import install_extra_command
 

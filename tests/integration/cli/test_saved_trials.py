@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.checks import Category, Verdict, VerdictStatus
+from rmqkit.drills.checks import Category, Verdict, VerdictStatus
 from rmqkit.history import History, save_history
 from rmqkit.report.trials import save_results
 from rmqkit.services.judgement import assess

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from fake_runs import FAILED, FakeRuns
 
-from rmqkit.runs.start import run_plan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.settings import Settings
 
 RunRmqkit = Callable[..., tuple[int, str, str]]

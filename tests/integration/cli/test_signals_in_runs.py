@@ -1,7 +1,7 @@
 """Each command that records a run keeps its evidence, whichever signal arrives in whichever phase.
 
 The signals are real, the clusters are not.
-tests/integration/runs/test_execution.py has the phases inside ``run_schedule``,
+tests/integration/drills/runs/test_execution.py has the phases inside ``run_schedule``,
 and tests/cluster/test_interrupt.py has real brokers.
 """
 
@@ -19,8 +19,8 @@ import pytest
 from fake_runs import FAILED, FakeRuns, raising
 from interrupts import EACH_SIGNAL, interrupt_before
 
-from rmqkit.artifacts.run_folder import load
 from rmqkit.cli.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_USAGE
+from rmqkit.drills.artifacts.run_folder import load
 from rmqkit.errors import MachineError
 from rmqkit.history import load_history
 
@@ -29,9 +29,9 @@ pytestmark = pytest.mark.usefixtures("unhandled_signals_fail")
 RunRmqkit = Callable[..., tuple[int, str, str]]
 PHASES = {
     "traffic": "fake_runs.FakeRuns.verdict",
-    "logs": "rmqkit.artifacts.collect.copy_logs",
+    "logs": "rmqkit.drills.artifacts.collect.copy_logs",
     "down": "fake_runs.FakeRuns.stop",
-    "save": "rmqkit.artifacts.run_folder.save_history",
+    "save": "rmqkit.drills.artifacts.run_folder.save_history",
 }
 
 
@@ -39,7 +39,7 @@ PHASES = {
 def failing(fake: FakeRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let every run fail. A run without a verdict is judged when it is saved, which is slow and has its own tests."""
     fake.verdict_of = lambda _run: FAILED
-    monkeypatch.setattr("rmqkit.artifacts.saved_runs.judge_run", lambda *_: None)
+    monkeypatch.setattr("rmqkit.drills.artifacts.saved_runs.judge_run", lambda *_: None)
 
 
 def only_run(folder: Path) -> Path:
@@ -101,7 +101,7 @@ def test_an_invalid_query_memory_is_refused_before_a_cluster_starts(
 def test_a_run_is_saved_although_no_query_works(
     run_rmqkit: RunRmqkit, monkeypatch: pytest.MonkeyPatch, runs: Path
 ) -> None:
-    monkeypatch.setattr("rmqkit.runs.execution.timelines", raising(MachineError("no memory")))
+    monkeypatch.setattr("rmqkit.drills.runs.execution.timelines", raising(MachineError("no memory")))
     assert run_rmqkit("drill")[0] == EXIT_MACHINE
     assert load(only_run(runs)).recorded == FAILED
 

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from scripted_group import GROUP, IDLE_RUNTIME, N0, N1, N2, NAMESRV, PEER_SET, ControlledGroup, ScriptedGroup
 
-from rmqkit.bugs.risks import with_warnings
 from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.client.protocol.codes import RequestCode
@@ -22,6 +21,7 @@ from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import problems, rolling
 from rmqkit.cluster import status as views
 from rmqkit.cluster.peers import Peer, PeerSet, discover
+from rmqkit.drills.bugs.risks import with_warnings
 from rmqkit.errors import ClusterError
 
 OTHER_NAMESRV, ELSEWHERE = "127.0.0.1:9875", "172.17.0.2:10911"

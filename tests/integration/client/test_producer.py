@@ -14,6 +14,7 @@ from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
 from rmqkit.client.protocol.messages import decode_properties
+from rmqkit.drills.load.recording import send_record
 from rmqkit.errors import (
     ConnectFailedError,
     ConnectionLostError,
@@ -22,7 +23,6 @@ from rmqkit.errors import (
     WireError,
 )
 from rmqkit.history import Cause, Outcome
-from rmqkit.load.recording import send_record
 
 NAMESERVER, OLD, NEW = "127.0.0.1:9876", "127.0.0.1:30911", "127.0.0.1:30921"
 ROUTE, SEND = RequestCode.GET_ROUTEINTO_BY_TOPIC, RequestCode.SEND_MESSAGE_V2

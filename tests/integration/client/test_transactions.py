@@ -16,9 +16,9 @@ from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import FLAG_ONEWAY, Command
 from rmqkit.client.protocol.messages import StoredMessage, decode_properties, encode_properties
 from rmqkit.client.transactions import Decision, TransactionProducer
+from rmqkit.drills.load import record_transaction
 from rmqkit.errors import UsageError
 from rmqkit.history import History, Outcome
-from rmqkit.load import record_transaction
 
 SEND, END, BEAT = RequestCode.SEND_MESSAGE_V2, RequestCode.END_TRANSACTION, RequestCode.HEART_BEAT
 POSITION = 0x1234

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 
-from rmqkit.artifacts.collect import copy_logs
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import Cache
@@ -24,6 +23,7 @@ from rmqkit.cluster.backends.process import SIDECARS_FOLDER, ProcessBackend, clu
 from rmqkit.cluster.backends.supervisor import Supervisor
 from rmqkit.cluster.sidecar import copy_store, run_beside
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.artifacts.collect import copy_logs
 from rmqkit.errors import EngineError, MachineError, NotSupportedError
 from rmqkit.faults.network import NetworkFault
 from rmqkit.faults.registry import UnderTest, all_faults, parse_kind

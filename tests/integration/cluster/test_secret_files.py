@@ -14,7 +14,6 @@ from fake_engine import FakeEngine
 from scripted_group import NAMESRV, PEER_SET
 from scripted_pool import ScriptedPool
 
-from rmqkit.artifacts.collect import copy_logs
 from rmqkit.client.protocol.frames import Credentials, Secret
 from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 from rmqkit.cluster import Cluster
@@ -22,6 +21,7 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.security import redact, secret_files, secret_keys, security_for
 from rmqkit.cluster.spec.layout import LABEL_SERVICE
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
+from rmqkit.drills.artifacts.collect import copy_logs
 from rmqkit.errors import SpecError
 
 PLAIN = ClusterSpec.local(base_port=20_000)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from sidecar_store import Store
 
-from rmqkit.artifacts.store import read_store
+from rmqkit.drills.artifacts.store import read_store
 from rmqkit.faults.disk_clock import PARTS
 
 VECTORS = Path(__file__).resolve().parents[2] / "vectors" / "store"

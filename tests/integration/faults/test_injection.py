@@ -16,10 +16,11 @@ from fake_engine import FakeEngine, fake_cluster
 from killed_peers import kill_peers
 from scripted_group import ScriptedGroup
 
-from rmqkit.checks import fault_intervals
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer, from_spec
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.checks import fault_intervals
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.errors import EngineError, FaultError, NoLeaderError, NotFoundError, NotReadyError, ReadOnlyClusterError
 from rmqkit.faults import (
     Fault,
@@ -36,7 +37,6 @@ from rmqkit.faults import (
 from rmqkit.faults.fault import PeerFault, Revert
 from rmqkit.faults.registry import UnderTest, all_faults, parse_kind
 from rmqkit.history import History, RangeRecord, load_history, record_history
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.system.signals import Terminated
 
 

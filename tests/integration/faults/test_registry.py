@@ -11,7 +11,7 @@ from typing import ClassVar
 
 import pytest
 
-from rmqkit.checks import Traffic
+from rmqkit.drills.checks import Traffic
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Fault, FlushTimeout, Isolate, Kill, NoRoute, Schedule, SlowAck, register_fault, registry
 from rmqkit.faults.registry import FaultChoice, UnderTest, fault_schemas, parse_faults

@@ -11,7 +11,7 @@ def test_python_exits_without_an_error_after_a_verdict(handler: str) -> None:
     script = f"""if True:
         import atexit, sys
         {handler}
-        from rmqkit.checks import judge
+        from rmqkit.drills.checks import judge
         from rmqkit.history import History, database
         sys.held = database  # as in pytest, the module outlives the import system
         judge(History())"""

@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from records import OFFSET, RANGE, READ, RECEIVE, SEND, content, history_with, read_lists, receive_lists, send_lists
 
-from rmqkit.checks import VerdictStatus, judge
+from rmqkit.drills.checks import VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.history import (
     Event,

@@ -152,7 +152,7 @@ def test_duckdb_is_not_imported_at_startup() -> None:
     """Neither `rmqkit status`, the plugin nor a new history needs DuckDB."""
     code = """
 import sys
-import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.drills, rmqkit.fixtures.plugin, rmqkit.runs.execution
+import rmqkit.cli.app, rmqkit.cli.status, rmqkit.cli.drills, rmqkit.fixtures.plugin, rmqkit.drills.runs.execution
 from rmqkit.history import History, Outcome, SendRecord
 history = History()
 history.add_fault_event("kill", "injected", "n0")
@@ -174,7 +174,7 @@ for module in pkgutil.walk_packages(rmqkit.__path__, "rmqkit."):
     if not module.name.startswith(("rmqkit.report.", "rmqkit.__main__")):
         __import__(module.name)
 from rmqkit import cli
-from rmqkit.checks import judge, longest_gap_s, timelines
+from rmqkit.drills.checks import judge, longest_gap_s, timelines
 from rmqkit.history import Outcome, ReadRecord, SendRecord, record_history
 
 folder = Path(sys.argv[1])

@@ -31,8 +31,8 @@ def test_a_folder_may_have_any_name(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 IN_A_LOCALE = """
 import sys
 from pathlib import Path
-from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
-from rmqkit.checks import Thresholds
+from rmqkit.drills.artifacts.saved_runs import recheck_run, write_artifacts
+from rmqkit.drills.checks import Thresholds
 from rmqkit.history import database, load_history
 
 database._IN_MEMORY_ROWS = 0  # the database is a temporary file

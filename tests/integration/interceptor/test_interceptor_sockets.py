@@ -10,10 +10,10 @@ from contextlib import closing, contextmanager
 import pytest
 from loopback_peer import Behaviour, LoopbackPeer, commands_from, echo, until
 
-from rmqkit.checks import judge_clients
 from rmqkit.client.protocol.frames import Command
 from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster.ports import ports_in_use, reserve_block
+from rmqkit.drills.checks import judge_clients
 from rmqkit.faults import Busy, FlushTimeout
 from rmqkit.history import History
 from rmqkit.interceptor.connection import Endpoint

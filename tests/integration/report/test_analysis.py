@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from report_runs import SECOND, START, empty_history, fault, send, small_history
 
-from rmqkit.checks import timelines
+from rmqkit.drills.checks import timelines
 from rmqkit.history import History, Outcome, ReceiveRecord
 from rmqkit.report.analysis import (
     MAX_POINTS,

@@ -13,8 +13,8 @@ import pytest
 from history_lines import export_jsonl
 from report_runs import small_history
 
-from rmqkit.artifacts.saved_runs import recheck_run, write_artifacts
-from rmqkit.checks import LENIENT_THRESHOLDS, Thresholds, VerdictStatus, judge
+from rmqkit.drills.artifacts.saved_runs import recheck_run, write_artifacts
+from rmqkit.drills.checks import LENIENT_THRESHOLDS, Thresholds, VerdictStatus, judge
 from rmqkit.errors import UsageError
 from rmqkit.history import History, OffsetRecord, load_history, record_history, save_history
 from rmqkit.report import load_report

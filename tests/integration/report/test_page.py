@@ -11,8 +11,8 @@ from xml.etree import ElementTree as ET
 import pytest
 from report_runs import SECOND, START, big_history, empty_history, fault, send, small_history
 
-from rmqkit.artifacts.run_folder import build_saved_run
-from rmqkit.checks import Thresholds, judge
+from rmqkit.drills.artifacts.run_folder import build_saved_run
+from rmqkit.drills.checks import Thresholds, judge
 from rmqkit.history import Event, History, Outcome, ReadRecord
 from rmqkit.report import page
 from rmqkit.report.templating import COLOURS

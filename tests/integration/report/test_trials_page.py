@@ -6,7 +6,7 @@ import re
 
 from trial_records import attempt, deliver, event, history_of, refuse, results_of, send, trial
 
-from rmqkit.checks import Trace, traces
+from rmqkit.drills.checks import Trace, traces
 from rmqkit.history import EventKind
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.message_path import MAX_STEPS, path_of

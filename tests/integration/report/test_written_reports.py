@@ -16,9 +16,9 @@ import pytest
 from report_runs import small_history
 
 from rmqkit import report as writing
-from rmqkit.artifacts import run_folder as on_disk
-from rmqkit.artifacts.run_folder import check_target
-from rmqkit.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.artifacts import run_folder as on_disk
+from rmqkit.drills.artifacts.run_folder import check_target
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
 from rmqkit.errors import MachineError, UsageError
 from rmqkit.report import load_report, prepare_report, render_report, write_report
 
@@ -141,7 +141,7 @@ def test_artifacts_survive_an_error_while_drawing(tmp_path: Path, monkeypatch: p
 
 def test_concurrent_writers_do_not_mix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writing, "prepare_report", lambda directory: directory)
-    monkeypatch.setattr("rmqkit.artifacts.saved_runs.check_target", lambda directory: directory)
+    monkeypatch.setattr("rmqkit.drills.artifacts.saved_runs.check_target", lambda directory: directory)
     (tmp_path / "report.json.unfinished").touch()
     with pytest.raises(UsageError, match="another run is writing there"):
         write(tmp_path)

@@ -11,7 +11,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 from trial_records import CLEAN, USUAL, attempt, deliver, refuse, send
 
-from rmqkit.checks import Finding, Traffic
+from rmqkit.drills.checks import Finding, Traffic
 from rmqkit.errors import BrokerExitedError, NotSupportedError
 from rmqkit.faults import Kill, NoOffset
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults

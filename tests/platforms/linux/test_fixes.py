@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 
 from rmqkit import start_cluster
-from rmqkit.artifacts.circumstances import read_circumstances
-from rmqkit.checks import Thresholds, VerdictStatus, judge
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.distribution import compile_fixes, find_distribution
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
+from rmqkit.drills.artifacts.circumstances import read_circumstances
+from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
+from rmqkit.drills.load import SteadyTraffic, read_back
+from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import PowerCut, Stop, inject
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic, read_back
-from rmqkit.runs.execution import replica_addresses
 from rmqkit.timing import STOCK
 
 VERSION = "4.9.8"

@@ -19,8 +19,8 @@ from rmqkit.cluster.replication import MODES, Membership
 from rmqkit.cluster.replication.dledger import DLedger
 from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.history import History
-from rmqkit.load import SteadyTraffic
 from rmqkit.settings import Settings
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from rmqkit.api.window import KEPT_FINDINGS, KEPT_FLOWS, Window
-from rmqkit.checks import Role, VerdictStatus
+from rmqkit.drills.checks import Role, VerdictStatus
 from rmqkit.history import ClientEvent, EventKind, TransactionEnd
 
 SIZE = 50

@@ -6,7 +6,7 @@ from typing import Any
 
 from rmqkit.audit.judgement import assess
 from rmqkit.audit.results import Result, gap
-from rmqkit.checks import Party, Role, VerdictStatus
+from rmqkit.drills.checks import Party, Role, VerdictStatus
 from rmqkit.services.assessment import Cell, Outcome
 
 BILLING = Party(Role.HANDLER, "billing", "orders")

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from scripted_group import GROUP, PEER_SET
 
-from rmqkit.artifacts.collect import copy_logs
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProjectContainer
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.drills.artifacts.collect import copy_logs
 from rmqkit.errors import NotFoundError, NotSupportedError
 from rmqkit.faults import Isolate, Kill, NameServerKill
 from rmqkit.ops.attach import RemoteBackend

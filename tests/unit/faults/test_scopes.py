@@ -12,12 +12,12 @@ import pytest
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, from_spec
 from rmqkit.cluster.spec.spec import ClusterSpec
+from rmqkit.drills.runs.plan import RandomFaults, RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.errors import FaultError, NotFoundError, UsageError
 from rmqkit.faults import Fault, Isolate, Kill, Pause, Ring, Schedule, Step
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.schedule import random_schedule
-from rmqkit.runs.plan import RandomFaults, RunPlan
-from rmqkit.runs.start import run_plan
 
 A, B, C = GROUPS = ("RaftNode00", "RaftNode01", "RaftNode02")
 

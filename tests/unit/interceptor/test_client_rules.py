@@ -7,10 +7,10 @@ import json
 import pytest
 from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 
-from rmqkit.checks import activity_of, traces
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import join_frame
 from rmqkit.client.protocol.messages import encode_batch, encode_properties, encode_record
+from rmqkit.drills.checks import activity_of, traces
 from rmqkit.faults import DeliverConcurrently, LostCommit, LostRollback
 from rmqkit.history import History
 

@@ -13,10 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from wire import FOLLOWER, MASTER, NAMESERVER, QUEUE, STABLE, Client, Wire, consuming
 
-from rmqkit.checks import activity_of, judge, judge_clients, traces, traffic_of
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command, FrameDecoder, join_frame
 from rmqkit.client.protocol.messages import decode_messages
+from rmqkit.drills.checks import activity_of, judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
 from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
 from rmqkit.faults.registry import registered_faults

@@ -11,11 +11,11 @@ from typing import Any, ClassVar, NamedTuple
 import pytest
 from wire import LANGUAGES, NAMESERVER, QUEUE, Client, Wire, consuming
 
-from rmqkit.bugs.matching import Circumstances, match_bugs
-from rmqkit.checks import judge_clients, traces, traffic_of
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command, encode
 from rmqkit.client.protocol.messages import decode_messages, encode_record
+from rmqkit.drills.bugs.matching import Circumstances, match_bugs
+from rmqkit.drills.checks import judge_clients, traces, traffic_of
 from rmqkit.faults import Batch, ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import EventKind, History, load_history, save_history

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
-from rmqkit.checks import judge_clients
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command, FrameDecoder, encode, join_frame
 from rmqkit.client.protocol.messages import encode_record
+from rmqkit.drills.checks import judge_clients
 from rmqkit.faults import MessageFault
 from rmqkit.history import EventKind, History
 from rmqkit.interceptor.connection import Endpoint

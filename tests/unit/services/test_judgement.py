@@ -23,7 +23,7 @@ from trial_records import (
     trial,
 )
 
-from rmqkit.checks import Finding, activity_of, judge_clients, stable_name, traces
+from rmqkit.drills.checks import Finding, activity_of, judge_clients, stable_name, traces
 from rmqkit.history import ClientEvent, EventKind
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.trials import result_json

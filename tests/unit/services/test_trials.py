@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import pytest
 from trial_records import REFUSED, attempt, results_of, trial
 
-from rmqkit.bugs.matching import BugMatch, BugMatches
-from rmqkit.checks import Trace, Verdict, VerdictStatus
 from rmqkit.cli import main
 from rmqkit.cluster.options import NamespaceFaultOptions, declared_options
+from rmqkit.drills.bugs.matching import BugMatch, BugMatches
+from rmqkit.drills.checks import Trace, Verdict, VerdictStatus
 from rmqkit.errors import UsageError
 from rmqkit.faults import Busy, Kill, NameServerKill
 from rmqkit.history import ClientEvent

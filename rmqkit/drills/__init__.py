@@ -1,0 +1,1 @@
+"""Test RocketMQ itself: runs, load, the verdict, saved runs and known bugs."""

@@ -1,0 +1,50 @@
+"""Evaluates the history of a run: the verdict, the clients' outages, and a timeline of each fault."""
+
+from __future__ import annotations
+
+from rmqkit.drills.checks.activity import Activity, Category, Effect, Incident, Party, Role, activity_of, stable_name
+from rmqkit.drills.checks.availability import (
+    AckGap,
+    FaultInterval,
+    Outage,
+    Timeline,
+    fault_intervals,
+    longest_gap_s,
+    outages,
+    timelines,
+)
+from rmqkit.drills.checks.rules import LENIENT_THRESHOLDS, Finding, Thresholds
+from rmqkit.drills.checks.traffic import Trace, Traffic, traces, traffic_of
+from rmqkit.drills.checks.verdict import LOST, Verdict, VerdictStatus, judge, judge_clients, lost_ids
+
+__all__ = [
+    "LENIENT_THRESHOLDS",
+    "LOST",
+    "AckGap",
+    "Activity",
+    "Category",
+    "Effect",
+    "FaultInterval",
+    "Finding",
+    "Incident",
+    "Outage",
+    "Party",
+    "Role",
+    "Thresholds",
+    "Timeline",
+    "Trace",
+    "Traffic",
+    "Verdict",
+    "VerdictStatus",
+    "activity_of",
+    "fault_intervals",
+    "judge",
+    "judge_clients",
+    "longest_gap_s",
+    "lost_ids",
+    "outages",
+    "stable_name",
+    "timelines",
+    "traces",
+    "traffic_of",
+]

@@ -26,7 +26,7 @@ _EXPORTS = {
     "services.sandbox": ["Sandbox", "open_sandbox"],
     "cluster.start": ["attach_cluster", "start_cluster"],
     "fixtures.helpers": ["RmqAdmin", "RmqConsumer", "RmqProducer"],
-    "fixtures.service": ["RmqService"],
+    "services.fixtures.service": ["RmqService"],
     "history": ["History", "load_history", "query", "record_history"],
     "drills.load": ["SteadyTraffic", "read_back", "record_check_backs", "record_transaction"],
     "report": ["write_report"],

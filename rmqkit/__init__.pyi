@@ -22,10 +22,10 @@ from rmqkit.drills.runs.execution import replica_addresses, run_schedule
 from rmqkit.drills.runs.plan import RandomFaults, RunPlan
 from rmqkit.drills.runs.start import run_plan
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
-from rmqkit.fixtures.service import RmqService
 from rmqkit.history import History, load_history, query, record_history
 from rmqkit.report import write_report
 from rmqkit.services.assessment import Assessment
+from rmqkit.services.fixtures.service import RmqService
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import Settings
 

@@ -23,7 +23,6 @@ from rmqkit.cluster.backends.choice import build_if_missing
 from rmqkit.cluster.backends.docker import DockerBackend, client_options, with_hub_prefix
 from rmqkit.cluster.build import IMAGE_PREFIX, REPOSITORY, image_name
 from rmqkit.cluster.cluster import Cluster, new_cluster_name
-from rmqkit.cluster.interception import check_fixed_ports, resolve_advertise, run_proxy
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.ports import FIRST_PORT, exposure_warning, reserve_block
 from rmqkit.cluster.readiness import START_POLL_INTERVAL_S, proxy_error
@@ -34,6 +33,7 @@ from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.faults import FaultBlock, kill_leader
+from rmqkit.services.interception import check_fixed_ports, resolve_advertise, run_proxy
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.waiting import Pending, wait_until

@@ -24,10 +24,6 @@ import typer
 from fastapi.openapi.utils import get_openapi
 
 import rmqkit
-from rmqkit.api.routes import router
-from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
-from rmqkit.audit.experiments.pairs import PAIR_EXPERIMENTS
-from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
 from rmqkit.cli.app import app
 from rmqkit.cli.commands import COMMANDS
 from rmqkit.cli.output import EXIT_CODES
@@ -37,6 +33,10 @@ from rmqkit.drills.checks.workload_rules import WORKLOAD_RULES
 from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.fixtures import plugin
+from rmqkit.services.api.routes import router
+from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
+from rmqkit.services.audit.experiments.pairs import PAIR_EXPERIMENTS
+from rmqkit.services.audit.experiments.senders import SENDER_EXPERIMENTS
 from rmqkit.settings import Settings
 
 FOLDER = Path(__file__).resolve().parents[1] / "docs" / "reference"

@@ -6,14 +6,14 @@ from typing import Annotated, Final
 
 import typer
 
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder, Without
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
 from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_results
 from rmqkit.drills.artifacts.run_folder import check_target
 from rmqkit.report.trials import save_results
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.results import PASSED
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.system.processes import guarded_folder
@@ -52,7 +52,7 @@ def audit(
     with (
         sigterm_as_exception(),
         guarded_folder() as folder,
-        showing_details("rmqkit.audit", enabled=verbose),
+        showing_details("rmqkit.services.audit", enabled=verbose),
     ):
         auditor = Auditor(plan=plan, argv=command or (), folder=folder, advertise=sandbox_plan.host())
         try:

@@ -16,12 +16,12 @@ from typing import Any, Final, TypeVar
 
 import typer
 
-from rmqkit.audit.plan import AuditPlan
 from rmqkit.cli.harmless_keys import is_harmless_key
 from rmqkit.cluster.options import broker_keys, declared_options, option_name
 from rmqkit.cluster.spec.versions import release
 from rmqkit.errors import RmqkitError, UsageError
 from rmqkit.fields import read_fields
+from rmqkit.services.audit.plan import AuditPlan
 from rmqkit.services.runner import TrialPlan
 from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.settings import Settings, parse_duration, variable_of

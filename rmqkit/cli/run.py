@@ -8,7 +8,6 @@ from typing import Annotated
 
 import typer
 
-from rmqkit.api import serve_api
 from rmqkit.cli.options import AsJson, MarkdownFile, ReportFolder
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.progress import showing_details, showing_time_left
@@ -16,6 +15,7 @@ from rmqkit.cli.verdict_output import check_markdown_file, draw_page, show_resul
 from rmqkit.drills.artifacts.collect import artifact_folder
 from rmqkit.drills.artifacts.run_folder import check_target
 from rmqkit.report.trials import save_results
+from rmqkit.services.api import serve_api
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan, without_passwords

@@ -15,13 +15,13 @@ from urllib.parse import quote, urlsplit
 
 import typer
 
-from rmqkit.api import serve_api
-from rmqkit.api.server import ApiServer
 from rmqkit.cli.options_file import read_options_file, with_file_options
 from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.cluster.spec.layout import LOOPBACK
-from rmqkit.interceptor.exposure import ALL_ADDRESSES, Exposure, View
+from rmqkit.services.api import serve_api
+from rmqkit.services.api.server import ApiServer
+from rmqkit.services.interceptor.exposure import ALL_ADDRESSES, Exposure, View
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.system.platforms import terminate_self
 from rmqkit.system.signals import sigterm_as_exception

@@ -35,12 +35,12 @@ from rmqkit.client.outcomes import (
     ResponseRule,
     SendOutcome,
 )
-from rmqkit.cluster.interception import intercept
 from rmqkit.drivers import GRPC, NATIVE, RMQKIT_ID, Received, Target, check_plain_text, message_id_of
 from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import LIBROCKETMQ_HINT, DriverError, DriverMissingError, UsageError, error_summary
 from rmqkit.history import Outcome
 from rmqkit.resources import Closing, temp_prefix
+from rmqkit.services.interception import intercept
 from rmqkit.waiting import Deadline
 
 PROGRAM = Path(__file__).with_name("child.py")

@@ -25,7 +25,6 @@ from rmqkit.cluster.readiness import POLL_INTERVAL_S, probe_write
 from rmqkit.cluster.status import fetch_peer_status
 from rmqkit.errors import FaultError, NoLeaderError, NotSupportedError, RmqkitError, WaitTimeoutError, cannot_here
 from rmqkit.faults.fault import HOST, CountedRevert, Fault, Reaction, Revert, ensure_reverted
-from rmqkit.faults.message import MessageFault
 from rmqkit.faults.process import Kill, Stop
 from rmqkit.history import Event, History
 from rmqkit.history.history import (
@@ -40,7 +39,8 @@ from rmqkit.history.history import (
     RESTARTED,
     SERVING,
 )
-from rmqkit.interceptor.server import Interceptor
+from rmqkit.services.interceptor.server import Interceptor
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 from rmqkit.waiting import Pending, throttled, wait_until
 

@@ -14,10 +14,11 @@ from typing import Any, Final, Self, TypeVar
 
 from rmqkit.drills.checks import Traffic
 from rmqkit.errors import UsageError
-from rmqkit.faults import disk_clock, message, network, pods, process
+from rmqkit.faults import disk_clock, network, pods, process
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
 from rmqkit.fields import changed_fields, model_of, read_fields
+from rmqkit.services import message_faults as message
 
 FaultClass = TypeVar("FaultClass", bound=type[Fault])
 

@@ -14,11 +14,12 @@ from typing import Any, Final, cast
 
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, UsageError
-from rmqkit.faults import disk_clock, message
+from rmqkit.faults import disk_clock
 from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults
 from rmqkit.fields import changed_fields, defaults_of, read_fields
+from rmqkit.services import message_faults as message
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")

@@ -8,7 +8,6 @@ from typing import Any, Final, TypeAlias
 
 from pydantic import TypeAdapter
 
-from rmqkit.audit.results import AuditSummary
 from rmqkit.drills.artifacts.run_folder import FORMAT, SERVICE_RESULTS, RenderedVerdict, SavedRun
 from rmqkit.drills.artifacts.saved_runs import RunFolder
 from rmqkit.drills.artifacts.saving import save_run, timestamped_name
@@ -22,6 +21,7 @@ from rmqkit.report.assessment import (
 )
 from rmqkit.report.message_path import path_of
 from rmqkit.services.assessment import Assessment
+from rmqkit.services.audit.results import AuditSummary
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import TrialResults, read_results
 from rmqkit.services.runner import MAX_TRACES, OUTPUT

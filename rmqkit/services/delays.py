@@ -23,9 +23,9 @@ from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.topics import wait_leaders
 from rmqkit.errors import NotSupportedError, WireError
-from rmqkit.interceptor.deliveries import MADE_DUE
-from rmqkit.interceptor.exchange import Queue, is_internal
-from rmqkit.interceptor.server import Interceptor
+from rmqkit.services.interceptor.deliveries import MADE_DUE
+from rmqkit.services.interceptor.exchange import Queue, is_internal
+from rmqkit.services.interceptor.server import Interceptor
 from rmqkit.settings import parse_duration
 
 LEVEL_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"

@@ -9,9 +9,9 @@ from typing import Final
 
 from rmqkit.drills.checks import Party, Role, Traffic, stable_name
 from rmqkit.faults import Fault, MessageFault
-from rmqkit.faults.message import ConsumerFault, DuplicateSend
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import TEST_PRODUCER
+from rmqkit.services.message_faults import ConsumerFault, DuplicateSend
 from rmqkit.services.results import Attempt, Trial
 
 HOLD_S: Final = 10.0

@@ -15,7 +15,6 @@ from rmqkit.client.producer import Producer
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_ns
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import check_fixed_ports, intercept, resolve_advertise
 from rmqkit.cluster.options import (
     BACKEND,
     CONFIG,
@@ -35,9 +34,10 @@ from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
 from rmqkit.history import TEST_PRODUCER, Cause, History
-from rmqkit.interceptor.exposure import Exposure
-from rmqkit.interceptor.server import Interceptor
 from rmqkit.services.delays import DelayedMessages
+from rmqkit.services.interception import check_fixed_ports, intercept, resolve_advertise
+from rmqkit.services.interceptor.exposure import Exposure
+from rmqkit.services.interceptor.server import Interceptor
 from rmqkit.settings import SERVICE_VERSION, Settings, variable_of
 from rmqkit.timing import FAST, heartbeat_ms
 from rmqkit.waiting import Pending, wait_until

@@ -66,4 +66,4 @@ def port() -> Iterator[int]:
 def fast_jobs(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Few of these services have a slow job, and the quick tests have none."""
     if not request.node.get_closest_marker("long"):
-        monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)
+        monkeypatch.setattr("rmqkit.services.audit.waits.JOB_S", 3.0)

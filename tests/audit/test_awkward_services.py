@@ -15,10 +15,10 @@ from typing import Any
 import psutil
 import pytest
 
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.errors import ServiceError, UsageError
 from rmqkit.services.assessment import Outcome
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 
@@ -115,7 +115,7 @@ def test_work_after_the_commit_counts_even_if_the_command_fails(shop: Shop) -> N
 def test_the_late_send_of_an_outbox_belongs_to_the_request_that_wrote_the_row(
     shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level("INFO", "rmqkit.audit")
+    caplog.set_level("INFO", "rmqkit.services.audit")
     shop.audit("outbox", f"{shop.order} && {shop.pay}", experiment=("busy",))
     assert f"auditing 1 of 1: desk-{shop.name} → {shop.name} (POST /orders)" in caplog.messages
     assert shop.outcomes("desk") == {Outcome.SURVIVED}

@@ -16,11 +16,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.programs import Services
-from rmqkit.audit.runner import Auditor
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.errors import UsageError
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.programs import Services
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.passwords import Passwords
 from rmqkit.waiting import Pending, wait_until
 
@@ -126,7 +126,7 @@ def test_no_container_stays_after_rmqkit_was_killed(project: Project) -> None:
     command = f"{project.run} --detach --stop-signal SIGKILL {project.name} sleep 600 && kill -9 $PPID"
     owner = f"""if True:
         import os, subprocess
-        from rmqkit.audit.containers import StartedContainers
+        from rmqkit.services.audit.containers import StartedContainers
         containers = StartedContainers()
         print(containers.environment["DOCKER_HOST"], flush=True)
         subprocess.run({command!r}, shell=True, env=os.environ | containers.environment)"""

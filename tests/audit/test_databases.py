@@ -10,11 +10,11 @@ import redis
 import sqlalchemy as sa
 from database_accounts import Account, start_server
 
-from rmqkit.audit.databases import Databases, OwnedDatabases
-from rmqkit.audit.databases.address import parse_address
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.state import diff
 from rmqkit.errors import DatabaseError
+from rmqkit.services.audit.databases import Databases, OwnedDatabases
+from rmqkit.services.audit.databases.address import parse_address
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.state import diff
 from rmqkit.waiting import Pending, wait_until
 
 SQL = ["mysql", "postgresql", "sqlite"]
@@ -390,7 +390,7 @@ def test_a_block_of_one_redis_number_lets_writes_to_another_through(redis_db):
 
 def test_a_large_database_is_refused(sqlite, monkeypatch):
     sqlite.run("CREATE TABLE big AS VALUES (1), (2)")
-    monkeypatch.setattr("rmqkit.audit.databases.sql.MAX_ROWS", 1)
+    monkeypatch.setattr("rmqkit.services.audit.databases.sql.MAX_ROWS", 1)
     with pytest.raises(DatabaseError, match="too large"):
         opened(sqlite.url)
 

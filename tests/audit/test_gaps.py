@@ -13,16 +13,16 @@ from urllib.request import urlopen
 import pytest
 
 from rmqkit import Cluster
-from rmqkit.audit.judgement import OUTSIDE_CALLS
-from rmqkit.audit.lab import Lab
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.results import AuditSummary
-from rmqkit.audit.runner import Auditor
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import render_markdown, terminal_lines
 from rmqkit.report.trials import render_page, result_json
 from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Outcome
+from rmqkit.services.audit.judgement import OUTSIDE_CALLS
+from rmqkit.services.audit.lab import Lab
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.results import AuditSummary
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
 
 pytestmark = pytest.mark.cluster
@@ -168,8 +168,8 @@ def test_a_timeout_at_the_lock_hides_no_race(audit: Audit) -> None:
 
 @pytest.mark.long
 def test_work_that_never_ends_is_a_gap(audit: Audit, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.waits.JOB_PERIOD_S", 2.0)
-    monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 3.0)
+    monkeypatch.setattr("rmqkit.services.audit.waits.JOB_PERIOD_S", 2.0)
+    monkeypatch.setattr("rmqkit.services.audit.waits.JOB_S", 3.0)
     summary = audit("restless", [("restless", {"order": 1})], experiment=("busy",))
     assert "audit:never-quiet account" in gaps(summary)
 

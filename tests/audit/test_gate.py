@@ -13,7 +13,7 @@ from gated import end_of, until, wait_ready
 from official_clients import CPP, GO, JAVA, QUICK_START, SEND_OK, Client
 
 from rmqkit.history import TransactionEnd
-from rmqkit.interceptor.gate import CopyState, Fate, Gate, Message, new_id, open_gate
+from rmqkit.services.interceptor.gate import CopyState, Fate, Gate, Message, new_id, open_gate
 from rmqkit.services.sandbox import Sandbox
 
 pytestmark = pytest.mark.cluster

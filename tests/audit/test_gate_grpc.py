@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from gated import end_of, until, wait_ready
 
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.interceptor.gate import CopyState, Fate, Gate, Message, new_id, open_gate
 from rmqkit.report.assessment import terminal_lines
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
+from rmqkit.services.interceptor.gate import CopyState, Fate, Gate, Message, new_id, open_gate
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 
 pytestmark = pytest.mark.cluster

@@ -14,13 +14,13 @@ from database_accounts import Account
 from renaming import STYLES, renamer
 
 from rmqkit import Cluster
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.cli.options_file import read_options_file
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
 
 pytestmark = pytest.mark.cluster

@@ -13,11 +13,11 @@ import pytest
 from database_accounts import PASSWORD, Account, start_server
 from testcontainers.core.config import testcontainers_config
 
-from rmqkit.audit.databases import OwnedDatabases
-from rmqkit.audit.databases.address import parse_address
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.errors import DatabaseError
+from rmqkit.services.audit.databases import OwnedDatabases
+from rmqkit.services.audit.databases.address import parse_address
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
 from rmqkit.waiting import Pending, wait_until
 
@@ -187,8 +187,8 @@ def test_the_next_audit_starts_afresh_after_kill_9(redis_db, sqlite):
     options = {"db": (sqlite.url,), "db_init": ("schema.sql",), "disposable_db": (redis_db.url,)}
     script = f"""if True:
         import os
-        from rmqkit.audit.databases import OwnedDatabases
-        from rmqkit.audit.plan import AuditPlan
+        from rmqkit.services.audit.databases import OwnedDatabases
+        from rmqkit.services.audit.plan import AuditPlan
         owned = OwnedDatabases(AuditPlan(**{options}))
         with owned.open().block("redis"):
             os.kill(os.getpid(), 9)

@@ -12,12 +12,12 @@ import pytest
 from database_accounts import Account
 
 from rmqkit import Cluster
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
 from rmqkit.services.assessment import Assessment
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
 
 pytestmark = pytest.mark.cluster
@@ -37,8 +37,8 @@ Audit = Callable[..., Assessment]
 def audit(rmq_cluster: Cluster, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
     """The traffic of each shop consists of requests (``/ACTION/ORDER``), followed by messages (``ACTION/ORDER``)."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("rmqkit.audit.waits.JOB_S", 1.0)  # the service has no jobs
-    monkeypatch.setattr("rmqkit.audit.waits.FAST_JOB_S", 0.2)
+    monkeypatch.setattr("rmqkit.services.audit.waits.JOB_S", 1.0)  # the service has no jobs
+    monkeypatch.setattr("rmqkit.services.audit.waits.FAST_JOB_S", 0.2)
     Path("schema.sql").write_text(SCHEMA)
 
     def run(
@@ -167,6 +167,6 @@ def test_paying_one_order_and_cancelling_another_is_a_gap(audit: Audit, sqlite: 
 
 @pytest.mark.long
 def test_pairs_beyond_the_bound_are_a_gap(audit: Audit, mysql: Account, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.audit.pairing.MAX_PAIRS", 1)
+    monkeypatch.setattr("rmqkit.services.audit.pairing.MAX_PAIRS", 1)
     assessment = audit(mysql, dict.fromkeys(("retries", "try_lock"), "deposit/5 deposit/7"), ignore=RUNNING_TOTAL)
     assert assessment.answers == {ACCEPTED_FILE: ["audit:too-many pairs of steps (not tested)"]}

@@ -11,11 +11,11 @@ import pytest
 from official_clients import JAVA, QUICK_START, command_of
 from renaming import STYLES, renamer
 
-from rmqkit.audit.experiments.handlers import HANDLER_EXPERIMENTS
-from rmqkit.audit.experiments.senders import SENDER_EXPERIMENTS
-from rmqkit.audit.plan import AuditPlan
-from rmqkit.audit.runner import Auditor
-from rmqkit.audit.waits import LONG_WAIT_S
+from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
+from rmqkit.services.audit.experiments.senders import SENDER_EXPERIMENTS
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
+from rmqkit.services.audit.waits import LONG_WAIT_S
 from rmqkit.services.sandbox import open_sandbox
 from rmqkit.settings import SERVICE_VERSION
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from rmqkit.fixtures.service import ServiceCopy
 from rmqkit.resources import start_time
+from rmqkit.services.fixtures.service import ServiceCopy
 from rmqkit.system import processes
 from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until

@@ -15,8 +15,8 @@ import pytest
 
 from rmqkit.cluster.backends import supervisor
 from rmqkit.cluster.backends.process import end_cluster, request_supervisor, start_supervisor
-from rmqkit.fixtures.service import ServiceCopy
 from rmqkit.resources import start_time
+from rmqkit.services.fixtures.service import ServiceCopy
 from rmqkit.system.platforms import join_command, shell_command
 from rmqkit.system.processes import GuardedProcess
 from rmqkit.waiting import Pending, wait_until

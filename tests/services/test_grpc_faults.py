@@ -22,7 +22,6 @@ import rmqkit
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.protocol.codes import RequestCode
-from rmqkit.cluster import interception
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.spec.broker_conf import proxy_config
@@ -31,6 +30,7 @@ from rmqkit.errors import BrokerExitedError
 from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent
+from rmqkit.services import interception
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.testcontainers import RocketMQContainer
 from rmqkit.waiting import Pending, wait_until

@@ -20,12 +20,12 @@ from projects import copy_project, run_trials
 from serve_image import serve_image
 
 from rmqkit import __version__
-from rmqkit.api import ApiServer, serve_api
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster.start import start_cluster
 from rmqkit.faults import Busy, DuplicateSend, Fault
+from rmqkit.services.api import ApiServer, serve_api
 from rmqkit.services.planning import PlannedFault
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.services.trials import under_faults

@@ -12,13 +12,13 @@ import pytest
 from http_api import call
 from official_clients import CPP, GO, JAVA, SEND_OK, Client
 
-from rmqkit.api import ApiServer, serve_api
-from rmqkit.api.window import KEPT_EVENTS
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.services.api import ApiServer, serve_api
+from rmqkit.services.api.window import KEPT_EVENTS
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 

@@ -15,8 +15,8 @@ from http_api import call
 from official_clients import JAVA, SEND_OK, Client
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from rmqkit.api import ApiServer
-from rmqkit.api.session import Addresses
+from rmqkit.services.api import ApiServer
+from rmqkit.services.api.session import Addresses
 
 pytestmark = pytest.mark.cluster
 TIMEOUT_MS = 60_000

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import requests
 
-from rmqkit.api import serve_api
 from rmqkit.faults.registry import FaultChoice
+from rmqkit.services.api import serve_api
 from rmqkit.services.sandbox import Sandbox
 
 pytestmark = pytest.mark.cluster

@@ -10,8 +10,8 @@ from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
-from rmqkit.interceptor.connection import Frame
-from rmqkit.interceptor.consumers import Pull
+from rmqkit.services.interceptor.connection import Frame
+from rmqkit.services.interceptor.consumers import Pull
 from rmqkit.waiting import Pending, wait_until
 
 NO_SURVIVOR = "no-survivor"

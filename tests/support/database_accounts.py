@@ -11,9 +11,9 @@ from typing import Any
 import redis
 import sqlalchemy as sa
 
-from rmqkit.audit.databases.address import parse_address
-from rmqkit.audit.databases.servers import SERVERS
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.services.audit.databases.address import parse_address
+from rmqkit.services.audit.databases.servers import SERVERS
 
 USER = "app"
 PASSWORD = "s3cret-of-app"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rmqkit.interceptor.gate import Copy, CopyState, Gate, Handler
+from rmqkit.services.interceptor.gate import Copy, CopyState, Gate, Handler
 from rmqkit.waiting import Pending, wait_until
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import requests
 
-from rmqkit.api import ApiServer
+from rmqkit.services.api import ApiServer
 
 
 def call(api: ApiServer, request: str, status: int = 200, /, **body: Any) -> Any:

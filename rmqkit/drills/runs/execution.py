@@ -15,7 +15,6 @@ from typing import Any
 
 from rmqkit.client.pop import pop_retry_topic
 from rmqkit.cluster.cluster import Cluster
-from rmqkit.cluster.interception import intercept
 from rmqkit.cluster.peers import Peer, PeerSet
 from rmqkit.cluster.status import find_group_problems, is_term_ahead
 from rmqkit.cluster.topics import (
@@ -53,7 +52,8 @@ from rmqkit.faults import ClockSkew, DiskFull, Injection, Kill, Schedule, Step, 
 from rmqkit.faults.disk_clock import FORCED_DELETION_RATIO
 from rmqkit.history import Cause, History
 from rmqkit.history.history import EXITED, LOG_CUT
-from rmqkit.interceptor.server import Interceptor
+from rmqkit.services.interception import intercept
+from rmqkit.services.interceptor.server import Interceptor
 from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import wait_until
 

@@ -14,13 +14,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmqkit.audit.programs import Log
-from rmqkit.audit.results import Result
-from rmqkit.audit.runner import Auditor
 from rmqkit.drills.checks import Party, Role
 from rmqkit.errors import UsageError
 from rmqkit.services.accepted import read_accepted
 from rmqkit.services.assessment import Outcome
+from rmqkit.services.audit.programs import Log
+from rmqkit.services.audit.results import Result
+from rmqkit.services.audit.runner import Auditor
 from rmqkit.waiting import Pending, wait_until
 
 SECRET = "tr0ub4dor"
@@ -40,7 +40,7 @@ def scripted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace
         with log.start(["printf", rf"\377{text}"], os.environ) as service:
             service.wait()
         log.flush()
-        logging.getLogger("rmqkit.audit.runner").debug(text)
+        logging.getLogger("rmqkit.services.audit.runner").debug(text)
         text = "<script>"
         auditor.notes.append(text)
         for party, outcome in script.outcomes.items():
@@ -82,7 +82,7 @@ def test_no_output_or_file_has_the_password(run_rmqkit, scripted, error) -> None
 def test_no_log_stays_after_rmqkit_was_killed() -> None:
     script = f"""if True:
         import os
-        from rmqkit.audit.runner import Auditor
+        from rmqkit.services.audit.runner import Auditor
         from rmqkit.cli import main
         def die(auditor):
             (auditor.folder / "service-1.log").touch()

@@ -6,10 +6,10 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from rmqkit.api import ApiServer
-from rmqkit.api.session import Addresses
 from rmqkit.cli import main, serve
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.services.api import ApiServer
+from rmqkit.services.api.session import Addresses
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,0 @@
-"""The HTTP API, through which tests in any language inject faults. See docs/http-api.md."""
-
-from __future__ import annotations
-
-from rmqkit.api.server import ApiServer as ApiServer
-from rmqkit.api.server import serve_api as serve_api

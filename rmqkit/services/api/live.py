@@ -1,0 +1,544 @@
+"""The data and actions behind the live page, which polls them."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from rmqkit.client.broker import BrokerClient
+from rmqkit.client.message import RETRY_PREFIX
+from rmqkit.client.nameserver import NameServerClient
+from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.pull import pull_once, read_queue
+from rmqkit.drills.checks import Role, Trace, Verdict, judge_clients
+from rmqkit.drills.checks.client_rules import CLIENT_RULES
+from rmqkit.drills.checks.traffic import follow_messages
+from rmqkit.drills.checks.verdict import ADVICE
+from rmqkit.errors import (
+    FaultError,
+    NotFoundError,
+    NotSupportedError,
+    RmqkitError,
+    TransportError,
+    UsageError,
+    WaitTimeoutError,
+)
+from rmqkit.history import TEST_PRODUCER, ClientEvent, Delay, EventKind, History
+from rmqkit.history.history import Event
+from rmqkit.history.table import escape_surrogates
+from rmqkit.services.api.window import KEPT_EVENTS, Dropped, Totals, Window
+from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC, store_copy
+from rmqkit.services.interceptor.deliveries import fields_of, identity_of
+from rmqkit.services.interceptor.exchange import is_internal
+from rmqkit.services.interceptor.producers import BODY_CHARACTERS
+from rmqkit.services.sandbox import Sandbox
+
+logger = logging.getLogger(__name__)
+
+_MAX_BODY_BYTES: Final = 64 << 10
+_TRIM_INTERVAL_S: Final = 0.1
+_TIMEOUT_S: Final = 1.0
+_PAUSE_FACTOR: Final = 10
+"""The findings are reused for this multiple of the time that they took."""
+_MAX_PAUSE_S: Final = 10.0
+_TRANSFERS: Final = frozenset({EventKind.SEND, EventKind.DELIVER})
+_SHOWN_RULES: Final = {rule.kind: rule for rule in CLIENT_RULES}
+_Identity = tuple[str, int]
+"""The id of a message and the checksum of its body."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Flow:
+    """A sender or a handler of a topic, and its number of sends or deliveries."""
+
+    topic: str
+    role: Role
+    group: str
+    messages: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupStatus:
+    """A consumer group. ``lag`` is None for a broadcast, and while a master does not answer."""
+
+    name: str
+    members: int
+    lag: int | None
+    retries: int
+    dead_letters: int
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerStatus:
+    """A broker. ``state`` is leader, follower or unreachable, or running while its group has no agreed leader."""
+
+    group: str
+    id: str
+    state: str
+
+
+@dataclass(frozen=True, slots=True)
+class LiveFinding:
+    """A finding from the traffic. ``severity`` is violation, doubt or note."""
+
+    severity: str
+    kind: str
+    text: str
+    examples: tuple[str, ...]
+    advice: str
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """The traffic since the reset. Counts and findings include the events that were dropped."""
+
+    flows: list[Flow]
+    consumer_groups: list[GroupStatus]
+    findings: list[LiveFinding]
+    dropped: Dropped
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Message:
+    """A message with its path. ``id`` is for requests, because message ids can be missing or shared.
+
+    ``time`` is the Unix time of its first event. ``is_delayed``: it has a delay, and was not delivered or made due.
+    """
+
+    id: str
+    time: float
+    tags: str
+    deliveries: int
+    is_delayed: bool
+    can_redeliver: bool
+    trace: Trace
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain values for JSON."""
+        names = ("id", "time", "tags", "deliveries", "is_delayed", "can_redeliver")
+        return {name: getattr(self, name) for name in names} | self.trace.as_dict()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MessagePage:
+    """A part of the ``total`` messages that match, after ``skipped`` newer ones.
+
+    Pass ``newer`` or ``older`` as ``start`` to get the previous or next page. Each is None if there is no such page.
+    An empty ``start`` selects the first page.
+    """
+
+    messages: list[Message]
+    total: int
+    skipped: int
+    newer: str | None
+    older: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """Up to 64 KiB of a body. If no broker returns the message, this has only the recorded beginning."""
+
+    body: str
+    is_complete: bool
+    properties: dict[str, str]
+
+
+class Live:
+    """Follows the traffic of a sandbox until it is closed. Any thread may use it.
+
+    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all.
+    """
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self._sandbox = sandbox
+        self._interceptor = sandbox.interceptor
+        self._window = Window()
+        self._findings: list[LiveFinding] = []
+        self._judged_events = 0
+        self._judge_at = 0.0
+        self._judging = threading.Lock()
+        self._closing = threading.Event()
+        self._watch()
+        self._thread = threading.Thread(target=self._keep_trimming, name="rmqkit-window", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._closing.set()
+        self._thread.join()
+        self._interceptor.watch(None)
+
+    def reset(self) -> None:
+        """Forget all events and findings."""
+        with self._judging:
+            self._window = Window()
+            self._findings = []
+            self._judged_events = 0
+            self._judge_at = 0.0
+
+    def _watch(self) -> None:
+        self._interceptor.watch(self._add)
+
+    def _trim(self) -> None:
+        self._window.trim(keep_findings=False)
+
+    def _add(self, event: ClientEvent) -> None:
+        self._window.add(event)
+
+    def _keep_trimming(self) -> None:
+        pause_s = _TRIM_INTERVAL_S
+        while not self._closing.wait(pause_s):
+            try:
+                self._trim()
+                pause_s = _TRIM_INTERVAL_S
+            except RmqkitError as error:
+                logger.warning("warning: old events cannot be dropped: %s", error)
+                pause_s = 10.0
+
+    # -- The whole traffic
+
+    @property
+    def dropped_from_history(self) -> Dropped:
+        return Dropped()
+
+    @property
+    def dropped(self) -> Dropped:
+        return self._window.dropped
+
+    def history(self) -> History:
+        """Return a history with the events of clients since the reset, as far as they were kept."""
+        return self._sandbox.history
+
+    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
+        """Judge the clients since the reset."""
+        history = copy(self._sandbox.history)
+        history.fault_events = list(fault_events)
+        return judge_clients(history)
+
+    def wait_consumed(self, consumer_group: str | None, *, timeout_s: float, allow_empty: bool) -> None:
+        """Call :meth:`Sandbox.wait_consumed`. Raises UsageError if the group's topics got nothing since the reset."""
+        try:
+            self._sandbox.wait_consumed(consumer_group, timeout_s=timeout_s)
+        except WaitTimeoutError:
+            for broker_group in self._sandbox.cluster.peer_set.groups:
+                self._master(broker_group)  # without one, the consumer is not to blame
+            raise
+
+        def check() -> None:
+            groups = self._interceptor.dispatcher.groups.select(consumer_group)
+            flows = [flow for flow, total in self._window.totals.items() if total.messages]
+            for role, name, topic in flows:
+                if any(group.reads(topic) or (role, name) == (Role.HANDLER, group.name) for group in groups):
+                    return
+            raise UsageError(
+                f"{consumer_group or 'each consumer group'} had nothing to consume, so the wait proves nothing",
+                details=[f"topics with messages: {', '.join(sorted({ascii(topic) for *_, topic in flows})) or 'none'}"],
+                hint="check the topic, and send before you wait; if you expect no message, pass allow_empty",
+            )
+
+        if not allow_empty:
+            self._interceptor.call(check)
+
+    def overview(self) -> Overview:
+        """Return who sends and receives what, the consumer groups, and the findings."""
+        totals = self._interceptor.call(self._window.totals.copy)
+        flows = sorted(
+            Flow(escape_surrogates(topic), role, escape_surrogates(group), total.messages)
+            for (role, group, topic), total in totals.items()
+            if not topic.startswith(RETRY_PREFIX)
+        )
+        return Overview(flows, self._consumer_groups(flows, totals), self.findings(), self.dropped)
+
+    def _consumer_groups(self, flows: Iterable[Flow], totals: Totals) -> list[GroupStatus]:
+        """Return the groups that were active since the reset, and earlier ones that have a lag."""
+        members: Counter[str] = Counter()
+        topics: defaultdict[str, set[str]] = defaultdict(set)
+        broadcasts = set()
+
+        def read_groups() -> None:
+            for group in self._interceptor.dispatcher.groups:
+                if is_internal(group.name):
+                    continue
+                members[group.name] += len(group.client_ids)
+                topics[group.name].update(group.topics())
+                if group.is_broadcast:
+                    broadcasts.add(group.name)
+
+        self._interceptor.call(read_groups)
+        for flow in flows:
+            if flow.role is Role.HANDLER:
+                topics[flow.group].add(flow.topic)
+        lags: Mapping[str, int] = {}
+        with suppress(RmqkitError):
+            lags = self._lags({name: topics[name] for name in topics.keys() - broadcasts})
+        retries: Counter[str] = Counter()
+        dead_letters: Counter[str] = Counter()
+        for (_, name, _), total in totals.items():
+            retries[name] += total.retries
+            dead_letters[name] += total.dead_letters
+        return [
+            GroupStatus(escape_surrogates(name), members[name], lags.get(name), retries[name], dead_letters[name])
+            for name in sorted(topics)
+            if members[name] or topics[name] or lags.get(name)
+        ]
+
+    def _lags(self, topics: Mapping[str, set[str]]) -> Counter[str]:
+        """Return the lag of each consumer group, in its ``topics`` and in those for which it has stored offsets."""
+        lags: Counter[str] = Counter()
+        for broker_group in self._sandbox.cluster.peer_set.groups:
+            master = self._master(broker_group)
+            for name, subscribed in topics.items():
+                queues = dict(master.consume_stats(name))
+                for topic in subscribed - {topic for topic, _, _ in queues}:
+                    queues.update(master.consume_stats(name, topic=topic))
+                for (topic, _, _), (end, committed) in queues.items():
+                    if not topic.startswith(RETRY_PREFIX):
+                        lags[name] += max(0, end - committed)
+        return lags
+
+    def _master(self, group: str) -> BrokerClient:
+        cluster = self._sandbox.cluster
+        for address in cluster.nameservers:
+            with suppress(TransportError):
+                broker = NameServerClient(cluster.pool, address, timeout_s=_TIMEOUT_S).cluster_info().brokers.get(group)
+                if broker and broker.master:
+                    return BrokerClient(cluster.pool, broker.master, timeout_s=_TIMEOUT_S)
+        raise FaultError(f"{group} has no master", hint="undo the fault, or wait for the failover")
+
+    def brokers(self) -> list[BrokerStatus]:
+        """Ask the brokers and NameServers who leads each group."""
+        brokers = []
+        for group in self._sandbox.cluster.status(timeout_s=_TIMEOUT_S).groups:
+            for view in group.peers:
+                if view.silence:
+                    state = "unreachable"
+                elif group.leader is None:
+                    state = "running"
+                else:
+                    state = "leader" if view.peer == group.leader else "follower"
+                brokers.append(BrokerStatus(group.name, view.peer.id, state))
+        return brokers
+
+    def findings(self) -> list[LiveFinding]:
+        """Return the findings since the reset. They may be seconds old."""
+        with self._judging:
+            began = time.monotonic()
+            added = self._window.added
+            if added != self._judged_events and began >= self._judge_at:
+                self._findings = _findings_of(self.verdict())
+                self._judged_events = added
+                ended = time.monotonic()
+                self._judge_at = ended + min(_PAUSE_FACTOR * (ended - began), _MAX_PAUSE_S)
+            return self._findings
+
+    # -- Single messages
+
+    def messages(
+        self, *, key: str = "", topic: str = "", dead_letters: bool = False, start: str = "", limit: int = 50
+    ) -> MessagePage:
+        """Return messages of ``topic`` that have ``key`` in their id, keys or first 200 characters, newest first.
+
+        The page begins with the message whose id is ``start``, so new traffic does not move it. If there is no such
+        message, the page is empty. ``dead_letters`` leaves out all other messages.
+        """
+        events = self._window.events()
+        found = _search(events, key=key, topic=topic)
+        if dead_letters:
+            dead = {_identity(event) for event in events if event.kind is EventKind.DEAD_LETTER}
+            found = [identity for identity in found if identity in dead]
+        first = 0
+        if start:
+            first = next((index for index, identity in enumerate(found) if _id_of(identity) == start), len(found))
+        end = first + limit
+        newer = _id_of(found[first - limit]) if first > limit else ""
+        return MessagePage(
+            messages=self._follow(found[first:end], events),
+            total=len(found),
+            skipped=first,
+            newer=newer if first else None,
+            older=_id_of(found[end]) if end < len(found) else None,
+        )
+
+    def explain_undelivered(self, trace: Trace) -> Iterator[str]:
+        """Say where a message is, if its last event is that it was stored in its topic."""
+        send = trace.events[-1]
+        if send.kind is not EventKind.SEND or not _is_in_topic(send):
+            return
+        try:
+            master = self._master(send.broker_group)
+            config = master.topic_configs().get(send.topic)
+            read = partial(read_queue, self._sandbox.cluster.pool, master.address, topic=send.topic)
+            stored = read(queue_id=send.queue, start=send.offset, end=send.offset + 1)
+            if config and send.queue >= config.read_queues:
+                yield f"  not delivered: consumers cannot see its queue, because readQueueNums is {config.read_queues}"
+            elif any(message.unique_key == send.message_id for message in stored):
+                yield "  not delivered, although the leader has it: each group is behind, or went past it"
+            else:
+                yield "  not delivered: the leader does not have it"
+        except RmqkitError as error:
+            yield f"  not delivered, and it cannot be read: {error.what}"
+
+    def message(self, message: str) -> Message:
+        """Return the message with this :attr:`Message.id`. Raises NotFoundError."""
+        events = self._window.events()
+        for identity in _search(events):
+            if _id_of(identity) == message:
+                return self._follow([identity], events)[0]
+        hint = "it may have been dropped; GET /messages/newest lists the messages"
+        raise NotFoundError(f"there is no message with the id {message}", hint=hint)
+
+    def content(self, message: str) -> Content:
+        """Read a message from its broker. Raises NotFoundError for an unknown id."""
+        trace = self.message(message).trace
+        try:
+            _, stored = self._read(event for event in trace.events if event.kind in _TRANSFERS and event.offset >= 0)
+            body = stored.body
+        except RmqkitError:
+            return Content(trace.body, is_complete=len(trace.body) < BODY_CHARACTERS, properties={})
+        text = body[:_MAX_BODY_BYTES].decode(errors="replace")
+        return Content(text, is_complete=len(body) <= _MAX_BODY_BYTES, properties=dict(stored.properties))
+
+    def redeliver(self, message: str) -> None:
+        """Store a message in its queue again, with its id. Raises NotFoundError, FaultError and NotSupportedError."""
+        cluster = self._sandbox.cluster
+        if not cluster.is_disposable:
+            what = "cannot deliver a message again: this is not a test cluster, and its other consumers would get it"
+            raise NotSupportedError(what, hint="use a cluster that rmqkit starts")
+        group, stored = self._read(filter(_is_in_topic, self.message(message).trace.events))
+        at_ns = time.monotonic_ns()
+        offset = store_copy(cluster, self._master(group), stored)
+        fields = fields_of(stored) | {"offset": offset}
+        event = ClientEvent(at_ns, EventKind.SEND, client_group=TEST_PRODUCER, broker_group=group, **fields)
+        self._interceptor.call(lambda: self._add(event))
+
+    def make_due(self, message: str) -> None:
+        """Deliver a delayed message now. Raises NotFoundError, FaultError and NotSupportedError."""
+        trace = self.message(message).trace
+        if not trace.message_id:
+            what = "cannot make the message due: its sender gave it no message id"
+            raise FaultError(what, hint="use POST /messages/due with one of its keys")
+        try:
+            self._sandbox.make_due(trace.topic, key=trace.message_id, timeout_s=_TIMEOUT_S)
+        except WaitTimeoutError as error:
+            what = "cannot make the message due: it is not waiting for a delay"
+            hint = "if it has not arrived, check that a consumer is running, and subscribes to its topic and tag"
+            raise FaultError(what, hint=hint) from error
+
+    def _read(self, events: Iterable[ClientEvent]) -> tuple[str, StoredMessage]:
+        """Return the broker group and the stored message of one of the first sends or deliveries."""
+        for event in islice(events, 3):
+            topic, queue = _queue_of(event)
+            found = pull_once(
+                self._sandbox.cluster.pool,
+                self._master(event.broker_group).address,
+                topic=topic,
+                queue_id=queue,
+                offset=event.offset,
+                max_messages=1,
+                timeout_s=_TIMEOUT_S,
+            )
+            for stored in found.messages:
+                message_id, checksum = identity_of(fields_of(stored))
+                if event.checksum == checksum and event.message_id in (message_id, ""):  # RocketMQ 5 adds a missing id
+                    return event.broker_group, stored
+        hint = "if it is delayed or in a transaction, wait for its first delivery; otherwise, send a new message"
+        raise FaultError("the broker does not have the message in its topic", hint=hint)
+
+    def _follow(self, identities: Iterable[_Identity], traffic: Sequence[ClientEvent]) -> list[Message]:
+        history = self._sandbox.history
+        messages = []
+        for trace in follow_messages(identities, traffic):
+            events = trace.events
+            first = events[0]
+            kinds = Counter(event.kind for event in events)
+            is_due = EventKind.DELIVER in kinds or EventKind.MADE_DUE in kinds
+            message = Message(
+                id=_id_of(_identity(first)),
+                time=history.wall_start + (first.at_ns - history.start_ns) / 1e9,
+                tags=first.tags,
+                deliveries=kinds[EventKind.DELIVER],
+                is_delayed=not is_due and any(event.delay.holds_back and event.offset >= 0 for event in events),
+                can_redeliver=any(map(_is_in_topic, events)),
+                trace=replace(trace, since_ns=first.at_ns),
+            )
+            messages.append(message)
+        return messages
+
+
+class BoundedLive(Live):
+    """Keeps only the newest events, for ``rmqkit serve``. The sandbox's histories get no events of clients."""
+
+    def _watch(self) -> None:
+        self._interceptor.watch(self._add, keep_history=False)
+        self._interceptor.limit_deliveries(KEPT_EVENTS)
+
+    def _trim(self) -> None:
+        self._window.trim()
+
+    @property
+    def dropped_from_history(self) -> Dropped:
+        return self.dropped
+
+    def history(self) -> History:
+        history = self._window.history()
+        history.start_ns = self._sandbox.history.start_ns
+        return history
+
+    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
+        return self._window.verdict(fault_events)
+
+
+def _search(events: Iterable[ClientEvent], *, key: str = "", topic: str = "") -> list[_Identity]:
+    """Return the messages that match, newest first. The query of ``traces`` is too slow for polling."""
+    key = key.casefold()
+    found: dict[_Identity, None] = {}
+    for event in events:
+        if event.kind not in _TRANSFERS or (topic and event.topic != topic):
+            continue
+        if not key or any(key in text.casefold() for text in (event.message_id, event.keys, event.body)):
+            found[_identity(event)] = None
+    return list(reversed(found))
+
+
+def _identity(event: ClientEvent) -> _Identity:
+    return event.message_id, event.checksum
+
+
+def _id_of(identity: _Identity) -> str:
+    return hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+
+
+def _is_in_topic(event: ClientEvent) -> bool:
+    """Return whether an event has the position of its message in the topic that consumers subscribe to."""
+    if event.kind not in _TRANSFERS or event.offset < 0:
+        return False
+    return not (event.is_half or event.delay.holds_back or event.attempt > 1)
+
+
+def _queue_of(event: ClientEvent) -> tuple[str, int]:
+    """Return the topic and the queue to which the offset of a send or a delivery refers."""
+    if event.is_half:
+        return "RMQ_SYS_TRANS_HALF_TOPIC", 0
+    if event.delay is Delay.LEVEL:
+        return LEVEL_TOPIC, event.delay_level - 1
+    if event.delay is Delay.TIMER:
+        return TIMER_TOPIC, 0
+    return event.topic, event.queue
+
+
+def _findings_of(verdict: Verdict) -> list[LiveFinding]:
+    findings = []
+    for item in (*verdict.violations, *verdict.doubts, *verdict.notes):
+        if item.kind in _SHOWN_RULES:
+            severity = _SHOWN_RULES[item.kind].severity.name.lower()
+            findings.append(LiveFinding(severity, item.kind, item.text, item.examples, ADVICE.get(item.kind, "")))
+    return findings

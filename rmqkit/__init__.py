@@ -20,7 +20,7 @@ _EXPORTS = {
     "client.transactions": ["Decision", "TransactionProducer"],
     "cluster.backends.backend": ["Launcher"],
     "cluster.backends.docker": ["DockerBackend"],
-    "cluster.backends.kubernetes.attach": ["attach_namespace"],
+    "deployments.kubernetes.attach": ["attach_namespace"],
     "cluster.cluster": ["Cluster"],
     "cluster.ports": ["PortBlock"],
     "services.sandbox": ["Sandbox", "open_sandbox"],

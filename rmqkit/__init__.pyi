@@ -10,11 +10,11 @@ from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
-from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import PortBlock
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.cluster.start import attach_cluster, start_cluster
+from rmqkit.deployments.kubernetes.attach import attach_namespace
 from rmqkit.drills.artifacts.saved_runs import recheck_run
 from rmqkit.drills.checks import Thresholds, VerdictStatus, judge, judge_clients, traces
 from rmqkit.drills.load import SteadyTraffic, read_back, record_check_backs, record_transaction

@@ -57,7 +57,7 @@ def known_bugs_file() -> str:
 
 def program(name: str) -> str:
     """Return the text of a program in ``programs/``, for example for ``sh -c`` or ``perl -e`` in a container."""
-    return (_PACKAGE / "programs" / name).read_text(encoding="utf-8")
+    return (_PACKAGE / "cluster" / "programs" / name).read_text(encoding="utf-8")
 
 
 def install_command(*requirements: str) -> str:
@@ -206,7 +206,7 @@ def ignoring_matplotlibrc() -> AbstractContextManager[None]:
 
     Some versions, such as 3.10.7, pass one of its settings to ``eval``. No option turns the file off.
     """
-    return chdir(_PACKAGE / "programs") if os.path.lexists("matplotlibrc") else nullcontext()
+    return chdir(_PACKAGE / "cluster" / "programs") if os.path.lexists("matplotlibrc") else nullcontext()
 
 
 def keep_log(log: Path) -> Path:

@@ -39,13 +39,13 @@ from rmqkit.cluster.ownership import OwnedCluster
 from rmqkit.cluster.replication import MODES, mode_of
 from rmqkit.cluster.spec.spec import NET_SERVICE, AclSpec, TlsSpec
 from rmqkit.cluster.start import start_cluster
+from rmqkit.deployments.attach import attach
+from rmqkit.deployments.cluster_yaml import read_deployment
+from rmqkit.deployments.engine import parse_engines
 from rmqkit.drills.checks import timelines
 from rmqkit.errors import NotFoundError, UsageError, plural
 from rmqkit.faults import kill_leader as kill_leader_of
 from rmqkit.history import History
-from rmqkit.ops.attach import attach
-from rmqkit.ops.cluster_yaml import read_deployment
-from rmqkit.ops.engine import parse_engines
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 

@@ -18,6 +18,7 @@ from rmqkit.cli.progress import showing_details
 from rmqkit.cli.verdict_output import bug_lines, detail_lines, draw_page, result_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import NamespaceFaultOptions, Option, command_line, reject_cluster_options
+from rmqkit.deployments.attach import attach
 from rmqkit.drills.artifacts.collect import SCHEDULE
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.drills.runs.execution import RunResult
@@ -26,7 +27,6 @@ from rmqkit.drills.runs.recorder import OnResult, RunRecorder
 from rmqkit.drills.runs.start import run_plan
 from rmqkit.errors import UsageError
 from rmqkit.faults.schedule import read_schedule
-from rmqkit.ops.attach import attach
 
 logger = logging.getLogger(__name__)
 

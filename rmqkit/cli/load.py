@@ -165,7 +165,7 @@ def _open_target(options: ClusterOptions) -> Iterator[Target]:
     if settings.namesrv is not None:  # like any client, a load needs only the NameServers and the masters
         yield Target(nameservers=settings.namesrv, security=access_of(settings))
     else:
-        from rmqkit.ops.attach import attach  # noqa: PLC0415 - not needed with --namesrv
+        from rmqkit.deployments.attach import attach  # noqa: PLC0415 - not needed with --namesrv
 
         with attach(settings, options, name=chosen_name(options, settings), revert_faults=True) as cluster:
             yield Target.of(cluster)

@@ -11,10 +11,10 @@ from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.consumer_groups import Backlog, fetch_backlogs
-from rmqkit.cluster.copies import compare_copies, count_differences
 from rmqkit.cluster.peers import PeerSet, discover
-from rmqkit.cluster.problems import examine
 from rmqkit.cluster.status import ClusterStatus, GroupStatus, PeerStatus, fetch_and_compare, fetch_status
+from rmqkit.deployments.copies import compare_copies, count_differences
+from rmqkit.deployments.problems import examine
 from rmqkit.errors import ClusterError, RmqkitError
 
 logger = logging.getLogger(__name__)

@@ -11,10 +11,10 @@ import typer
 
 from rmqkit.cli.output import EXIT_OK, show
 from rmqkit.cluster.spec.versions import open_port_risk, vulnerabilities
+from rmqkit.deployments.cluster_yaml import read_deployment
+from rmqkit.deployments.host_files import deployment_files, write_folder
+from rmqkit.deployments.kubernetes import manifests as kubernetes
 from rmqkit.errors import UsageError
-from rmqkit.ops import kubernetes
-from rmqkit.ops.cluster_yaml import read_deployment
-from rmqkit.ops.host_files import deployment_files, write_folder
 
 logger = logging.getLogger(__name__)
 

@@ -25,15 +25,15 @@ from rmqkit.client.transport.connect import ClientSecurity, host_of
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import readiness
 from rmqkit.cluster.peers import PeerSet, discover, from_spec
-from rmqkit.cluster.problems import examine
-from rmqkit.cluster.rolling import describe_obstacles, poll_until_in_sync
 from rmqkit.cluster.security import verify_access_control
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.status import ClusterStatus, LagTracker, fetch_status, find_group_problems
+from rmqkit.deployments.attach import attach
+from rmqkit.deployments.deployment import Deployment
+from rmqkit.deployments.problems import examine
+from rmqkit.deployments.rolling import describe_obstacles, poll_until_in_sync
 from rmqkit.drills.bugs.risks import with_warnings
 from rmqkit.errors import NotReadyError, UnusableBrokersError, UsageError, plural, printable
-from rmqkit.ops.attach import attach
-from rmqkit.ops.deployment import Deployment
 from rmqkit.system.terminal import table_lines
 from rmqkit.waiting import Deadline
 
@@ -230,7 +230,7 @@ def _proxy_error(endpoint: str, deadline: Deadline) -> str:
 def _deployment_status(
     spec: Path, engines: list[str] | None, options: ClusterOptions, *, wait_s: float, wide: bool, as_json: bool
 ) -> int:
-    from rmqkit.ops import cluster_yaml, engine, processes  # noqa: PLC0415 - other clusters need none of it
+    from rmqkit.deployments import cluster_yaml, engine, processes  # noqa: PLC0415 - other clusters need none of it
 
     plan = cluster_yaml.read_deployment(spec)
     settings = options.settings()

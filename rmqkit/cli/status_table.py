@@ -15,7 +15,7 @@ from rmqkit.errors import installed_paths
 from rmqkit.system.terminal import display_width, table_lines
 
 if TYPE_CHECKING:
-    from rmqkit.ops.processes import Process
+    from rmqkit.deployments.processes import Process
 
 COLUMNS = ("Broker", "Peer", "BID", "Addr", "Version", "Role", "Leader", "Term", "Behind")
 WIDE_COLUMNS = ("Cluster", "InTPS(LOAD)", "OutTPS(LOAD)", "PCWait(ms)", "Hour", "SPACE", "Committed")

@@ -65,7 +65,7 @@ class NamespaceOptions:
 
     def attach(self, **options: Any) -> AbstractContextManager[Cluster]:
         """Attach to the namespace. ``options`` are further arguments of ``attach_namespace``."""
-        from rmqkit.cluster.backends.kubernetes.attach import attach_namespace  # noqa: PLC0415 - rarely needed
+        from rmqkit.deployments.kubernetes.attach import attach_namespace  # noqa: PLC0415 - rarely needed
 
         assert self.namespace is not None
         return attach_namespace(self.namespace, context=self.kube_context, selector=self.selector, **options)

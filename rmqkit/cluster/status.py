@@ -36,7 +36,7 @@ Followers normally learn within a second what was committed (DLedgerEntryPusher.
 
 @dataclass(frozen=True, slots=True)
 class BrokerProblem:
-    """Something that is wrong with a group although its processes run; :mod:`rmqkit.cluster.problems` finds them.
+    """Something that is wrong with a group although its processes run; :mod:`rmqkit.deployments.problems` finds them.
 
     ``kind`` is a fixed name for programs, and ``subject`` is a peer id or an address. ``blocks`` has "send" and
     "receive" if clients cannot do that; without them, the group works at least in part.
@@ -203,7 +203,7 @@ class ClusterStatus:
 
     ``controllers`` maps the address of each controller to the controller leader that it reports, or to "". It is
     empty outside Controller mode. ``mode`` is the replication mode. ``problems`` and ``not_checked`` are empty unless
-    the status was examined (:mod:`rmqkit.cluster.problems`).
+    the status was examined (:mod:`rmqkit.deployments.problems`).
     """
 
     groups: tuple[GroupStatus, ...]

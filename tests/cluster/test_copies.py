@@ -13,13 +13,14 @@ from typing import Any
 import pytest
 
 from rmqkit.cli import main
-from rmqkit.cluster import Cluster, copies
+from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.sidecar import run_beside
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.topics import create_topic, delete_consumer_group, queue_offsets, wait_leaders
+from rmqkit.deployments import copies
 from rmqkit.faults import create_fault, inject
 from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqProducer

@@ -26,6 +26,7 @@ from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.sidecar import SidecarTask, run_sidecar
 from rmqkit.cluster.spec.layout import LABEL_CLUSTER, LABEL_ROLE
+from rmqkit.deployments.attach import attach
 from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import FaultError, RequestTimeoutError
 from rmqkit.faults import (
@@ -47,7 +48,6 @@ from rmqkit.faults import (
 from rmqkit.faults.network import CHAIN_PREFIX
 from rmqkit.fixtures.helpers import RmqAdmin, RmqProducer
 from rmqkit.history import History
-from rmqkit.ops.attach import attach
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

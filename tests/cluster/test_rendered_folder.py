@@ -13,9 +13,9 @@ import pytest
 
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.spec.broker_conf import broker_config, nameserver_config
-from rmqkit.ops.cluster_yaml import load_deployment
-from rmqkit.ops.host_files import deployment_files, write_folder
-from rmqkit.ops.processes import fetch_processes
+from rmqkit.deployments.cluster_yaml import load_deployment
+from rmqkit.deployments.host_files import deployment_files, write_folder
+from rmqkit.deployments.processes import fetch_processes
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 

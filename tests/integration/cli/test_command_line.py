@@ -241,7 +241,7 @@ def test_kill_leader_uses_the_given_credentials(
         raise NotFoundError("nobody")
 
     monkeypatch.setattr("rmqkit.cluster.backends.docker.DockerBackend.connect", lambda: nullcontext("the engine"))
-    monkeypatch.setattr("rmqkit.ops.attach.Cluster.attach", attach)
+    monkeypatch.setattr("rmqkit.deployments.attach.Cluster.attach", attach)
     assert run_rmqkit("kill-leader", "--namesrv", "h:1", "--timeout", "7", *options)[0] == EXIT_USAGE
     assert asked == [("h:1", *security, 7.0)]
 

@@ -41,7 +41,7 @@ def running_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     cluster = Cluster(peer_set=PEER_SET, nameservers=[NAMESRV], pool=MagicMock(security=NO_SECURITY))
     run = RunningCluster("t", "4.9.8", "", True, lambda: docker_command._container_build("the-broker"))
     monkeypatch.setattr("rmqkit.cli.attach.choose_cluster", lambda *_, **__: run)
-    monkeypatch.setattr("rmqkit.ops.attach.attach_cluster", lambda *_, **__: nullcontext(cluster))
+    monkeypatch.setattr("rmqkit.deployments.attach.attach_cluster", lambda *_, **__: nullcontext(cluster))
     monkeypatch.setattr(command, "choose_cluster", lambda _name: run)
     monkeypatch.setattr(command, "ChannelPool", lambda **_: nullcontext(group.pool))
     monkeypatch.setattr(command, "discover", lambda *_: PEER_SET)

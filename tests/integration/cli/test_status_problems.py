@@ -18,9 +18,9 @@ from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
-from rmqkit.cluster import problems, rolling
 from rmqkit.cluster import status as views
 from rmqkit.cluster.peers import Peer, PeerSet, discover
+from rmqkit.deployments import problems, rolling
 from rmqkit.drills.bugs.risks import with_warnings
 from rmqkit.errors import ClusterError
 
@@ -35,8 +35,8 @@ def status(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
     monkeypatch.setattr(problems, "CONFIRM_AFTER_S", 0)
     monkeypatch.setattr(views, "BEHIND_AFTER_S", 0)
     monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 0.01)
-    monkeypatch.setattr("rmqkit.cluster.copies.COPIED_WITHIN_S", 0)
-    monkeypatch.setattr("rmqkit.cluster.copies.PUSHED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.deployments.copies.COPIED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.deployments.copies.PUSHED_WITHIN_S", 0)
 
     def run(group: ScriptedGroup, peers: PeerSet | None = None, *options: str) -> dict[str, Any]:
         monkeypatch.setattr(command, "ChannelPool", lambda **_: nullcontext(group.pool))
@@ -218,7 +218,7 @@ def test_closed_topics_are_listed(status: Status) -> None:
 def test_a_moment_of_load_is_no_problem(status: Status, monkeypatch: pytest.MonkeyPatch) -> None:
     group = ScriptedGroup()
     group.metrics["n0"] = {"pageCacheLockTimeMills": "1500"}
-    monkeypatch.setattr("rmqkit.cluster.problems.time.sleep", lambda _: group.metrics["n0"].clear())
+    monkeypatch.setattr("rmqkit.deployments.problems.time.sleep", lambda _: group.metrics["n0"].clear())
     assert status(group, PEER_SET)["healthy"]
 
 

@@ -18,9 +18,9 @@ from stored_bytes import encode_stored
 from rmqkit.cli.metrics import collect_metrics
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command
-from rmqkit.cluster import copies
 from rmqkit.cluster.peers import Peer
 from rmqkit.cluster.status import ClusterStatus, fetch_status
+from rmqkit.deployments import copies
 
 RANGE = {"nextBeginOffset": 10, "minOffset": 0, "maxOffset": 10}
 EMPTY = partial(Command.answer, code=ResponseCode.PULL_RETRY_IMMEDIATELY, ext=RANGE)

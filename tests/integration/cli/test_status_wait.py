@@ -48,10 +48,10 @@ def group() -> ScriptedGroup:
 
 @pytest.fixture
 def status(group: ScriptedGroup, run_rmqkit: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setattr("rmqkit.cluster.problems.CONFIRM_AFTER_S", 0)
+    monkeypatch.setattr("rmqkit.deployments.problems.CONFIRM_AFTER_S", 0)
     monkeypatch.setattr("rmqkit.cluster.status.BEHIND_AFTER_S", 0)
-    monkeypatch.setattr("rmqkit.cluster.copies.COPIED_WITHIN_S", 0)
-    monkeypatch.setattr("rmqkit.cluster.copies.PUSHED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.deployments.copies.COPIED_WITHIN_S", 0)
+    monkeypatch.setattr("rmqkit.deployments.copies.PUSHED_WITHIN_S", 0)
     monkeypatch.setattr("rmqkit.cli.status.ChannelPool", lambda **_: nullcontext(group.pool))
     (tmp_path / "cluster.yaml").write_text(SPEC, encoding="utf-8")
     return partial(run_rmqkit, "status", tmp_path / "cluster.yaml")
@@ -110,7 +110,7 @@ def test_the_timeout_says_why_no_host_may_stop(
 def test_without_wait_brokers_that_ignore_their_accounts_are_an_error(
     group: ScriptedGroup, status: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rmqkit.ops.processes.fetch_processes", lambda *_: [])
+    monkeypatch.setattr("rmqkit.deployments.processes.fetch_processes", lambda *_: [])
     monkeypatch.setattr("rmqkit.cluster.security.ChannelPool", lambda **_: nullcontext(group.pool))
     for peer in PEERS:
         group.pool.on(str(peer.address), RequestCode.HEART_BEAT, Command.answer)

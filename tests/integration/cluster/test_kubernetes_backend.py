@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from rmqkit.cluster.backends.kubernetes.attach import attach_namespace
-from rmqkit.cluster.backends.kubernetes.inventory import Inventory
-from rmqkit.cluster.backends.kubernetes.safety import find_obstacles
 from rmqkit.cluster.peers import from_configs
+from rmqkit.deployments.kubernetes.attach import attach_namespace
+from rmqkit.deployments.kubernetes.inventory import Inventory
+from rmqkit.deployments.kubernetes.safety import find_obstacles
 from rmqkit.errors import MachineError
 
 

@@ -13,8 +13,8 @@ from fake_kubernetes import FakeKubernetes
 from loopback_peer import LoopbackPeer, commands_from
 
 from rmqkit import Cluster, attach_namespace
-from rmqkit.cluster.backends.kubernetes.lease import Lease
 from rmqkit.cluster.ownership import Owner
+from rmqkit.deployments.kubernetes.lease import Lease
 from rmqkit.errors import (
     ConnectFailedError,
     EngineError,
@@ -274,7 +274,7 @@ def test_a_pod_with_a_persistent_store_is_replaced_to_end_a_back_off(
 
 
 def restart_with_back_off(kube: FakeKubernetes, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rmqkit.cluster.backends.kubernetes.backend._RESTART_S", 0.01)
+    monkeypatch.setattr("rmqkit.deployments.kubernetes.backend._RESTART_S", 0.01)
     broker = cluster.leader()
     cluster.terminate(broker)
     waiting = {"name": "main", "restartCount": 3, "state": {"waiting": {}}}

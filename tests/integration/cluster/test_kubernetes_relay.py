@@ -8,7 +8,7 @@ from selectors import DefaultSelector
 
 from websocket import ABNF, WebSocket
 
-from rmqkit.cluster.backends.kubernetes.tunnel import _relay
+from rmqkit.deployments.kubernetes.tunnel import _relay
 
 
 def test_a_large_answer_arrives_completely_although_the_pod_has_closed() -> None:

@@ -11,11 +11,11 @@ from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import peers, readiness
 from rmqkit.cluster.peers import from_spec
-from rmqkit.cluster.problems import examine
 from rmqkit.cluster.readiness import SlaveRestarter, wait_caught_up
 from rmqkit.cluster.replication import CONTROLLER, MODES
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.status import fetch_status
+from rmqkit.deployments.problems import examine
 from rmqkit.errors import WaitTimeoutError
 
 

@@ -15,11 +15,11 @@ from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends.backend import ProjectContainer
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.cluster.sidecar import run_beside
+from rmqkit.deployments.attach import RemoteBackend
+from rmqkit.deployments.engine import Engine
 from rmqkit.drills.artifacts.collect import copy_logs
 from rmqkit.errors import NotFoundError, NotSupportedError
 from rmqkit.faults import Isolate, Kill, NameServerKill
-from rmqkit.ops.attach import RemoteBackend
-from rmqkit.ops.engine import Engine
 
 
 class Docker(Engine):

@@ -16,8 +16,8 @@ from rmqkit.cluster.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, S
 from rmqkit.cluster.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
 from rmqkit.cluster.spec.versions import release
 from rmqkit.cluster.spec.yaml_text import Commented, Node, yaml_text
+from rmqkit.deployments.deployment import DeploymentPlan, HostSpec, PodNetwork, parse_size_mb
 from rmqkit.errors import SpecError, without_secrets
-from rmqkit.ops.deployment import DeploymentPlan, HostSpec, PodNetwork, parse_size_mb
 from rmqkit.resources import program
 from rmqkit.timing import STOCK
 

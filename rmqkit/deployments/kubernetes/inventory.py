@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from rmqkit.client.transport.connect import parse_address
-from rmqkit.cluster.backends.kubernetes.api import Object
+from rmqkit.deployments.kubernetes.api import Object
 
 _NAMESERVER: Final = re.compile(r"name-?(srv|serv)")
 _NAMESERVER_PORT: Final = 9876

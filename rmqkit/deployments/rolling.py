@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Final
 
 from rmqkit.client.transport.pool import ChannelPool
-from rmqkit.cluster.copies import compare_copies
-from rmqkit.cluster.problems import fetch_and_examine
 from rmqkit.cluster.status import ClusterStatus
+from rmqkit.deployments.copies import compare_copies
+from rmqkit.deployments.problems import fetch_and_examine
 from rmqkit.errors import ClusterError
 from rmqkit.waiting import Deadline
 

@@ -6,8 +6,8 @@ import threading
 from contextlib import suppress
 from typing import NamedTuple
 
-from rmqkit.cluster.backends.kubernetes.api import Api
-from rmqkit.cluster.backends.kubernetes.lease import Lease
+from rmqkit.deployments.kubernetes.api import Api
+from rmqkit.deployments.kubernetes.lease import Lease
 from rmqkit.errors import (
     RmqkitError,
 )

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from rmqkit.cluster.backends.docker_command import INTERRUPTED, LABEL_PROJECT, DockerCommand, environment_of, last_lines
 from rmqkit.cluster.spec.layout import LABEL_ROLE, LABEL_SERVICE
+from rmqkit.deployments.deployment import Deployment
 from rmqkit.errors import EngineError, EngineTimeoutError, UsageError
-from rmqkit.ops.deployment import Deployment
 
 CONNECT_TIMEOUT_S: Final = 30.0
 """Time limit for the first answer of an engine. Over ssh, this includes the login."""

@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 from rmqkit.cluster.spec.broker_conf import broker_config
+from rmqkit.deployments.cluster_yaml import load_deployment
+from rmqkit.deployments.deployment import DeploymentPlan
+from rmqkit.deployments.kubernetes.manifests import kubernetes_files, namesrv_addr
 from rmqkit.errors import SpecError
-from rmqkit.ops.cluster_yaml import load_deployment
-from rmqkit.ops.deployment import DeploymentPlan
-from rmqkit.ops.kubernetes import kubernetes_files, namesrv_addr
 
 OLDEST, NEWEST = "1.31", "1.37"
 

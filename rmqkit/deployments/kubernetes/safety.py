@@ -7,9 +7,9 @@ from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
 from rmqkit.client.transport.connect import parse_address
-from rmqkit.cluster.backends.kubernetes.api import Api, Object
-from rmqkit.cluster.backends.kubernetes.inventory import Inventory, labels_of, name_of
 from rmqkit.cluster.spec.layout import LABEL_ENVIRONMENT, LABEL_HOST
+from rmqkit.deployments.kubernetes.api import Api, Object
+from rmqkit.deployments.kubernetes.inventory import Inventory, labels_of, name_of
 from rmqkit.errors import (
     ReadOnlyClusterError,
 )

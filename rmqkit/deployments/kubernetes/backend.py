@@ -18,7 +18,8 @@ from rmqkit.client.access import access_of
 from rmqkit.client.transport.connect import ClientSecurity
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature, Pods, ProcessState
-from rmqkit.cluster.backends.kubernetes.api import (
+from rmqkit.cluster.spec.broker_conf import DATA_DIR
+from rmqkit.deployments.kubernetes.api import (
     TIMEOUT_S,
     Api,
     ApiError,
@@ -27,12 +28,11 @@ from rmqkit.cluster.backends.kubernetes.api import (
     becomes_true,
     ignoring,
 )
-from rmqkit.cluster.backends.kubernetes.inventory import Inventory, labels_of, name_of
-from rmqkit.cluster.backends.kubernetes.jvm import Hold, find_jvm, signal_jvm
-from rmqkit.cluster.backends.kubernetes.lease import Lease
-from rmqkit.cluster.backends.kubernetes.safety import NO_CONSENT, Obstacles, check_staging, find_obstacles
-from rmqkit.cluster.backends.kubernetes.tunnel import PortForwarding
-from rmqkit.cluster.spec.broker_conf import DATA_DIR
+from rmqkit.deployments.kubernetes.inventory import Inventory, labels_of, name_of
+from rmqkit.deployments.kubernetes.jvm import Hold, find_jvm, signal_jvm
+from rmqkit.deployments.kubernetes.lease import Lease
+from rmqkit.deployments.kubernetes.safety import NO_CONSENT, Obstacles, check_staging, find_obstacles
+from rmqkit.deployments.kubernetes.tunnel import PortForwarding
 from rmqkit.errors import (
     EngineError,
     FaultError,

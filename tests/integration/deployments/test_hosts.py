@@ -15,12 +15,12 @@ from small_deployment import three_hosts
 
 from rmqkit.cli.status_table import show_processes
 from rmqkit.cluster.backends.docker_command import docker_environment
+from rmqkit.deployments.attach import RemoteBackend, attach_deployment
+from rmqkit.deployments.cluster_yaml import load_deployment
+from rmqkit.deployments.deployment import DeploymentPlan, HostSpec
+from rmqkit.deployments.engine import Engine, engines_of
+from rmqkit.deployments.processes import fetch_processes
 from rmqkit.errors import EngineError, SpecError, UsageError
-from rmqkit.ops.attach import RemoteBackend, attach_deployment
-from rmqkit.ops.cluster_yaml import load_deployment
-from rmqkit.ops.deployment import DeploymentPlan, HostSpec
-from rmqkit.ops.engine import Engine, engines_of
-from rmqkit.ops.processes import fetch_processes
 
 SPEC = """\
 name: orders
@@ -145,7 +145,7 @@ def attach_arguments(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         arguments.update(options, nameservers=nameservers)
         yield "the cluster"
 
-    monkeypatch.setattr("rmqkit.ops.attach.Cluster.attach", attach)
+    monkeypatch.setattr("rmqkit.deployments.attach.Cluster.attach", attach)
     return arguments
 
 

@@ -12,10 +12,10 @@ from typing import Any
 
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_error, docker_environment
 from rmqkit.cluster.spec.broker_conf import CONF
+from rmqkit.deployments.deployment import DeploymentPlan
+from rmqkit.deployments.engine import Container, ContainerSettings, HostState, engines_of, fetch_hosts
+from rmqkit.deployments.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.errors import EngineError
-from rmqkit.ops.deployment import DeploymentPlan
-from rmqkit.ops.engine import Container, ContainerSettings, HostState, engines_of, fetch_hosts
-from rmqkit.ops.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
 from rmqkit.resources import temp_prefix
 from rmqkit.system.signals import sigterm_as_exception
 

@@ -8,9 +8,9 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from rmqkit.cluster.backends.kubernetes.api import Api, Object, becomes_true
 from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.spec.layout import LABEL_STARTED_FROM
+from rmqkit.deployments.kubernetes.api import Api, Object, becomes_true
 from rmqkit.errors import (
     FaultError,
     ReadOnlyClusterError,

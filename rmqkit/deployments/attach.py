@@ -17,14 +17,14 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import NamespaceOptions
 from rmqkit.cluster.sidecar import revert_orphaned
 from rmqkit.cluster.start import attach_cluster
-from rmqkit.errors import EngineError
-from rmqkit.ops.deployment import Deployment, DeploymentPlan, Environment
-from rmqkit.ops.engine import (
+from rmqkit.deployments.deployment import Deployment, DeploymentPlan, Environment
+from rmqkit.deployments.engine import (
     Engine,
     HostState,
     engines_of,
     fetch_hosts,
 )
+from rmqkit.errors import EngineError
 from rmqkit.settings import Settings
 
 logger = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from rmqkit.cluster.spec.broker_conf import DATA_DIR, nameserver_config
 from rmqkit.cluster.spec.compose import Variable, compose_file, group_by_section, variable_prefix, with_tls
 from rmqkit.cluster.spec.security import SECRET_NAME
 from rmqkit.cluster.spec.spec import GroupSpec, NameServerSpec, PeerSpec
+from rmqkit.deployments.deployment import DeploymentPlan, HostSpec
 from rmqkit.errors import UsageError, plural, without_secrets
-from rmqkit.ops.deployment import DeploymentPlan, HostSpec
 from rmqkit.resources import program, replacing
 from rmqkit.timing import STOCK
 

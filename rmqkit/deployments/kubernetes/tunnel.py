@@ -15,8 +15,8 @@ from typing import Any, Final
 import psutil
 
 from rmqkit.client.transport.connect import dial, parse_address
-from rmqkit.cluster.backends.kubernetes.api import Api
-from rmqkit.cluster.backends.kubernetes.inventory import Inventory, name_of
+from rmqkit.deployments.kubernetes.api import Api
+from rmqkit.deployments.kubernetes.inventory import Inventory, name_of
 from rmqkit.errors import (
     ConnectFailedError,
     EngineError,

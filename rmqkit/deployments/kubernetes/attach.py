@@ -11,10 +11,10 @@ from pathlib import PurePosixPath
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.transport.pool import ChannelPool
-from rmqkit.cluster.backends.kubernetes.backend import KubernetesBackend
-from rmqkit.cluster.backends.kubernetes.safety import NO_CONSENT
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import PeerSet, discover
+from rmqkit.deployments.kubernetes.backend import KubernetesBackend
+from rmqkit.deployments.kubernetes.safety import NO_CONSENT
 from rmqkit.errors import (
     ClusterError,
     TransportError,

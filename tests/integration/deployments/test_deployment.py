@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 from rmqkit.cli import main
 from rmqkit.cluster.spec.broker_conf import broker_config
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
+from rmqkit.deployments.cluster_yaml import load_deployment, parse_deployment
+from rmqkit.deployments.deployment import DeploymentPlan
+from rmqkit.deployments.host_files import deployment_files
+from rmqkit.deployments.kubernetes.manifests import kubernetes_files
 from rmqkit.errors import SpecError
-from rmqkit.ops.cluster_yaml import load_deployment, parse_deployment
-from rmqkit.ops.deployment import DeploymentPlan
-from rmqkit.ops.host_files import deployment_files
-from rmqkit.ops.kubernetes import kubernetes_files
 
 SPEC = """\
 name: orders

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from small_deployment import three_hosts
 
+from rmqkit.deployments.cluster_yaml import load_deployment
+from rmqkit.deployments.host_files import CHECKSUM_FILE, deployment_files, write_folder
+from rmqkit.deployments.kubernetes.manifests import kubernetes_files
 from rmqkit.errors import SpecError, UsageError
-from rmqkit.ops.cluster_yaml import load_deployment
-from rmqkit.ops.host_files import CHECKSUM_FILE, deployment_files, write_folder
-from rmqkit.ops.kubernetes import kubernetes_files
 
 FILES = {"a/.env": "A=1\n", "a/docker-compose.yml": "services: {}\n", "b/.env": "B=1\n"}
 

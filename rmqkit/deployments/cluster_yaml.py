@@ -24,8 +24,7 @@ from pydantic import (
 from rmqkit.cluster.replication import DLEDGER
 from rmqkit.cluster.spec.security import AclSpec, TlsMode, TlsSpec
 from rmqkit.cluster.spec.yaml_text import YAML_LOADER, bounded_yaml
-from rmqkit.errors import SpecError, UsageError, plural
-from rmqkit.ops.deployment import (
+from rmqkit.deployments.deployment import (
     BrokerSettings,
     Deployment,
     DeploymentPlan,
@@ -37,6 +36,7 @@ from rmqkit.ops.deployment import (
     Ports,
     place_processes,
 )
+from rmqkit.errors import SpecError, UsageError, plural
 
 _MAX_FILE_BYTES: Final = 1024 * 1024
 _EMPTY: Final = object()

@@ -56,7 +56,7 @@ def test_a_temporary_file_is_never_one_that_existed(tmp_path: Path, monkeypatch:
 
 
 def test_the_perl_programs_compile_without_warnings() -> None:
-    programs = sorted((Path(resources.__file__).parent / "programs").glob("*.pl"))
+    programs = sorted((Path(resources.__file__).parent / "cluster" / "programs").glob("*.pl"))
     assert programs
     for path in programs:
         result = subprocess.run(["perl", "-wc", path], capture_output=True, text=True, check=False)

@@ -6,6 +6,7 @@ import logging
 import os
 import secrets
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from types import MappingProxyType
@@ -100,6 +101,8 @@ class Cluster:
         """The description of each fault whose block has not been entered."""
         self.leader_epoch = 0
         """Grows whenever a fault may have changed a leader. rmqkit's clients then forget what they know about it."""
+        self.topic_deletions: Counter[str] = Counter()
+        """How often a test has deleted each topic, so that a consumer does not take that for a loss."""
         self.expected_down: set[str] = set()
         self._on_exit: Callable[[str, str], None] | None = None
         self._on_restart: Callable[[Peer], object] = lambda _peer: None

@@ -135,7 +135,7 @@ def leftover_lines(test: RunningTest, history: History) -> list[str]:
         if event.kind == EventKind.DELIVER and 0 < event.sent_ms < began_ms:
             old[event.client_group, event.topic][event.message_id or event.body] = event.body
     for consumer in test.consumers:
-        for message in consumer.received:
+        for message in consumer._by_id.values():  # noqa: SLF001 - `received` can wait and fail
             if 0 < max(message.born_ms or 0, message.store_ms or 0) < began_ms:  # either clock may be behind
                 body = message.body.decode(errors="replace")
                 old[consumer.consumer_group, consumer.topic][message.message_id] = body

@@ -108,6 +108,27 @@ def test_messages_in_a_consumers_memory_count_only_if_the_new_leader_has_them(
                     read()
 
 
+def test_every_call_after_a_failover_checks_earlier_messages_unless_their_topic_was_deleted(
+    rmq_cluster, rmq_admin, rmq_topic, rmq_producer, rmq_make_consumer, rmq_kill_leader, monkeypatch
+) -> None:
+    monkeypatch.setattr("rmqkit.fixtures.helpers._CONFIRM_LOSS_S", 0.1)
+    consumers = [rmq_make_consumer(), rmq_make_consumer()]
+    rmq_producer.send_many(rmq_topic, 20)
+    for consumer in consumers:
+        consumer.expect(20)
+    on_sound_leader, on_empty_leader = consumers
+    with rmq_kill_leader():
+        assert len(on_sound_leader.received) == 20
+        on_sound_leader.close()
+        empty_the_leader(rmq_cluster, rmq_topic)
+        assert len(on_sound_leader.received) == 20
+        for read in (on_empty_leader.drain, on_empty_leader.poll, lambda: on_empty_leader.received):
+            with pytest.raises(AssertionError, match=r"(?s)20 of 20 messages are lost.*the leader does not have it"):
+                read()
+        rmq_admin.delete_topic(rmq_topic)
+        assert len(on_empty_leader.received) == 20
+
+
 FORGOTTEN_WITH = """
 from rmqkit.faults import stop_leader
 

@@ -203,7 +203,9 @@ def read_after_failure(
         raise RmqkitError(f"{foreign[0]} acknowledged sends, but is not a broker of this cluster")
     deadline = Deadline.after(timeout_s)
     send_count = history.send_count
-    to_read = _wait_readable(cluster, sent_to, topics, deadline)
+    # A topic in which a service has stored a message is read even if it is empty on the leader.
+    stored_in = {event.topic for event in history.client_events() if event.kind == EventKind.SEND and event.offset >= 0}
+    to_read = _wait_readable(cluster, sorted(stored_in.intersection(topics).union(sent_to)), topics, deadline)
     record_peers(history, cluster.peers)
     unread: dict[str, str] = {}
     for group, topic in to_read:

@@ -32,10 +32,6 @@ ROOT = Path(__file__).resolve().parents[2]
 pytestmark = [pytest.mark.cluster, pytest.mark.kills_broker, pytest.mark.one_version]
 
 
-def long(value: str) -> object:
-    return pytest.param(value, marks=pytest.mark.long)
-
-
 @pytest.fixture
 def repairs(healthy_cluster: Cluster) -> Iterator[ExitStack]:
     with ExitStack() as stack:
@@ -50,7 +46,7 @@ CAUSES = {
 }
 
 
-@pytest.mark.parametrize("world", [EMPTY_LEADER, long(HIDDEN_QUEUE), long(NO_SURVIVOR)])
+@pytest.mark.parametrize("world", [EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR])
 def test_a_drill_fails(healthy_cluster, repairs, monkeypatch, capsys, tmp_path, world) -> None:
     """The group that skips shares the failover of the empty leader."""
     inject_all = execution._inject_all
@@ -78,7 +74,7 @@ def test_a_drill_fails(healthy_cluster, repairs, monkeypatch, capsys, tmp_path, 
     assert ("consumer-lost" in output) == (world == EMPTY_LEADER)
 
 
-@pytest.mark.parametrize("world", [HIDDEN_QUEUE, long(EMPTY_LEADER), long(NO_SURVIVOR)])
+@pytest.mark.parametrize("world", [EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR])
 def test_the_verdict_in_the_guide_to_fixtures_fails(healthy_cluster, copied_topic, repairs, tmp_path, world) -> None:
     section = (ROOT / "docs/fixtures.md").read_text("utf-8").partition("## Use other faults and get a verdict")[2]
     module = tmp_path / "example.py"
@@ -107,29 +103,72 @@ def broken_world(rmq_cluster, rmq_topic):
 @pytest.fixture
 def rmq_assert_once(rmq_assert_once):
     return partial(rmq_assert_once, timeout_s=3)
+
+@pytest.fixture
+def rmq_service(rmq_service):
+    def start(*arguments, **options):
+        service = rmq_service(*arguments, **options)
+        service._timeout_s = 3  # for wait_committed; the start had its usual time
+        return service
+
+    return start
 """
 
+COMPLETE_THE_GUIDE = """
+import os, sys
+from database import charged_orders
 
-@pytest.mark.usefixtures("repairs")
-@pytest.mark.parametrize(
-    ("world", "tests", "cause"),
-    [
-        (SKIPPING_GROUP, "dead_leader", "50 of 50 keys missing"),
-        pytest.param(HIDDEN_QUEUE, "dead_leader", "0 read and 8 write queues", marks=pytest.mark.long),
-        pytest.param(EMPTY_LEADER, "charged", "not dispatched on n", marks=pytest.mark.long),
-        pytest.param(SKIPPING_GROUP, "loses_no_order", "last seen: no delivery", marks=pytest.mark.long),
-        pytest.param(NO_SURVIVOR, "dead_leader", r"(n\d: does not answer.*\n){3}", marks=pytest.mark.long),
-    ],
-    ids=lambda value: value if " " not in value else "fails",
-)
-def test_the_shop_of_the_tutorial_fails(healthy_cluster, tmp_path, world, tests, cause) -> None:
+@pytest.fixture(autouse=True)
+def guide(environment, monkeypatch):
+    monkeypatch.setenv("CONSUMER_GROUP", "billing")
+    monkeypatch.setenv("PATH", os.path.dirname(sys.executable), prepend=os.pathsep)
+"""
+
+SKIPPED = r"never got this\s+message at offset"
+EMPTIED = r"n\d: leader; has 0 (of \d+ acknowledged )?messages"
+
+
+@pytest.fixture
+def run_shop(healthy_cluster, repairs, tmp_path):
+    """Run tests of the tutorial's shop, which includes the first test of the guide to the service fixtures."""
     shop = copy_project(ROOT / "examples/python", tmp_path)
-    with (shop / "conftest.py").open("a", encoding="utf-8") as conftest:
-        conftest.write(BREAK_THE_SHOP)
-    command = [sys.executable, "-m", "pytest", "-k", tests, f"--rmq-cluster={healthy_cluster.name}"]
-    environment = os.environ | {"WORLD": world, "PYTHONPATH": str(ROOT / "tests/support")}
-    done = subprocess.run(command, cwd=shop, env=environment, capture_output=True, text=True, check=False)
-    print(done.stdout, done.stderr)
-    assert done.returncode == 1
-    assert "passed" not in done.stdout.splitlines()[-1]
-    assert re.search(cause, done.stdout)
+    guide = (ROOT / "docs/service-fixtures.md").read_text("utf-8").partition("```python\n")[2].partition("```")[0]
+    (shop / "test_guide.py").write_text(guide + COMPLETE_THE_GUIDE, "utf-8")
+
+    def run(*options: str, world: str = "", mistake: str = "") -> str:
+        if world:
+            with (shop / "conftest.py").open("a", encoding="utf-8") as conftest:
+                conftest.write(BREAK_THE_SHOP)
+        command = [sys.executable, "-m", "pytest", *options, f"--rmq-cluster={healthy_cluster.name}"]
+        environment = os.environ | {"WORLD": world, "MISTAKE": mistake, "PYTHONPATH": str(ROOT / "tests/support")}
+        done = subprocess.run(command, cwd=shop, env=environment, capture_output=True, text=True, check=False)
+        print(done.stdout, done.stderr)
+        assert done.returncode == 1
+        return done.stdout
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("world", "tests", "count", "cause"),
+    [
+        (SKIPPING_GROUP, "dead_leader", 1, SKIPPED),
+        (HIDDEN_QUEUE, "dead_leader", 1, "0 read and 8 write queues"),
+        (EMPTY_LEADER, "dead_leader or charged", 4, EMPTIED),
+        (SKIPPING_GROUP, "loses_no_order", 3, "last seen: no delivery"),
+        (NO_SURVIVOR, "dead_leader", 1, r"(n\d: does not answer.*\n){3}"),
+    ],
+    ids=[SKIPPING_GROUP, HIDDEN_QUEUE, EMPTY_LEADER, "skipping-group-and-restarts", NO_SURVIVOR],
+)
+def test_the_shop_of_the_tutorial_fails(run_shop, world, tests, count, cause) -> None:
+    output = run_shop("-k", tests, "--rmq-faults=none", world=world)
+    assert f" {count} failed, " in output.splitlines()[-1]
+    assert "passed" not in output.splitlines()[-1]
+    _, *reports = re.split(r"(?m)^_+ test_\S+ _+$", output)
+    assert [bool(re.search(cause, report)) for report in reports] == [True] * count
+
+
+def test_the_first_test_of_the_guide_finds_a_double_charge_and_nothing_else(run_shop) -> None:
+    output = run_shop("test_guide.py", mistake="message-id")
+    assert " 1 failed, 2 passed" in output.splitlines()[-1]
+    assert re.search(r"(?s)2 of 2 keys handled more than once.*\[duplicate-send-new-id\]", output)

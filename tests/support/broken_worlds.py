@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import patch
 
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
+from rmqkit.errors import RmqkitError
 from rmqkit.services.interceptor.connection import Frame
 from rmqkit.services.interceptor.consumers import Pull
 from rmqkit.waiting import Pending, wait_until
@@ -110,7 +111,8 @@ def losing_new_messages(world: str, cluster: Cluster, topic: str) -> Iterator[No
         elif world == SKIPPING_GROUP:  # what a broker answers if it filters by the subscription of another member
             on_answer(pull, answer.changed(code=int(ResponseCode.PULL_RETRY_IMMEDIATELY), body=b""))
         else:
-            stack.enter_context(losing_stored_messages(world, cluster, topic))
+            with suppress(RmqkitError):  # if the test kills the leader just now, the next pull meets its successor
+                stack.enter_context(losing_stored_messages(world, cluster, topic))
             pull.end_wait()
 
     if world == HIDDEN_QUEUE:

@@ -68,9 +68,14 @@ def test_a_successor_serves_topics_and_consumers_and_the_old_leader_catches_up(
 
 def test_acknowledged_messages_survive_a_killed_leader(healthy_cluster: Cluster, copied_topic: str) -> None:
     history = History()
-    with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
+    with (
+        SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic,
+        RmqProducer(healthy_cluster.nameservers, cluster=healthy_cluster, history=history) as producer,
+    ):
         traffic.wait_acknowledged(100, timeout_s=30)
+        producer.send_acked(copied_topic, b"before")
         with kill_leader(healthy_cluster, history=history):
+            producer.send_acked(copied_topic, b"after", timeout_s=0)  # its first attempt succeeds, in every mode
             traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     assert longest_gap_s(history) > shortest_outage_s(healthy_cluster), (

@@ -23,6 +23,7 @@ from rmqkit import __version__
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
+from rmqkit.cluster import Cluster
 from rmqkit.cluster.start import start_cluster
 from rmqkit.faults import Busy, DuplicateSend, Fault
 from rmqkit.services.api import ApiServer, serve_api
@@ -325,24 +326,28 @@ def test_testcontainers_for_go_pass_their_own_tests() -> None:
 # -- Negative controls: the examples must fail if their messages are lost
 
 
+@pytest.fixture(scope="module", params=[EMPTY_LEADER, HIDDEN_QUEUE, SKIPPING_GROUP, NO_SURVIVOR])
+def world(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def cluster_of_world(world: str, rmq_settings: Settings, rmq_version: str) -> Iterator[Cluster]:
+    """A broker for each world, because the examples have a fixed topic and fixed groups."""
+    with start_cluster(settings=rmq_settings, version=rmq_version, mode="single") as cluster:
+        yield cluster
+
+
 @pytest.fixture
-def broken_api(
-    world: str, rmq_settings: Settings, rmq_version: str, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[ApiServer]:
-    """The API of a broker from which no order reaches a consumer. It is new, because the examples have fixed groups."""
-    with (
-        start_cluster(settings=rmq_settings, version=rmq_version, mode="single") as cluster,
-        open_sandbox(cluster) as sandbox,
-    ):
+def broken_api(world: str, cluster_of_world: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApiServer]:
+    """The API of a broker from which no order reaches a consumer."""
+    cluster_of_world.wait_ready()
+    with open_sandbox(cluster_of_world) as sandbox:
         wait_consumed = sandbox.wait_consumed
-        monkeypatch.setattr(sandbox, "wait_consumed", lambda name, **_: wait_consumed(name, timeout_s=20))
+        monkeypatch.setattr(sandbox, "wait_consumed", lambda name, **_: wait_consumed(name, timeout_s=10))
         sandbox.create_topic("orders")
-        with losing_new_messages(world, cluster, "orders"), serve_api(sandbox) as server:
+        with losing_new_messages(world, cluster_of_world, "orders"), serve_api(sandbox) as server:
             yield server
-
-
-def long(value: str) -> object:
-    return pytest.param(value, marks=pytest.mark.long)
 
 
 def failing_go_tests(folder: Path, api: ApiServer, *options: str) -> str:
@@ -367,10 +372,13 @@ CAUSES = {
 }
 
 
-@pytest.mark.parametrize("world", [EMPTY_LEADER, long(HIDDEN_QUEUE), long(SKIPPING_GROUP)])
 def test_every_java_example_fails_in_a_broken_world(examples: Path, broken_api: ApiServer, world: str) -> None:
     """Both examples test the same service, so they share one JVM."""
     folder = examples / "testcontainers-java"
+    if world == NO_SURVIVOR:  # each further test would only wait for a broker
+        output = maven(folder, "test", "-Dtest=*#chargesAnOrderOnce", succeeds=False, **broken_api.environment())
+        assert CAUSES[world] in output, output
+        return
     for test in (examples / "spring-boot/src/test/java/shop").iterdir():
         source = test.read_text().replace("class ", "class Plain").replace("atMost(15,", "atMost(3,")
         (folder / f"src/test/java/shop/Plain{test.name}").write_text(source)
@@ -382,25 +390,13 @@ def test_every_java_example_fails_in_a_broken_world(examples: Path, broken_api: 
         assert re.search(rf'could not find the following element\(s\):\s+\["{order}"', output)
 
 
-@pytest.mark.parametrize("world", [SKIPPING_GROUP, long(HIDDEN_QUEUE), long(EMPTY_LEADER)])
-@pytest.mark.parametrize("example", ["go", long("testcontainers-go")])
+@pytest.mark.parametrize("example", ["go", "testcontainers-go"])
 def test_every_go_example_fails_in_a_broken_world(broken_api: ApiServer, world: str, example: str) -> None:
-    assert CAUSES[world] in failing_go_tests(ROOT / "examples" / example, broken_api)
+    # Without a survivor, each further test would only wait for a broker.
+    options = ("-run", "TestShipsANewOrder|TestShipping/ordinary") if world == NO_SURVIVOR else ()
+    assert CAUSES[world] in failing_go_tests(ROOT / "examples" / example, broken_api, *options)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("world", [NO_SURVIVOR])
-@pytest.mark.parametrize("language", ["java", "go"])
-def test_an_example_fails_without_a_survivor(examples: Path, broken_api: ApiServer, world: str, language: str) -> None:
-    if language == "go":
-        output = failing_go_tests(examples / "go", broken_api, "-run", "TestShipsANewOrder")
-    else:
-        options = ("test", "-Dtest=*#chargesAnOrderOnce")
-        output = maven(examples / "testcontainers-java", *options, succeeds=False, **broken_api.environment())
-    assert CAUSES[world] in output, output
-
-
-@pytest.mark.long
 def test_a_fault_that_hits_nothing_fails_a_go_test(api: ApiServer, tmp_path: Path) -> None:
     binding = copy_project(ROOT / "bindings/go", tmp_path)
     shutil.copy(Path(__file__).with_name("mistakes_test.go"), binding)

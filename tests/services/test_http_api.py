@@ -25,6 +25,7 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.start import start_cluster
+from rmqkit.cluster.topics import delete_topic
 from rmqkit.faults import Busy, DuplicateSend, Fault
 from rmqkit.services.api import ApiServer, serve_api
 from rmqkit.services.planning import PlannedFault
@@ -342,6 +343,8 @@ def cluster_of_world(world: str, rmq_settings: Settings, rmq_version: str) -> It
 def broken_api(world: str, cluster_of_world: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApiServer]:
     """The API of a broker from which no order reaches a consumer."""
     cluster_of_world.wait_ready()
+    if world == NO_SURVIVOR:  # or an order of the previous test kills the broker before this one sends
+        delete_topic(cluster_of_world, "orders")
     with open_sandbox(cluster_of_world) as sandbox:
         wait_consumed = sandbox.wait_consumed
         monkeypatch.setattr(sandbox, "wait_consumed", lambda name, **_: wait_consumed(name, timeout_s=10))

@@ -23,7 +23,7 @@ BEFORE = "5.3.2"
 def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[DocRunner]:
     """A runner with a running deployment, which is removed afterwards."""
     brokers = SMALL["brokers"]
-    # The tests read every replica. Also, 5.x brokers would write 39 MB per second (rmqkit.cluster.spec.layout.TEST_CONFIG).
+    # The tests read every replica. Also, 5.x brokers would write 39 MB per second (see TEST_CONFIG).
     config = {**brokers["config"], "slaveReadEnable": "true", "timerFlushIntervalMs": "10000"}
     version = getattr(request, "param", VERSION)
     with DocRunner.at(tmp_path, three_hosts) as runner:

@@ -1,4 +1,4 @@
-"""The rules and the counts for the workloads of a run (``drills/load/workloads.py``). ``rules.py`` explains their form."""
+"""The rules and the counts for the workloads of a run (``load/workloads.py``). ``rules.py`` explains their form."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ class Lab:
         self._resets_data: bool | None = None
         """Whether a start changes those rows, if that is known."""
         self.background: set[str] = set()
-        """The places (:func:`~rmqkit.services.audit.edits.places_of`) that change without traffic. Effects leave them out."""
+        """The places (``edits.places_of``) that change without traffic. Effects leave them out."""
         self.periodic: set[Hashable] = set()
         """The forms (:func:`~rmqkit.services.audit.steps.form_of`) of the messages that are sent without traffic."""
         self.limit_s = self.plan.time_limit_s

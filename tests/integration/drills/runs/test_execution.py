@@ -255,7 +255,7 @@ def test_a_signal_after_the_last_read_does_not_change_the_verdict(
     brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, phase: str, status: str
 ) -> None:
     monkeypatch.setattr("rmqkit.drills.runs.execution.locate", lambda *_, **__: None)
-    interrupt_before(monkeypatch, f"rmqkit.runs.{phase}")
+    interrupt_before(monkeypatch, f"rmqkit.drills.runs.{phase}")
     with pytest.raises(KeyboardInterrupt):
         record(brokers, tmp_path)
     saved = load(tmp_path)

@@ -1,6 +1,6 @@
 """Generates passing runs from a seed, covering what a correct cluster, its clients and retention may do.
 
-This module shares no code with ``rmqkit.drills.checks``. It simulates what copy send stores and when, what copy replica still
+This module shares no code with ``checks``. It simulates what copy send stores and when, what copy replica still
 holds when it is read, and what copy group receives. The records are derived from that simulation.
 """
 

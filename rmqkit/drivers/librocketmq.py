@@ -24,6 +24,8 @@ _FILES: Final = (".libs/libz-a147dcb0.so.1.2.3", "librocketmq.so")
 """The library comes last, so that the client never finds it without the zlib that it links to."""
 
 _PROBE: Final = """
+import sys
+sys.path[:] = filter(None, sys.path)  # without the current folder
 import rocketmq
 print(rocketmq.__path__[0])
 import rocketmq.ffi

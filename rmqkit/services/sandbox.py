@@ -262,6 +262,9 @@ def open_configured_sandbox(
     cluster: Cluster, settings: Settings, *, exposure: Exposure | None = None
 ) -> AbstractContextManager[Sandbox]:
     """Call :func:`open_sandbox` with the settings of a command or of pytest."""
+    upstream = settings.run_namesrv if cluster.name == settings.run_cluster else None
+    if upstream and upstream.endswith(f":{settings.namesrv_port}"):  # `rmqkit run` listens there
+        settings = replace(settings, namesrv_port=None)
     return open_sandbox(
         cluster,
         stable_address=_has_stable_address(cluster, settings.timing or FAST),
@@ -272,7 +275,7 @@ def open_configured_sandbox(
         auto_create=settings.auto_create,
         shortcuts=settings.shortcuts,
         exposure=exposure,
-        upstream=settings.run_namesrv if cluster.name == settings.run_cluster else None,
+        upstream=upstream,
     )
 
 

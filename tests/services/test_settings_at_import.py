@@ -83,6 +83,13 @@ def test_without_the_option_the_import_fails(pytester: pytest.Pytester) -> None:
     assert "No route info" in result.stderr.str()
 
 
+def test_a_plugin_that_is_loaded_too_late_refuses(pytester: pytest.Pytester, monkeypatch) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.makeconftest('pytest_plugins = ["rmqkit.fixtures"]')
+    result = pytester.runpytest_subprocess("-o", "addopts=", timeout=120)
+    result.stderr.fnmatch_lines(["*rmq_namesrv_env needs the plugin before any conftest file*"])
+
+
 def test_an_override_that_comes_too_late_is_refused(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from itertools import chain
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, ClassVar, Final
@@ -418,10 +418,10 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         with engine_errors(f"inspect the network {network}"):
             pools = self.client.api.inspect_network(network)["IPAM"]["Config"] or ()
         # After its first start, an engine reports no gateway for its default network, only the subnet.
-        subnets = [ip_network(pool["Subnet"]) for pool in pools]
+        gateways = [pool.get("Gateway") or str(ip_network(pool["Subnet"])[1]) for pool in pools]
         if self.address == LOOPBACK:
             for entry in chain.from_iterable(psutil.net_if_addrs().values()):
-                if entry.family == socket.AF_INET and any(ip_address(entry.address) in subnet for subnet in subnets):
+                if entry.family == socket.AF_INET and entry.address in gateways:
                     return entry.address
         raise EngineError(
             f"the Docker network {network} is not on this machine, as with Docker Desktop or rootless Docker",

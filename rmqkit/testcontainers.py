@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from docker.errors import NotFound
 from testcontainers.core.container import DockerContainer
@@ -33,10 +33,11 @@ from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.start import start_cluster
 from rmqkit.errors import BrokerExitedError, EngineError, RemoteError, TransportError, UsageError
 from rmqkit.faults import FaultBlock, kill_leader
-from rmqkit.services.interception import check_fixed_ports, resolve_advertise, run_proxy
-from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.settings import SERVICE_VERSION, Settings
 from rmqkit.waiting import Pending, wait_until
+
+if TYPE_CHECKING:
+    from rmqkit.services.sandbox import Sandbox
 
 logger = logging.getLogger(__name__)
 
@@ -132,6 +133,9 @@ class RocketMQContainer(DockerContainer):
 
         Its proxy for gRPC clients is a second container, in the network of this machine.
         """
+        from rmqkit.services.interception import check_fixed_ports, resolve_advertise, run_proxy  # noqa: PLC0415
+        from rmqkit.services.sandbox import open_sandbox  # noqa: PLC0415
+
         advertise = resolve_advertise(advertise)
         with ExitStack() as stack:
             cluster = stack.enter_context(

@@ -30,13 +30,13 @@ from rmqkit.cli.output import EXIT_CODES
 from rmqkit.drills.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.drills.checks.rules import RULES, Rule
 from rmqkit.drills.checks.workload_rules import WORKLOAD_RULES
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.fixtures import plugin
 from rmqkit.services.api.routes import router
 from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
 from rmqkit.services.audit.experiments.pairs import PAIR_EXPERIMENTS
 from rmqkit.services.audit.experiments.senders import SENDER_EXPERIMENTS
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.settings import Settings
 
 FOLDER = Path(__file__).resolve().parents[1] / "docs" / "reference"

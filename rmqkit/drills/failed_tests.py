@@ -22,20 +22,13 @@ from rmqkit.client.request import CREATE_GROUP_HINT
 from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.consumer_groups import NO_MEMBER, ConsumerGroupStatus, Inspector
+from rmqkit.cluster.samples import StatusSamples, status_line
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.spec.spec import NET_SERVICE
 from rmqkit.cluster.status import ClusterStatus, PeerStatus
 from rmqkit.cluster.topics import wait_topic_everywhere
 from rmqkit.drills.artifacts.circumstances import read_circumstances
-from rmqkit.drills.artifacts.collect import (
-    STATUS,
-    ArtifactCollector,
-    StatusSamples,
-    artifact_folder,
-    save_logs,
-    save_spec,
-    status_line,
-)
+from rmqkit.drills.artifacts.collect import STATUS, ArtifactCollector, artifact_folder, save_logs, save_spec
 from rmqkit.drills.artifacts.locate import LocationReport, locate
 from rmqkit.drills.artifacts.run_folder import escape_markdown, ignore_in_git
 from rmqkit.drills.artifacts.saving import save_run, write_with_fallback

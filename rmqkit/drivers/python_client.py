@@ -40,7 +40,6 @@ from rmqkit.drivers.line_process import LineProcess, NotWrittenError
 from rmqkit.errors import LIBROCKETMQ_HINT, DriverError, DriverMissingError, UsageError, error_summary
 from rmqkit.history import Outcome
 from rmqkit.resources import Closing, temp_prefix
-from rmqkit.services.interception import intercept
 from rmqkit.waiting import Deadline
 
 PROGRAM = Path(__file__).with_name("child.py")
@@ -484,6 +483,8 @@ def _native_nameservers(target: Target, stack: ExitStack) -> str:
         )
     cluster = target.cluster
     if cluster and cluster.security.tunnel is not None and target.nameservers == cluster.nameservers:
+        from rmqkit.services.interception import intercept  # noqa: PLC0415 - only on Kubernetes
+
         return stack.enter_context(intercept(cluster)).namesrv_addr  # this client cannot use the tunnel itself
     return ";".join(target.nameservers)
 

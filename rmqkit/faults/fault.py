@@ -6,7 +6,7 @@ import abc
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
@@ -14,12 +14,40 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.drills.checks import Category, Traffic
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
+from rmqkit.history.traffic import Traffic
 from rmqkit.system.signals import signals_deferred
 
 T = TypeVar("T")
 Features = tuple[Feature[Backend], ...]
+
+
+class Category(StrEnum):
+    """A group of faults with a similar effect. Each is a column in the table of senders and handlers."""
+
+    DUPLICATE = "duplicate"
+    ORDER = "order"
+    BATCH = "batch"
+    RETRY = "retry"
+    BACKLOG = "backlog"
+    REFUSAL = "refusal"
+    TIMEOUT = "timeout"
+    DELAY = "delay"
+    COMMIT = "commit"
+    OUTAGE = "outage"
+    OTHER = "other"
+
+    @property
+    def tests_senders(self) -> bool:
+        return self in _OF_SENDERS or self in _OF_BOTH
+
+    @property
+    def tests_handlers(self) -> bool:
+        return self not in _OF_SENDERS
+
+
+_OF_SENDERS: Final = (Category.REFUSAL, Category.TIMEOUT, Category.DELAY, Category.COMMIT)
+_OF_BOTH: Final = (Category.OUTAGE, Category.OTHER)
 
 
 class UnderTest(Enum):
@@ -105,6 +133,8 @@ class Fault(abc.ABC):
     """A stronger fault of the same round. If ``all`` tries that one, it leaves this one out."""
     needs_disposable: ClassVar[bool] = False
     """Whether nothing undoes what a service does under this fault. Then ``all`` chooses it only on a test cluster."""
+    needs_interceptor: ClassVar[bool] = False
+    """Whether it changes the requests of clients, and is therefore applied with :meth:`apply_in`."""
     spec_overrides: ClassVar[Mapping[str, Any]] = {}
     """Arguments of ``ClusterSpec.local`` that a cluster needs for this fault."""
 
@@ -144,6 +174,10 @@ class Fault(abc.ABC):
 
         On failure, revert any partial changes before raising.
         """
+
+    def apply_in(self, interceptor: Any, spares: Callable[[str, str], bool] | None = None) -> Revert:
+        """Apply the fault to the clients of an interceptor, except for the groups and topics that it ``spares``."""
+        raise NotImplementedError
 
     def wait_before_revert(self, cluster: Cluster, targets: Sequence[Peer]) -> None:  # noqa: B027 - most need not wait
         """Wait until the fault can be reverted, for example until a shutdown is complete. Skipped after an error."""

@@ -39,8 +39,6 @@ from rmqkit.history.history import (
     RESTARTED,
     SERVING,
 )
-from rmqkit.services.interceptor.server import Interceptor
-from rmqkit.services.message_faults import MessageFault
 from rmqkit.system.signals import signals_deferred, sigterm_as_exception
 from rmqkit.waiting import Pending, throttled, wait_until
 
@@ -276,9 +274,7 @@ class Injection:
             details["target"] = self.target
         self.events.append(self.history.add_fault_event(self.fault.kind, step, *brokers, **details))
 
-    def apply(
-        self, cluster: Cluster, interceptor: Interceptor | None, spares: Callable[[str, str], bool] | None
-    ) -> None:
+    def apply(self, cluster: Cluster, interceptor: object, spares: Callable[[str, str], bool] | None) -> None:
         """Apply the fault. Called by :func:`inject`."""
         self.started_ns = time.monotonic_ns()
         if not self.fault.applies_quickly:
@@ -287,7 +283,7 @@ class Injection:
             return
         # Signals wait until the revert function is known.
         with signals_deferred():
-            if isinstance(self.fault, MessageFault) and interceptor is not None:
+            if self.fault.needs_interceptor and interceptor is not None:
                 self._revert = self.fault.apply_in(interceptor, spares)
             else:
                 self._revert = self.fault.apply(cluster, self.targets)
@@ -375,7 +371,7 @@ def inject(
     cluster: Cluster,
     fault: Fault,
     *,
-    interceptor: Interceptor | None = None,
+    interceptor: object = None,
     spares: Callable[[str, str], bool] | None = None,
     history: History | None = None,
     allow_quorum_loss: bool = False,

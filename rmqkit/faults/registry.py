@@ -12,13 +12,12 @@ from importlib.metadata import entry_points
 from random import Random
 from typing import Any, Final, Self, TypeVar
 
-from rmqkit.drills.checks import Traffic
 from rmqkit.errors import UsageError
 from rmqkit.faults import disk_clock, network, pods, process
 from rmqkit.faults.fault import Fault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
 from rmqkit.fields import changed_fields, model_of, read_fields
-from rmqkit.services import message_faults as message
+from rmqkit.history.traffic import Traffic
 
 FaultClass = TypeVar("FaultClass", bound=type[Fault])
 
@@ -32,16 +31,17 @@ _EXAMPLE: Final = "for example busy:times=5:topic=orders"
 # -- The registry
 
 
-def _built_in_faults() -> dict[str, type[Fault]]:
+@cache
+def _registry() -> dict[str, type[Fault]]:
+    """Return the faults by their kind. At first, these are the built-in ones."""
+    from rmqkit.services import message_faults  # noqa: PLC0415 - the core needs it only when a fault is named
+
     found = {}
-    for module in (message, process, network, disk_clock, pods):
+    for module in (message_faults, process, network, disk_clock, pods):
         for item in vars(module).values():
             if isinstance(item, type) and issubclass(item, Fault) and "kind" in vars(item):
                 found[item.kind] = item
     return found
-
-
-_REGISTRY: Final = _built_in_faults()
 
 
 def register_fault(fault: FaultClass) -> FaultClass:
@@ -54,9 +54,9 @@ def register_fault(fault: FaultClass) -> FaultClass:
     if not is_valid:
         hint = 'a fault is a frozen dataclass that extends Fault, with a kind such as "slow-delivery"'
         raise UsageError(f"{fault.__name__} cannot be registered as a fault", hint=hint)
-    if kind in _RESERVED or _REGISTRY.get(kind, fault) is not fault:
+    if kind in _RESERVED or _registry().get(kind, fault) is not fault:
         raise UsageError(f"the kind {kind!r} of {fault.__name__} is taken", hint="choose another kind")
-    _REGISTRY[kind] = fault
+    _registry()[kind] = fault
     return fault
 
 
@@ -74,7 +74,7 @@ def _register_installed_faults() -> None:
 def registered_faults(base: type = Fault) -> dict[str, type[Fault]]:
     """Return the subclasses of ``base`` that can be injected by name, by their kind."""
     _register_installed_faults()
-    return {kind: fault for kind, fault in _REGISTRY.items() if issubclass(fault, base)}
+    return {kind: fault for kind, fault in _registry().items() if issubclass(fault, base)}
 
 
 def all_faults(under_test: UnderTest) -> dict[str, type[Fault]]:
@@ -86,7 +86,7 @@ def parse_kind(name: str) -> type[Fault]:
     """Return the class of a fault. Raises UsageError, which suggests the most similar name."""
     names = sorted([*registered_faults(), *_ALIASES])
     if name in names:
-        return _REGISTRY[_ALIASES.get(name, name)]
+        return _registry()[_ALIASES.get(name, name)]
     matches = get_close_matches(name, names, n=1, cutoff=0.8)
     suggestion = f"did you mean {matches[0]}? " if matches else ""
     raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(names)}")
@@ -134,7 +134,7 @@ class FaultChoice:
         kind = parse_kind(name)
         owner = f"fault {kind.kind!r}"
         texts = dict(pair.split("=", 1) for pair in pairs)
-        timing_keys = () if issubclass(kind, message.MessageFault) else ("nth", "hold_s")
+        timing_keys = () if kind.needs_interceptor else ("nth", "hold_s")
 
         timing_texts = {key: value for key, value in texts.items() if key in timing_keys}
         timing = read_fields(cls, timing_texts, owner=owner, exclude=("name", "kind", "values"), from_text=True)

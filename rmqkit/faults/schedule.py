@@ -19,7 +19,6 @@ from rmqkit.faults.fault import ALL_GROUPS, HOST, Fault, PeerFault, hosts_of
 from rmqkit.faults.injection import check_quorum
 from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, parse_faults
 from rmqkit.fields import changed_fields, defaults_of, read_fields
-from rmqkit.services import message_faults as message
 
 FORMAT: Final = 1
 STEP_KEYS: Final = ("fault", "gap_s", "hold_s", "failover", "allow_quorum_loss")
@@ -45,7 +44,7 @@ class Step:
             raise UsageError(
                 f"fault={self.fault!r} of a step is not a fault", hint='for example Kill(), or create_fault("kill")'
             )
-        if self.failover and isinstance(self.fault, message.MessageFault):
+        if self.failover and self.fault.needs_interceptor:
             raise UsageError(f"{self.fault.kind} causes no failover", hint="leave failover out")
         for name, value in (("gap_s", self.gap_s), ("hold_s", self.hold_s)):
             if not 0 <= value < 1e6:
@@ -142,7 +141,7 @@ class Schedule:
     @property
     def has_message_fault(self) -> bool:
         """Whether the traffic must go through an interceptor."""
-        return any(isinstance(step.fault, message.MessageFault) for step in self.steps)
+        return any(step.fault.needs_interceptor for step in self.steps)
 
     def check(self, cluster: Cluster) -> None:
         """Raise NotSupportedError with every step that is not possible on this cluster, before any is injected.
@@ -259,7 +258,7 @@ def random_schedule(
         fault = step.fault
         if alone and isinstance(fault, PeerFault) and not fault.target.startswith(HOST):
             fault = replace(fault, target="leader")
-        return replace(step, fault=fault, allow_quorum_loss=not isinstance(fault, message.MessageFault))
+        return replace(step, fault=fault, allow_quorum_loss=not fault.needs_interceptor)
 
     return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
 

@@ -6,8 +6,9 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
-from rmqkit.drills.checks import Category, Effect, Role, Trace
+from rmqkit.drills.checks import Effect, Role, Trace
 from rmqkit.errors import plural
+from rmqkit.faults.fault import Category
 from rmqkit.services.assessment import Outcome, ServiceFinding
 from rmqkit.services.evidence.cases import CAUSED_BY
 from rmqkit.services.results import EXIT_CODE, TIME_LIMIT

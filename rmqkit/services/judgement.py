@@ -6,9 +6,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from rmqkit.drills.checks import Category, Effect, Finding, Party, Role, VerdictStatus, stable_name
+from rmqkit.drills.checks import Effect, Finding, Party, Role, VerdictStatus, stable_name
 from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.errors import plural
+from rmqkit.faults.fault import Category
 from rmqkit.history import TEST_PRODUCER
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 from rmqkit.services.findings import findings_of, listed
@@ -24,7 +25,7 @@ from rmqkit.services.results import (
     TriedFault,
     explain,
 )
-from rmqkit.services.symptoms import Examination, Symptom, examine, symptoms_of
+from rmqkit.services.symptoms import Examination, Symptom, examine, roles_of, symptoms_of
 
 _HINTS: Final = {
     "aborted": "let it run all tests",
@@ -168,7 +169,7 @@ def _rows(results: TrialResults, runs: Sequence[Examination], symptoms: Sequence
     faults = _tried_faults(results)
     parties = {*messages, *(party for party, _ in cells)}
     columns = {(party.role, category) for party, category in cells}
-    columns |= {(role, fault.category) for fault in faults for role in Role if fault.category.tests(role)}
+    columns |= {(role, fault.category) for fault in faults for role in roles_of(fault.category)}
     rows = []
     for party in sorted(party for party in parties if party.group != TEST_PRODUCER):
         row = {}

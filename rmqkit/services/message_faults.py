@@ -11,10 +11,10 @@ from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.peers import Peer
-from rmqkit.drills.checks import Category, Traffic
 from rmqkit.errors import NotSupportedError, UsageError, plural
-from rmqkit.faults.fault import CountedRevert, Fault, Revert, UnderTest
+from rmqkit.faults.fault import Category, CountedRevert, Fault, Revert, UnderTest
 from rmqkit.history import TEST_PRODUCER, TransactionEnd
+from rmqkit.history.traffic import Traffic
 from rmqkit.services.interceptor.addresses import RouteQuery
 from rmqkit.services.interceptor.consumers import OffsetQuery, Pull
 from rmqkit.services.interceptor.deliveries import Delivery
@@ -38,6 +38,7 @@ class MessageFault(Fault):
 
     in_all: ClassVar[tuple[UnderTest, ...]] = (UnderTest.SERVICE,)
     category: ClassVar[Category] = Category.OTHER
+    needs_interceptor: ClassVar[bool] = True
     subject: ClassVar[type[Exchange]]
     """The kind of request that :meth:`hit` gets."""
     outlasts_block: ClassVar[bool] = False
@@ -119,7 +120,6 @@ class MessageFault(Fault):
         raise NotSupportedError(f"cannot {self}: there is no interceptor", hint=hint)
 
     def apply_in(self, interceptor: Interceptor, spares: Callable[[str, str], bool] | None = None) -> Revert:
-        """Apply the fault to the clients of an interceptor, except for the groups and topics that it ``spares``."""
         trigger = self.trigger()
         if spares is not None:
             trigger.spares = spares

@@ -7,11 +7,12 @@ from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from typing import Final
 
-from rmqkit.drills.checks import Party, Role, Traffic, stable_name
-from rmqkit.faults import Fault, MessageFault
+from rmqkit.drills.checks import Party, Role, stable_name
+from rmqkit.faults import Fault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import TEST_PRODUCER
-from rmqkit.services.message_faults import ConsumerFault, DuplicateSend
+from rmqkit.history.traffic import Traffic
+from rmqkit.services.message_faults import ConsumerFault, DuplicateSend, MessageFault
 from rmqkit.services.results import Attempt, Trial
 
 HOLD_S: Final = 10.0

@@ -11,21 +11,12 @@ from typing import Any, Final, Self, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from rmqkit.drills.bugs.matching import BugMatches
-from rmqkit.drills.checks import (
-    Activity,
-    Category,
-    Effect,
-    Finding,
-    Incident,
-    Party,
-    Trace,
-    Traffic,
-    Verdict,
-    VerdictStatus,
-)
+from rmqkit.drills.checks import Activity, Effect, Finding, Incident, Party, Trace, Verdict, VerdictStatus
 from rmqkit.drills.checks.verdict import ADVICE
 from rmqkit.errors import UsageError, installed_paths, plural
+from rmqkit.faults.fault import Category
 from rmqkit.faults.registry import FaultChoice
+from rmqkit.history.traffic import Traffic
 
 T = TypeVar("T")
 

@@ -24,12 +24,12 @@ from rmqkit.drills.bugs.matching import match_bugs
 from rmqkit.drills.checks import traces
 from rmqkit.drills.runs.recorder import unfinished
 from rmqkit.errors import UsageError
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.fields import changed_fields
 from rmqkit.history import save_history
 from rmqkit.services.accepted import ACCEPTED_FILE, accept_findings, read_accepted
 from rmqkit.services.evidence.collector import Evidence, claim_project, runner_environment
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.services.passwords import Passwords
 from rmqkit.services.planning import PlannedFault, rounds_of
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults

@@ -25,11 +25,11 @@ from rmqkit.cluster.options import (
 )
 from rmqkit.cluster.replication import mode_of
 from rmqkit.cluster.spec.layout import LOOPBACK
-from rmqkit.cluster.spec.versions import release
+from rmqkit.cluster.spec.versions import failover_mode
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import create_consumer_group, create_topic, parse_topic
 from rmqkit.errors import ClusterError, NotFoundError, UsageError, WaitTimeoutError
-from rmqkit.faults import Fault, Injection, MessageFault, inject, record_peers
+from rmqkit.faults import Fault, Injection, inject, record_peers
 from rmqkit.faults.process import NameServerFault
 from rmqkit.faults.registry import FaultChoice, create_fault
 from rmqkit.fields import changed_fields
@@ -38,6 +38,7 @@ from rmqkit.services.delays import DelayedMessages
 from rmqkit.services.interception import check_fixed_ports, intercept, resolve_advertise
 from rmqkit.services.interceptor.exposure import Exposure
 from rmqkit.services.interceptor.server import Interceptor
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.settings import SERVICE_VERSION, Settings, variable_of
 from rmqkit.timing import FAST, heartbeat_ms
 from rmqkit.waiting import Pending, wait_until
@@ -279,19 +280,6 @@ def open_configured_sandbox(
     )
 
 
-def default_mode(version: str, *, breaks_brokers: bool) -> str:
-    """Return the cheapest replication mode for tests of a service.
-
-    On RocketMQ 5, a killed DLedger broker damages its queues (docs/known-bugs.md), and the service would get the blame.
-    """
-    if not breaks_brokers:
-        return "single"
-    number = release(version)
-    if number is not None and number >= (5,):
-        return "controller"
-    return "dledger"
-
-
 # ---- the sandbox of a command ----------------------------------------------------------------------------------------
 
 
@@ -393,7 +381,7 @@ class SandboxPlan(NamespaceFaultOptions):
         defaults = {"version": SERVICE_VERSION, "timing": FAST}
         version = Settings.read(environ=os.environ, options=options, ini=defaults).version
         breaks_brokers = fault is not None and not isinstance(fault, MessageFault | NameServerFault)
-        defaults["mode"] = default_mode(version, breaks_brokers=breaks_brokers)
+        defaults["mode"] = failover_mode(version) if breaks_brokers else "single"
         return Settings.read(environ=os.environ, options=options, ini=defaults)
 
     def host(self) -> str:

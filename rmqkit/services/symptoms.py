@@ -7,8 +7,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from rmqkit.drills.checks import Activity, Effect, Incident, Party, Role, stable_name
+from rmqkit.faults.fault import Category
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.results import EXIT_CODE, NO_FAULT, TIME_LIMIT, Attempt, Trial, TrialResults, TriedFault
+
+
+def roles_of(category: Category) -> list[Role]:
+    """Return whether such faults test senders, handlers or both."""
+    is_tested = {Role.SENDER: category.tests_senders, Role.HANDLER: category.tests_handlers}
+    return [role for role in Role if is_tested[role]]
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -59,8 +66,7 @@ class Examination:
             return []
         effects = (Effect.HIT, Effect.DUPLICATE)
         own = [each for each in self.incidents if each.fault == fault.kind and each.effect in effects]
-        roles = [role for role in Role if fault.category.tests(role)]
-        return [incident for incident in own if incident.party.role in roles]
+        return [incident for incident in own if incident.party.role in roles_of(fault.category)]
 
     def caused_by(self, faults: Sequence[TriedFault]) -> list[Incident]:
         """Return the hits of these faults, and their consequences."""

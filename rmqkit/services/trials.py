@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.drills.checks import Effect, Party, activity_of, judge_clients, traffic_of
 from rmqkit.errors import FaultError, RmqkitError, cannot_here, error_summary
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import EventKind, History
 from rmqkit.history.history import NO_EFFECT
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.services.planning import Clients, PlannedFault, reasons_to_leave_out
 from rmqkit.services.results import NO_FAULT, Attempt, Trial, TrialResults, TriedFault
 from rmqkit.services.sandbox import Sandbox

@@ -21,8 +21,8 @@ from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.errors import RemoteError
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 

@@ -21,6 +21,7 @@ from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.outcomes import Acknowledged
+from rmqkit.client.records import send_record
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
@@ -29,7 +30,6 @@ from rmqkit.cluster.spec.layout import TEST_CONFIG, TEST_JAVA_OPTS
 from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
 from rmqkit.drills.load import read_back
 from rmqkit.drills.load.clients import ThreadGroup
-from rmqkit.drills.load.recording import send_record
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
 from rmqkit.errors import RmqkitError

@@ -27,10 +27,11 @@ from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.spec.broker_conf import proxy_config
 from rmqkit.drills.checks import judge_clients, traces, traffic_of
 from rmqkit.errors import BrokerExitedError
-from rmqkit.faults import LostCommit, MessageFault, NoRoute, Redeliver, create_fault, kill_leader
+from rmqkit.faults import create_fault, kill_leader
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent
 from rmqkit.services import interception
+from rmqkit.services.message_faults import LostCommit, MessageFault, NoRoute, Redeliver
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.testcontainers import RocketMQContainer
 from rmqkit.waiting import Pending, wait_until

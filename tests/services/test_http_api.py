@@ -26,8 +26,9 @@ from rmqkit.client.producer import Producer
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.start import start_cluster
 from rmqkit.cluster.topics import delete_topic
-from rmqkit.faults import Busy, DuplicateSend, Fault
+from rmqkit.faults import Fault
 from rmqkit.services.api import ApiServer, serve_api
+from rmqkit.services.message_faults import Busy, DuplicateSend
 from rmqkit.services.planning import PlannedFault
 from rmqkit.services.sandbox import Sandbox, open_sandbox
 from rmqkit.services.trials import under_faults

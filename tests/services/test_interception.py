@@ -6,7 +6,8 @@ import pytest
 
 import rmqkit
 from rmqkit.errors import NotSupportedError
-from rmqkit.faults import Busy, DuplicateSend, inject
+from rmqkit.faults import inject
+from rmqkit.services.message_faults import Busy, DuplicateSend
 
 pytestmark = pytest.mark.cluster
 

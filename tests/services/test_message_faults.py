@@ -18,9 +18,10 @@ from official_clients import CPP, GO, JAVA, LANGUAGES, QUICK_START, SEND_OK, Cli
 from rmqkit import RmqAdmin, open_sandbox, start_cluster
 from rmqkit.drills.checks import judge_clients, traces, traffic_of
 from rmqkit.errors import WaitTimeoutError
-from rmqkit.faults import Injection, MessageFault, create_fault
+from rmqkit.faults import Injection, create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import ClientEvent, EventKind, History
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.services.sandbox import Sandbox
 from rmqkit.waiting import Pending, wait_until
 

@@ -16,11 +16,11 @@ from trial_records import attempt
 
 from rmqkit.cli import main
 from rmqkit.cluster.ports import reserve_block
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import load_history, query
 from rmqkit.resources import start_time
 from rmqkit.services.evidence.collector import Evidence, runner_environment
+from rmqkit.services.message_faults import MessageFault
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -20,8 +20,8 @@ from rmqkit.cluster.cluster import Cluster
 from rmqkit.drills.checks import judge, traces
 from rmqkit.drills.failed_tests import read_after_failure
 from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError
-from rmqkit.faults import Busy
 from rmqkit.resources import start_time
+from rmqkit.services.message_faults import Busy
 from rmqkit.services.sandbox import SandboxPlan
 from rmqkit.settings import DEFAULT_VERSION
 from rmqkit.waiting import Pending, wait_until

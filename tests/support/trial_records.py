@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from rmqkit.drills.checks import Traffic, Verdict, VerdictStatus, activity_of
+from rmqkit.drills.checks import Verdict, VerdictStatus, activity_of
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history import ClientEvent, EventKind, History
+from rmqkit.history.traffic import Traffic
 from rmqkit.services.results import Attempt, Trial, TrialResults, TriedFault
 
 CLEAN = Verdict(VerdictStatus.PASSED, (), (), (), {})

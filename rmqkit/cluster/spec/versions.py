@@ -127,3 +127,14 @@ def open_port_risk(version: str) -> str:
         return f"On RocketMQ {version}, anyone who can reach them can run commands as its user ({', '.join(holes)})."
     unknown = f" rmqkit does not know the vulnerabilities of version {version}." if known is None else ""
     return f"Without access control, anyone who can reach them can read, send and delete messages.{unknown}"
+
+
+def failover_mode(version: str) -> str:
+    """Return the replication mode for tests that kill brokers.
+
+    On RocketMQ 5, a killed DLedger broker damages its queues (docs/known-bugs.md), and the service would get the blame.
+    """
+    number = release(version)
+    if number is not None and number >= (5,):
+        return "controller"
+    return "dledger"

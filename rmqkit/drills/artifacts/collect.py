@@ -6,24 +6,17 @@ import fnmatch
 import json
 import tarfile
 import tempfile
-import threading
-import time
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
-from rmqkit.client.transport.pool import ChannelPool
-from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
+from rmqkit.cluster.samples import StatusSamples
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.spec.security import HIDDEN, SECRET_NAME, hide_secrets
 from rmqkit.cluster.spec.spec import NET_SERVICE
-from rmqkit.cluster.status import fetch_status
-from rmqkit.drills.load.recording import Sampler
 from rmqkit.errors import RmqkitError
 from rmqkit.faults import Schedule
 from rmqkit.resources import temp_prefix
@@ -84,61 +77,6 @@ def read_log_tails(files: Iterable[tuple[str, IO[bytes]]]) -> Iterator[tuple[str
             content = content[content.find(b"\n") + 1 :]
         if content:
             yield name, content
-
-
-MAX_SAMPLES = 900
-"""Enough for 15 minutes of samples, which take a few megabytes."""
-
-
-class StatusSamples(Sampler):
-    """Samples a cluster's status every second (a few ms each) and keeps the latest samples in memory.
-
-    Each sample is a line of JSON with ``at_ns`` (on the monotonic clock, like the history), ``at`` in UTC, and the
-    output of ``rmqkit status --json``, without the positions of the replicas, or ``error`` if the status could not be
-    read. Samples are also appended to the file ``path``, if given. If that fails, ``problem`` says why.
-    """
-
-    def __init__(self, cluster: Cluster, path: Path | None = None, *, interval_s: float = 1.0) -> None:
-        # The last sample is slow if peers are frozen. Wait for it only if it is written to a file.
-        super().__init__(cluster.security, interval_s=interval_s, stop_timeout_s=0.5 if path is None else 10.0)
-        self._cluster = cluster
-        self._path = path
-        self._samples: deque[tuple[int, str]] = deque(maxlen=MAX_SAMPLES)
-        self._sampled = threading.Event()
-        self.problem = ""
-
-    def since(self, at_ns: int) -> list[str]:
-        """Return the samples since ``at_ns`` (monotonic clock) and the preceding one, for the initial state."""
-        self._sampled.wait(1.0)  # a test can fail before the first sample is complete
-        samples = list(self._samples)
-        older = sum(sample_ns < at_ns for sample_ns, _ in samples)
-        return [line for _, line in samples[max(0, older - 1) :]]
-
-    def sample(self, pool: ChannelPool) -> None:
-        try:
-            # Without positions: they cost a broker of 5.x 80 ms, because it counts all timers (TimerWheel.getAllNum).
-            line = status_line(
-                fetch_status(pool, self._cluster.peer_set, self._cluster.nameservers, metrics=False).as_dict()
-            )
-        except Exception as error:  # noqa: BLE001 - a failed sample must not end a run
-            line = status_line({"error": f"{type(error).__name__}: {error}"})
-        self._samples.append((time.monotonic_ns(), line))
-        self._sampled.set()
-        if self._path is not None:
-            try:
-                with self._path.open("a", encoding="utf-8") as file:
-                    file.write(line)
-            except OSError as error:
-                self.problem = f"{self._path.name} could not be written: {error}"
-
-
-def status_line(status: Mapping[str, object]) -> str:
-    """Return a sample with the current time as a line of JSON."""
-    at = {
-        "at_ns": time.monotonic_ns(),
-        "at": datetime.fromtimestamp(unix_s(), tz=UTC).isoformat(timespec="milliseconds"),
-    }
-    return json.dumps({**at, **status}) + "\n"
 
 
 SPEC = "spec.json"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rmqkit.drills.checks.activity import Activity, Category, Effect, Incident, Party, Role, activity_of, stable_name
+from rmqkit.drills.checks.activity import Activity, Effect, Incident, Party, Role, activity_of, stable_name
 from rmqkit.drills.checks.availability import (
     AckGap,
     FaultInterval,
@@ -14,7 +14,7 @@ from rmqkit.drills.checks.availability import (
     timelines,
 )
 from rmqkit.drills.checks.rules import LENIENT_THRESHOLDS, Finding, Thresholds
-from rmqkit.drills.checks.traffic import Trace, Traffic, traces, traffic_of
+from rmqkit.drills.checks.traffic import Trace, traces, traffic_of
 from rmqkit.drills.checks.verdict import LOST, Verdict, VerdictStatus, judge, judge_clients, lost_ids
 
 __all__ = [
@@ -22,7 +22,6 @@ __all__ = [
     "LOST",
     "AckGap",
     "Activity",
-    "Category",
     "Effect",
     "FaultInterval",
     "Finding",
@@ -33,7 +32,6 @@ __all__ = [
     "Thresholds",
     "Timeline",
     "Trace",
-    "Traffic",
     "Verdict",
     "VerdictStatus",
     "activity_of",

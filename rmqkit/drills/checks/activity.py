@@ -36,30 +36,6 @@ class Role(StrEnum):
     HANDLER = "handler"
 
 
-class Category(StrEnum):
-    """A group of faults with a similar effect. Each is a column in the table of senders and handlers."""
-
-    DUPLICATE = "duplicate"
-    ORDER = "order"
-    BATCH = "batch"
-    RETRY = "retry"
-    BACKLOG = "backlog"
-    REFUSAL = "refusal"
-    TIMEOUT = "timeout"
-    DELAY = "delay"
-    COMMIT = "commit"
-    OUTAGE = "outage"
-    OTHER = "other"
-
-    def tests(self, role: Role) -> bool:
-        """Return whether such a fault tests senders, or handlers."""
-        if self in (Category.OUTAGE, Category.OTHER):
-            return True
-        if self in (Category.REFUSAL, Category.TIMEOUT, Category.DELAY, Category.COMMIT):
-            return role is Role.SENDER
-        return role is Role.HANDLER
-
-
 @dataclass(frozen=True, slots=True, order=True)
 class Party:
     """A sender or a handler: a producer or consumer group with one of its topics."""

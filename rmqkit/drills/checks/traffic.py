@@ -13,24 +13,7 @@ from rmqkit.client.protocol.codes import response_name
 from rmqkit.errors import printable
 from rmqkit.history import NO_ANSWER, TEST_PRODUCER, ClientEvent, Delay, EventKind, History, TransactionEnd
 from rmqkit.history.table import escape_surrogates
-
-
-@dataclass(frozen=True, slots=True)
-class Traffic:
-    """What clients did, as far as it decides which faults can hit them. ``sends`` counts each message of a batch."""
-
-    connected: bool = False
-    sends: int = 0
-    test_sends: int = 0
-    """The messages that rmqkit sent for the tests, which the other fields leave out."""
-    deliveries: int = 0
-    send_backs: int = 0
-    half_messages: int = 0
-    committed_transactions: int = 0
-    rolled_back_transactions: int = 0
-    divides_queues: bool = False
-    """Whether a group whose members divide the queues among themselves got a message."""
-    unconsumed_topics: tuple[str, ...] = ()
+from rmqkit.history.traffic import Traffic
 
 
 def traffic_of(history: History) -> Traffic:

@@ -17,18 +17,11 @@ from rmqkit.client.message import MessageQueue, OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.messages import StoredMessage
+from rmqkit.client.records import send_record
 from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, parse_nameservers
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.drills.load.plan import END_TOLERANCE_S, Backoff, Pacer, ReceivePlan, SendPlan
-from rmqkit.drills.load.recording import (
-    ReceivedRow,
-    SendRow,
-    SendStatus,
-    classify_send,
-    record_received,
-    send_record,
-    unique_key,
-)
+from rmqkit.drills.load.recording import ReceivedRow, SendRow, SendStatus, classify_send, record_received, unique_key
 from rmqkit.drivers import BUILT_IN
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History

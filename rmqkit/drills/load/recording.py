@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +9,7 @@ from dataclasses import replace
 from enum import IntEnum
 from functools import cache, partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import Routes
@@ -18,9 +17,11 @@ from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome
 from rmqkit.client.protocol.bodies import QueueRange
 from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import OffsetGap, read_queue, retry_until_copied
+from rmqkit.client.records import send_record
 from rmqkit.client.transactions import CheckBack, Decision, TransactionOutcome
 from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity
 from rmqkit.client.transport.pool import ChannelPool, Requester
+from rmqkit.cluster.samples import Sampler
 from rmqkit.drills.load.plan import ReceivePlan
 from rmqkit.drivers import message_id_of
 from rmqkit.errors import RmqkitError, WaitTimeoutError, error_summary
@@ -28,7 +29,6 @@ from rmqkit.history import (
     COMMIT,
     HALF,
     ROLLBACK,
-    Cause,
     History,
     OffsetRecord,
     Outcome,
@@ -63,24 +63,6 @@ def classify_send(outcome: SendOutcome) -> SendStatus:
     return SendStatus.UNKNOWN_BUSY if outcome.is_flow_control else SendStatus.UNKNOWN
 
 
-def _outcome_fields(outcome: SendOutcome) -> tuple[Outcome, int, int, str, str]:
-    """Return the fields of a :class:`SendRecord` from ``outcome`` to ``reason``."""
-    if isinstance(outcome, Acknowledged):
-        return Outcome.ACKNOWLEDGED, outcome.queue_id, outcome.queue_offset, outcome.address, ""
-    return Outcome.REFUSED if isinstance(outcome, Refused) else Outcome.UNKNOWN, -1, -1, outcome.address, outcome.reason
-
-
-def _log_position(outcome: SendOutcome) -> int:
-    return outcome.log_position if isinstance(outcome, Acknowledged) else -1
-
-
-def send_record(outcome: SendOutcome, topic: str, start_ns: int, end_ns: int, sender: str, **extra: Any) -> SendRecord:
-    """Return the record of a finished send. ``extra`` are further fields of the record."""
-    fields = (outcome.message_id, topic, start_ns, end_ns, *_outcome_fields(outcome), sender)
-    cause = Cause.OTHER if isinstance(outcome, Acknowledged) else outcome.cause
-    return SendRecord(*fields, log_position=_log_position(outcome), cause=cause, **extra)
-
-
 class SendRow(NamedTuple):
     """One finished send of a load. Times are in monotonic ns; ``due_ns`` is when it should have begun."""
 
@@ -104,10 +86,6 @@ class ReceivedRow(NamedTuple):
     retried: bool = False
     retries: int = 0
     failed: bool = False
-
-
-HIDDEN_ATTEMPTS = 5
-"""How many times librocketmq may have stored a message: it retries by itself and does not report it."""
 
 
 def record_received(history: History, plan: ReceivePlan, rows: Sequence[ReceivedRow]) -> None:
@@ -173,44 +151,6 @@ def sample_offsets(
             OffsetRecord(consumer_group, topic, queue, offset, asked_ns, answered_ns, broker_group=group)
         )
     return committed
-
-
-class Sampler:
-    """Calls :meth:`sample` every ``interval_s`` seconds in a thread during a ``with`` block, and once at its end."""
-
-    def __init__(self, security: ClientSecurity, *, interval_s: float, stop_timeout_s: float = 10.0) -> None:
-        self._security = security
-        self._interval_s = interval_s
-        self._stop_timeout_s = stop_timeout_s
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._work, name=f"rmqkit-{type(self).__name__}", daemon=True)
-
-    def sample(self, pool: ChannelPool) -> None:
-        """Take one sample. The sampler has its own pool, so that a timeout affects no other client."""
-        raise NotImplementedError
-
-    def start(self) -> None:
-        """Take the first sample, without waiting for it."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Take the last sample, and wait up to ``stop_timeout_s`` for it: frozen peers delay it."""
-        self._stopping.set()
-        self._thread.join(self._stop_timeout_s)
-
-    def __enter__(self) -> Self:
-        self.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-
-    def _work(self) -> None:
-        with ChannelPool(security=self._security) as pool:
-            self.sample(pool)
-            while not self._stopping.wait(self._interval_s):
-                self.sample(pool)
-            self.sample(pool)
 
 
 class CommittedOffsets(Sampler):

@@ -19,13 +19,14 @@ from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.pop import INVISIBLE_S, PopConsumer
 from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import read_queue
+from rmqkit.client.records import send_record
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.client.transport.connect import ClientSecurity
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.clock import unix_s
 from rmqkit.drills.load.clients import Member, Sender, SteadyConsumer, SteadyTraffic, open_built_in_sender
 from rmqkit.drills.load.plan import SendPlan
-from rmqkit.drills.load.recording import ReceivedRow, property_id, record_transaction, send_record, unique_key
+from rmqkit.drills.load.recording import ReceivedRow, property_id, record_transaction, unique_key
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, JAVA, NATIVE
 from rmqkit.errors import NotSupportedError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.history import Cause, History, Outcome, SendRecord, WorkloadRecord

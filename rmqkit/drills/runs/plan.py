@@ -22,26 +22,25 @@ from rmqkit.cluster.options import (
     declared_options,
 )
 from rmqkit.cluster.replication import mode_of
-from rmqkit.drills.checks import Thresholds, Traffic
+from rmqkit.drills.checks import Thresholds
 from rmqkit.drills.load.workloads import WORKLOADS, parse_workloads
 from rmqkit.drivers import BUILT_IN, DRIVERS, GRPC, check_driver
 from rmqkit.errors import NotSupportedError, UsageError
-from rmqkit.faults import (
+from rmqkit.faults import Fault, Kill, Schedule
+from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
+from rmqkit.faults.schedule import random_schedule, split_supported
+from rmqkit.fields import changed_fields
+from rmqkit.history import query_memory
+from rmqkit.history.traffic import Traffic
+from rmqkit.services.message_faults import (
     Batch,
     DuplicateSendNewId,
-    Fault,
-    Kill,
     MessageFault,
     NoOffset,
     NoRoute,
     Reorder,
     ReorderSends,
-    Schedule,
 )
-from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
-from rmqkit.faults.schedule import random_schedule, split_supported
-from rmqkit.fields import changed_fields
-from rmqkit.history import query_memory
 from rmqkit.settings import DEFAULT_VERSION, MODE_NAMES, Settings
 from rmqkit.timing import heartbeat_ms
 

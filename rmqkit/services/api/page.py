@@ -10,13 +10,13 @@ from fastapi.responses import HTMLResponse, Response
 from jinja2 import Environment
 
 from rmqkit.errors import NotFoundError, plural
-from rmqkit.faults import MessageFault
 from rmqkit.faults.registry import fault_schemas, registered_faults
 from rmqkit.history import EventKind
 from rmqkit.report.json_text import indent_json
 from rmqkit.report.message_path import path_of
 from rmqkit.report.templating import TEMPLATE_FOLDER, escape_controls, style, templates
 from rmqkit.services.api.session import Addresses, Session
+from rmqkit.services.message_faults import MessageFault
 
 PUBLIC_PATHS: Final = ("/", "/live.css", "/live.js")
 """A browser loads these before the script can send the token."""

@@ -13,11 +13,11 @@ from known_bug import BugFinding, BugStatus
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged, SendOutcome
 from rmqkit.client.producer import QueueTarget, send_to
+from rmqkit.client.records import send_record
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.peers import Peer
 from rmqkit.drills.checks import Thresholds, Verdict, VerdictStatus, judge
 from rmqkit.drills.load import SteadyTraffic, read_back
-from rmqkit.drills.load.recording import send_record
 from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.errors import RequestTimeoutError
 from rmqkit.history import History

@@ -24,10 +24,10 @@ from known_bug import BugFinding, Check, red_and_green
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import QueueTarget, send_batch_to, send_to
+from rmqkit.client.records import send_record
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.drills.checks import Thresholds
-from rmqkit.drills.load.recording import send_record
 from rmqkit.history import History
 from rmqkit.waiting import Deadline, Pending, wait_until
 

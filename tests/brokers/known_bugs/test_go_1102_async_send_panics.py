@@ -14,7 +14,7 @@ from rmqkit import judge_clients, open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.errors import DriverError
-from rmqkit.faults import LostAck
+from rmqkit.services.message_faults import LostAck
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -12,7 +12,7 @@ from official_clients import CPP, GO, JAVA, SEND_OK, Client
 from rmqkit import judge_clients, open_sandbox, traces
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
-from rmqkit.faults import RefuseSendBack
+from rmqkit.services.message_faults import RefuseSendBack
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

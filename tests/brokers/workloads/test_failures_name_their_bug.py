@@ -30,7 +30,7 @@ def fail_once(namesrv_addr, topic):
         client.wait_handled(*["fail-3"] * 4)
 
 def test_it(rmq_sandbox, rmq_topic, rmq_inject):
-    from rmqkit.faults import RefuseSendBack
+    from rmqkit.services.message_faults import RefuseSendBack
     with rmq_inject(RefuseSendBack()):
         fail_once(rmq_sandbox.namesrv_addr, rmq_topic)
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.drills.checks import Category, Verdict, VerdictStatus
+from rmqkit.drills.checks import Verdict, VerdictStatus
+from rmqkit.faults.fault import Category
 from rmqkit.history import History, save_history
 from rmqkit.report.trials import save_results
 from rmqkit.services.judgement import assess

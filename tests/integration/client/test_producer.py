@@ -14,7 +14,7 @@ from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
 from rmqkit.client.protocol.messages import decode_properties
-from rmqkit.drills.load.recording import send_record
+from rmqkit.client.records import send_record
 from rmqkit.errors import (
     ConnectFailedError,
     ConnectionLostError,

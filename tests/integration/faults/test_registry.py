@@ -11,10 +11,11 @@ from typing import ClassVar
 
 import pytest
 
-from rmqkit.drills.checks import Traffic
 from rmqkit.errors import UsageError
-from rmqkit.faults import Busy, Fault, FlushTimeout, Isolate, Kill, NoRoute, Schedule, SlowAck, register_fault, registry
+from rmqkit.faults import Fault, Isolate, Kill, Schedule, register_fault, registry
 from rmqkit.faults.registry import FaultChoice, UnderTest, fault_schemas, parse_faults
+from rmqkit.history.traffic import Traffic
+from rmqkit.services.message_faults import Busy, FlushTimeout, NoRoute, SlowAck
 
 
 @pytest.mark.parametrize("under_test", UnderTest)

@@ -11,13 +11,15 @@ from unittest.mock import MagicMock, Mock
 import pytest
 from trial_records import CLEAN, USUAL, attempt, deliver, refuse, send
 
-from rmqkit.drills.checks import Finding, Traffic
+from rmqkit.drills.checks import Finding
 from rmqkit.errors import BrokerExitedError, NotSupportedError
-from rmqkit.faults import Kill, NoOffset
+from rmqkit.faults import Kill
 from rmqkit.faults.registry import FaultChoice, UnderTest, parse_faults
 from rmqkit.history import ClientEvent, History
 from rmqkit.history.history import EventKind
+from rmqkit.history.traffic import Traffic
 from rmqkit.services.judgement import assess
+from rmqkit.services.message_faults import NoOffset
 from rmqkit.services.planning import Clients, PlannedFault, rounds_of
 from rmqkit.services.results import Attempt, Trial, TrialResults
 from rmqkit.services.trials import Engine, LeftOutError, Observation, under_faults

@@ -16,13 +16,14 @@ from rmqkit.cluster.options import NamespaceFaultOptions, declared_options
 from rmqkit.drills.bugs.matching import BugMatch, BugMatches
 from rmqkit.drills.checks import Trace, Verdict, VerdictStatus
 from rmqkit.errors import UsageError
-from rmqkit.faults import Busy, Kill, NameServerKill
+from rmqkit.faults import Kill, NameServerKill
 from rmqkit.history import ClientEvent
 from rmqkit.history.history import EventKind
 from rmqkit.report.assessment import render_markdown
 from rmqkit.report.trials import render_page, result_json
 from rmqkit.services.accepted import read_accepted
 from rmqkit.services.judgement import assess
+from rmqkit.services.message_faults import Busy
 from rmqkit.services.results import Attempt, TrialResults
 from rmqkit.services.runner import TrialPlan, repeat_command, shown_command
 from rmqkit.services.sandbox import SandboxPlan

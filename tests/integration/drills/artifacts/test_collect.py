@@ -15,14 +15,10 @@ import pytest
 
 from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends.docker import DockerBackend
+from rmqkit.cluster.samples import StatusSamples
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec
 from rmqkit.drills.artifacts import collect as copying
-from rmqkit.drills.artifacts.collect import (
-    ArtifactCollector,
-    StatusSamples,
-    artifact_folder,
-    collecting_artifacts,
-)
+from rmqkit.drills.artifacts.collect import ArtifactCollector, artifact_folder, collecting_artifacts
 from rmqkit.errors import EngineError
 from rmqkit.faults import Kill, Schedule, Step
 from rmqkit.waiting import Pending, wait_until
@@ -87,7 +83,7 @@ class Cluster:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Any:
     found = Cluster()
     monkeypatch.setattr(
-        "rmqkit.drills.artifacts.collect.fetch_status", lambda _pool, peer_set, _nameservers, metrics: peer_set.status()
+        "rmqkit.cluster.samples.fetch_status", lambda _pool, peer_set, _nameservers, metrics: peer_set.status()
     )
     return found
 

@@ -13,15 +13,10 @@ from scripted_pool import ScriptedPool
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
+from rmqkit.client.records import send_record
 from rmqkit.drills.checks import Thresholds, judge
 from rmqkit.drills.load.plan import ReceivePlan
-from rmqkit.drills.load.recording import (
-    CommittedOffsets,
-    ReceivedRow,
-    record_received,
-    sample_offsets,
-    send_record,
-)
+from rmqkit.drills.load.recording import CommittedOffsets, ReceivedRow, record_received, sample_offsets
 from rmqkit.history import History, OffsetRecord, Outcome, ReceiveRecord
 from rmqkit.waiting import Pending, wait_until
 

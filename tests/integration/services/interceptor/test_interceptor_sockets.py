@@ -14,10 +14,10 @@ from rmqkit.client.protocol.frames import Command
 from rmqkit.client.transport.connect import parse_address
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.drills.checks import judge_clients
-from rmqkit.faults import Busy, FlushTimeout
 from rmqkit.history import History
 from rmqkit.services.interceptor.connection import Endpoint
 from rmqkit.services.interceptor.server import Interceptor
+from rmqkit.services.message_faults import Busy, FlushTimeout
 
 
 @contextmanager

@@ -7,8 +7,9 @@ import pytest
 from rmqkit.drills.runs.plan import Faults, RandomFaults, RunPlan
 from rmqkit.drills.runs.start import new_cluster
 from rmqkit.errors import UsageError
-from rmqkit.faults import Busy, MessageFault, Schedule, Step
+from rmqkit.faults import Schedule, Step
 from rmqkit.faults.registry import UnderTest, all_faults, registered_faults
+from rmqkit.services.message_faults import Busy, MessageFault
 
 
 @pytest.mark.parametrize(

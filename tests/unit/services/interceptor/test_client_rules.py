@@ -11,8 +11,8 @@ from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import join_frame
 from rmqkit.client.protocol.messages import encode_batch, encode_properties, encode_record
 from rmqkit.drills.checks import activity_of, traces
-from rmqkit.faults import DeliverConcurrently, LostCommit, LostRollback
 from rmqkit.history import History
+from rmqkit.services.message_faults import DeliverConcurrently, LostCommit, LostRollback
 
 V4_9_8 = 409
 V5_0_0 = 413

@@ -18,10 +18,11 @@ from rmqkit.client.protocol.frames import Command, FrameDecoder, join_frame
 from rmqkit.client.protocol.messages import decode_messages
 from rmqkit.drills.checks import activity_of, judge, judge_clients, traces, traffic_of
 from rmqkit.errors import UsageError, WireError
-from rmqkit.faults import Busy, MessageFault, Redeliver, RefuseSendBack, create_fault
+from rmqkit.faults import create_fault
 from rmqkit.faults.registry import registered_faults
 from rmqkit.history import ClientEvent, EventKind, load_history, query, save_history
 from rmqkit.services.interceptor import connection
+from rmqkit.services.message_faults import Busy, MessageFault, Redeliver, RefuseSendBack
 
 OK = ResponseCode.SUCCESS
 BUSY = ResponseCode.SYSTEM_BUSY

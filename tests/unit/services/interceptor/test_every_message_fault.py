@@ -16,7 +16,7 @@ from rmqkit.client.protocol.frames import Command, encode
 from rmqkit.client.protocol.messages import decode_messages, encode_record
 from rmqkit.drills.bugs.matching import Circumstances, match_bugs
 from rmqkit.drills.checks import judge_clients, traces, traffic_of
-from rmqkit.faults import Batch, ConsumerFault, LostCommit, MessageFault, RefuseSendBack, create_fault
+from rmqkit.faults import create_fault
 from rmqkit.faults.registry import UnderTest, parse_faults, registered_faults
 from rmqkit.history import EventKind, History, load_history, save_history
 from rmqkit.services.interceptor.addresses import RouteQuery
@@ -25,6 +25,7 @@ from rmqkit.services.interceptor.deliveries import Delivery
 from rmqkit.services.interceptor.exchange import Exchange
 from rmqkit.services.interceptor.producers import EndTransaction, Send
 from rmqkit.services.interceptor.retries import SendBack
+from rmqkit.services.message_faults import Batch, ConsumerFault, LostCommit, MessageFault, RefuseSendBack
 
 SUCCESS = ResponseCode.SUCCESS
 UNDECIDED = 0  # MessageSysFlag

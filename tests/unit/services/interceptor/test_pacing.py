@@ -8,7 +8,8 @@ import pytest
 from wire import QUEUE, Client, Wire, consuming
 
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
-from rmqkit.faults import Busy, Redeliver, Reorder, ReorderSends, SlowAck, create_fault
+from rmqkit.faults import create_fault
+from rmqkit.services.message_faults import Busy, Redeliver, Reorder, ReorderSends, SlowAck
 
 OK = ResponseCode.SUCCESS
 BUSY = ResponseCode.SYSTEM_BUSY

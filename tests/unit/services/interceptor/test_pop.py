@@ -13,9 +13,9 @@ from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.errors import SpecError
-from rmqkit.faults import DeliverConcurrently, Redeliver
 from rmqkit.services.interception import run_proxy
 from rmqkit.services.interceptor import pop
+from rmqkit.services.message_faults import DeliverConcurrently, Redeliver
 
 GROUP = {"consumerGroup": "billing", "topic": "orders"}
 

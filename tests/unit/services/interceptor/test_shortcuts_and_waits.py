@@ -8,8 +8,8 @@ from wire import NAMESERVER, QUEUE, Client, Wire, consuming
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command, encode
 from rmqkit.client.protocol.messages import decode_messages, encode_record
-from rmqkit.faults import LostCommit, Redeliver
 from rmqkit.history import History
+from rmqkit.services.message_faults import LostCommit, Redeliver
 
 UNKNOWN = 0
 COMMIT = 8

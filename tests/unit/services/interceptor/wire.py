@@ -9,10 +9,10 @@ from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.protocol.frames import Command, FrameDecoder, encode, join_frame
 from rmqkit.client.protocol.messages import encode_record
 from rmqkit.drills.checks import judge_clients
-from rmqkit.faults import MessageFault
 from rmqkit.history import EventKind, History
 from rmqkit.services.interceptor.connection import Endpoint
 from rmqkit.services.interceptor.dispatcher import Dispatcher
+from rmqkit.services.message_faults import MessageFault
 
 NAMESERVER = Endpoint("127.0.0.1", 20002, ("ns:9876",))
 MASTER = Endpoint("127.0.0.1", 20005, ("b0:1",), "g")

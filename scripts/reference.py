@@ -36,6 +36,7 @@ from rmqkit.services.api.routes import router
 from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
 from rmqkit.services.audit.experiments.pairs import PAIR_EXPERIMENTS
 from rmqkit.services.audit.experiments.senders import SENDER_EXPERIMENTS
+from rmqkit.services.fixtures import plugin as service_plugin
 from rmqkit.services.message_faults import MessageFault
 from rmqkit.settings import Settings
 
@@ -152,8 +153,9 @@ def fixtures() -> Iterator[str]:
     yield "For examples, see the guides to [failover tests](../fixtures.md) and [services](../service-fixtures.md)."
     yield "The [Python API](python-api.md) describes the objects that fixtures return."
     yield "## Fixtures"
-    functions = {node.name: node for node in _tree(plugin).body if isinstance(node, ast.FunctionDef)}
-    for name, function in functions.items():
+    modules = (_tree(plugin), _tree(service_plugin))
+    for function in (node for module in modules for node in module.body if isinstance(node, ast.FunctionDef)):
+        name = function.name
         if name.startswith("rmq_"):
             scope = re.search(r"scope='(\w+)'", ast.unparse(function.decorator_list[0]))
             value = re.sub(r"^Iterator\[(.*)\]$", r"\1", ast.unparse(function.returns))
@@ -161,7 +163,7 @@ def fixtures() -> Iterator[str]:
             yield f"Scope: {scope[1] if scope else 'function'}. Value: `{value}`."
             yield markdown(ast.get_docstring(function))
     yield "## Markers"
-    for node in ast.walk(functions["pytest_configure"]):
+    for node in (node for module in modules for node in ast.walk(module)):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "config.addinivalue_line":
             marker, _, text = ast.literal_eval(node.args[1]).partition(": ")
             yield f"- `{marker}`: {markdown(text.replace(' (rmqkit)', ''))}"
@@ -176,6 +178,7 @@ def _tree(module: Any) -> ast.Module:
 def _pytest_options() -> Iterator[Sequence[str]]:
     parser = Mock()
     plugin.pytest_addoption(parser)
+    service_plugin.pytest_addoption(parser)
     known = {call.args[0] for call in parser.addini.call_args_list}
     known |= {f"RMQKIT_{field.name.removesuffix('_s').upper()}" for field in dataclasses.fields(Settings)}
     for call in parser.getgroup().addoption.call_args_list:

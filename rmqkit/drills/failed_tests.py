@@ -1,4 +1,4 @@
-"""Reports of tests: the state of the cluster and artifacts if one failed, JUnit properties, and a Markdown summary."""
+"""The report of a failed test: the state of its cluster, and its artifacts. Also the Markdown summary of all tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
-from itertools import groupby, pairwise
+from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ from rmqkit.client.request import CREATE_GROUP_HINT
 from rmqkit.clock import unix_s
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.consumer_groups import NO_MEMBER, ConsumerGroupStatus, Inspector
-from rmqkit.cluster.samples import StatusSamples, status_line
+from rmqkit.cluster.samples import status_line
 from rmqkit.cluster.security import redact, secret_keys
 from rmqkit.cluster.spec.spec import NET_SERVICE
 from rmqkit.cluster.status import ClusterStatus, PeerStatus
@@ -37,6 +37,7 @@ from rmqkit.drills.checks import Thresholds, judge, lost_ids
 from rmqkit.drills.load.recording import read_back
 from rmqkit.errors import RmqkitError, plural, printable
 from rmqkit.faults import record_peers
+from rmqkit.fixtures.reports import ARTIFACTS_OFF, READY_NS, SAMPLERS, artifacts_root, samples_of
 from rmqkit.fixtures.running import RunningTest, running_test
 from rmqkit.history import EventKind, History, Outcome
 from rmqkit.history.history import INJECTED
@@ -45,76 +46,37 @@ from rmqkit.system.platforms import quote
 from rmqkit.system.signals import signals_deferred
 from rmqkit.waiting import Deadline
 
-SAMPLERS = pytest.StashKey[dict[int, StatusSamples]]()
-"""The status sampler of each cluster, by the ``id()`` of its object."""
-READY_NS = pytest.StashKey[dict[int, int]]()
-"""The time each cluster was ready, by the ``id()`` of its object. All times here come from the monotonic clock."""
 INTERRUPTED = pytest.StashKey[bool]()
 """Whether a signal has arrived. The test's artifacts are then saved at once, without asking the brokers."""
 
 
-def watch(cluster: object, fixturedef: pytest.FixtureDef[Any], config: pytest.Config, artifacts: str | None) -> None:
-    """Sample the status of a fixture's cluster until the fixture is torn down, unless ``artifacts`` are off."""
-    if not isinstance(cluster, Cluster):  # a test suite may have replaced the fixture
-        return
-    config.stash.setdefault(READY_NS, {})[id(cluster)] = time.monotonic_ns()
-    samplers = config.stash.setdefault(SAMPLERS, {})
-    if artifacts_root(config, artifacts) is not None and id(cluster) not in samplers:
-        samplers[id(cluster)] = StatusSamples(cluster)
-        samplers[id(cluster)].start()
-        # The last finalizer runs first, so sampling stops before the cluster does.
-        fixturedef.addfinalizer(lambda: samplers.pop(id(cluster)).stop())
-
-
-def samples_of(item: pytest.Item, cluster: Cluster) -> list[str]:
-    """Return the cluster's samples since the test's setup began, and the last one before that, if it is sampled."""
-    sampler = item.config.stash.get(SAMPLERS, {}).get(id(cluster))
-    return sampler.since(running_test(item.config).started_ns) if sampler is not None else []
-
-
-def extend_report(
-    item: pytest.Item,
-    report: pytest.TestReport,
-    candidates: Sequence[object],
-    *,
-    artifacts: str | None,
-    label: str | None,
-    traceback: str,
-) -> list[tuple[str, str]]:
-    """Add a section for each cluster to the report if the test failed, and return the test's JUnit properties.
-
-    ``candidates`` are the values of the test's cluster fixtures, which a test suite may have replaced. ``artifacts`` is
-    the value of ``--rmq-artifacts``, and ``label`` the name of the version in the test's id.
-    """
-    clusters = [cluster for cluster in candidates if isinstance(cluster, Cluster)]
-    if not clusters or not (report.failed or report.when == "call"):
-        return []
+def add_sections(
+    item: pytest.Item, report: pytest.TestReport, clusters: Sequence[Cluster], *, artifacts: str | None, traceback: str
+) -> None:
+    """Add a section for each cluster to the report of a failed test, and save its artifacts."""
     test = running_test(item.config)
-    folders = test.folders
-    history = test.fixtures.get("rmq_history")
-    if report.failed:
-        leftovers: list[str] = []
-        with _note_errors(leftovers, "the deliveries could not be read"):
-            leftovers += leftover_lines(test, history or History())
-        if leftovers:
-            report.sections.append(("messages from before this test", printable("\n".join(leftovers))))
-        for cluster in clusters:
-            name = cluster.name or cluster.namesrv_addr
-            text, folder = cluster_section(
-                item,
-                report,
-                cluster,
-                history or History(),
-                # If the teardown fails as well, the artifacts were already kept when the call failed.
-                keep_in=ARTIFACTS_OFF if name in folders else artifacts,
-                since_ns=max(test.started_ns, item.config.stash.get(READY_NS, {}).get(id(cluster), 0)),
-                samples=samples_of(item, cluster),
-                traceback=traceback or report.longreprtext,
-            )
-            report.sections.append((f"cluster {name}", text))
-            if folder is not None:
-                folders[name] = folder
-    return _junit_properties(clusters, history, label=label, folders=list(folders.values()))
+    history = test.fixtures.get("rmq_history") or History()
+    leftovers: list[str] = []
+    with _note_errors(leftovers, "the deliveries could not be read"):
+        leftovers += leftover_lines(test, history)
+    if leftovers:
+        report.sections.append(("messages from before this test", printable("\n".join(leftovers))))
+    for cluster in clusters:
+        name = cluster.name or cluster.namesrv_addr
+        text, folder = cluster_section(
+            item,
+            report,
+            cluster,
+            history,
+            # If the teardown fails as well, the artifacts were already kept when the call failed.
+            keep_in=ARTIFACTS_OFF if name in test.folders else artifacts,
+            since_ns=max(test.started_ns, item.config.stash.get(READY_NS, {}).get(id(cluster), 0)),
+            samples=samples_of(item, cluster),
+            traceback=traceback or report.longreprtext,
+        )
+        report.sections.append((f"cluster {name}", text))
+        if folder is not None:
+            test.folders[name] = folder
 
 
 _MAX_LEFTOVERS: Final = 5
@@ -144,9 +106,9 @@ def leftover_lines(test: RunningTest, history: History) -> list[str]:
 
 
 def save_interrupted(
-    item: pytest.Item, candidates: Sequence[object], *, artifacts: str | None, traceback: str
+    item: pytest.Item, candidates: Sequence[Cluster], *, artifacts: str | None, traceback: str
 ) -> list[Path]:
-    """Save the artifacts of a test that was interrupted, and return their folders. See :func:`extend_report`.
+    """Save the artifacts of a test that was interrupted, and return their folders. See :func:`add_sections`.
 
     Clusters whose removal has begun are left out.
     """
@@ -157,7 +119,7 @@ def save_interrupted(
         history.incomplete = "the test was interrupted"
     report = pytest.TestReport(item.nodeid, item.location, {}, "failed", "interrupted", test.phase)
     clusters = [cluster for cluster in candidates if id(cluster) in item.config.stash.get(SAMPLERS, {})]
-    extend_report(item, report, clusters, artifacts=artifacts, label=None, traceback=test.traceback + traceback)
+    add_sections(item, report, clusters, artifacts=artifacts, traceback=test.traceback + traceback)
     return list(test.folders.values())
 
 
@@ -256,16 +218,8 @@ def locate_lost(cluster: Cluster, history: History) -> LocationReport | None:
 
 _THRESHOLDS = Thresholds(min_acked_before=0, min_acked_after=0, fault_required=False)
 """The purpose of a test is unknown, so only contradictions in its history count."""
-ARTIFACTS_OFF = "off"
 _MAX_FOLDER_NAME = 120
 _UNSAFE_CHARACTERS = re.compile(r"[^A-Za-z0-9_.=\[\]-]+")
-
-
-def artifacts_root(config: pytest.Config, option: str | None) -> Path | None:
-    """Return the folder for artifacts, or None if they are disabled. The default is in the project's top folder."""
-    if option is None:
-        return config.rootpath / "rmqkit-runs"
-    return None if option.lower() == ARTIFACTS_OFF else config.invocation_params.dir / option
 
 
 def folder_name(nodeid: str) -> str:
@@ -364,29 +318,6 @@ def _failure_line(report: pytest.TestReport) -> str:
     crash = getattr(report.longrepr, "reprcrash", None)
     text = str(crash.message) if crash is not None else report.longreprtext
     return next((line for line in text.splitlines() if line.strip()), "no text")
-
-
-def _junit_properties(
-    clusters: Sequence[Cluster], history: History | None, *, label: str | None, folders: Sequence[Path]
-) -> list[tuple[str, str]]:
-    """Return the properties of a test in a JUnit XML file: its clusters, sends, faults and artifacts."""
-    properties = [("rmqkit.run", cluster.name or cluster.namesrv_addr) for cluster in clusters]
-    if label:
-        properties.append(("rmqkit.version", label))
-    if history is not None and history.send_count:
-        outcomes = Counter(send.outcome for send in history.sends())
-        properties.append(("rmqkit.sent", str(history.send_count)))
-        properties += [(f"rmqkit.{outcome.name.lower()}", str(outcomes[outcome])) for outcome in Outcome]
-    if history is not None and history.receive_count:
-        properties.append(("rmqkit.received", str(history.receive_count)))
-    if history is not None and history.fault_events:
-        faults = [f"{event.kind} of {event.target}" for event in history.fault_events if event.step == INJECTED]
-        properties.append(("rmqkit.faults", ", ".join(faults)))
-        ends = sorted(send.end_ns for send in history.sends() if send.outcome is Outcome.ACKNOWLEDGED)
-        if len(ends) > 1:
-            gap = max(later - earlier for earlier, later in pairwise(ends))
-            properties.append(("rmqkit.longest_gap_s", f"{gap / 1e9:.3f}"))
-    return properties + [("rmqkit.artifacts", str(folder)) for folder in folders]
 
 
 MAX_LOG_LINES: Final = 10

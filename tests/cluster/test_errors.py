@@ -35,7 +35,7 @@ from rmqkit.errors import (
     RmqkitError,
 )
 from rmqkit.faults import kill_leader
-from rmqkit.fixtures.plugin import versions
+from rmqkit.fixtures.options import versions
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
 

@@ -21,7 +21,7 @@ from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.drills.artifacts.saved_runs import recheck_run
 from rmqkit.errors import PortInUseError
-from rmqkit.fixtures.plugin import versions
+from rmqkit.fixtures.options import versions
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]

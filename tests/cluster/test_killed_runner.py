@@ -25,7 +25,7 @@ from leftovers import resources_of
 
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.spec.spec import local_ports_needed
-from rmqkit.fixtures.plugin import versions
+from rmqkit.fixtures.options import versions
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.one_version, pytest.mark.scenario]

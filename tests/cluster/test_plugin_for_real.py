@@ -32,7 +32,7 @@ def test_two_workers_hold_two_clusters_at_once(pytester: pytest.Pytester, rmq_ve
     pytester.makepyfile(
         """
         from pathlib import Path
-        from rmqkit.drills.failed_tests import samples_of
+        from rmqkit.fixtures.reports import samples_of
         from rmqkit.waiting import Pending, wait_until
 
         def meet(worker_id, cluster):

@@ -9,7 +9,7 @@ import pytest
 from rmqkit.cluster.backends.backend import PROCESS
 from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.drivers import GRPC, JAVA
-from rmqkit.fixtures.plugin import settings_for, versions
+from rmqkit.fixtures.options import settings_for, versions
 from rmqkit.settings import DEFAULT_MODE, Settings
 
 NEEDS_OF_DRIVERS = {GRPC: "proxy", JAVA: "docker"}

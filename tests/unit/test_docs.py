@@ -19,7 +19,7 @@ import yaml
 
 from rmqkit.cli.app import app
 from rmqkit.fixtures import plugin
-from rmqkit.fixtures.plugin import pytest_addoption
+from rmqkit.services.fixtures import plugin as service_plugin
 from rmqkit.settings import Settings
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -164,7 +164,8 @@ class _Parser:
 def plugin_names() -> _Parser:
     """Return the names that the pytest plugin registers."""
     parser = _Parser()
-    pytest_addoption(parser)  # type: ignore[arg-type]
+    for each in (plugin, service_plugin):
+        each.pytest_addoption(parser)  # type: ignore[arg-type]
     return parser
 
 
@@ -251,7 +252,7 @@ def wrong_names(text: str) -> list[str]:
     """Variables, fixtures and ini entries that nothing reads."""
     named = set(re.findall(r"\bRMQ(?:KIT)?_[A-Z0-9_]*[A-Z0-9]\b(?!_)", text)) - variables()
     wrong = [f"{name}: nothing reads this variable" for name in sorted(named) if not name.startswith("RMQ_CONF")]
-    fixtures = {name for name in vars(plugin) if name.startswith("rmq_")} | plugin_names().ini
+    fixtures = {name for name in vars(plugin) | vars(service_plugin) if name.startswith("rmq_")} | plugin_names().ini
     unknown = set(re.findall(r"\brmq_[a-z_]+\b", text)) - fixtures - {"rmq_faults", "rmq_accept"}  # markers
     return wrong + [f"{name} is neither a fixture nor an ini entry" for name in sorted(unknown)]
 

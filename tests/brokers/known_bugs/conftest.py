@@ -15,7 +15,8 @@ from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.replication import DLEDGER
 from rmqkit.drills.artifacts.collect import copy_logs
 from rmqkit.drills.artifacts.saving import create_folder
-from rmqkit.drills.failed_tests import artifacts_root, folder_name
+from rmqkit.drills.failed_tests import folder_name
+from rmqkit.fixtures.reports import artifacts_root
 from rmqkit.settings import Settings
 from rmqkit.timing import STOCK
 

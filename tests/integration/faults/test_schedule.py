@@ -33,6 +33,7 @@ from rmqkit.faults.schedule import (
     split_supported,
 )
 from rmqkit.fields import changed_fields
+from rmqkit.services import message_faults
 
 EVERY = list(all_faults(UnderTest.CLUSTER).values())
 
@@ -51,8 +52,10 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
 
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
-    classes = {item for item in vars(faults).values() if isinstance(item, type) and issubclass(item, faults.Fault)}
-    bases = {faults.Fault, faults.PeerFault, faults.MessageFault, faults.ConsumerFault, faults.ProducerFault}
+    items = (*vars(faults).values(), *vars(message_faults).values())
+    classes = {item for item in items if isinstance(item, type) and issubclass(item, faults.Fault)}
+    bases = {faults.Fault, faults.PeerFault, message_faults.MessageFault}
+    bases |= {message_faults.ConsumerFault, message_faults.ProducerFault}
     assert classes - bases == set(registered_faults().values()), "each fault needs a kind and an export"
 
 

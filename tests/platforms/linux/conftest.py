@@ -8,7 +8,7 @@ import pytest
 
 from rmqkit.cluster.backends.choice import process_backend
 from rmqkit.cluster.backends.process import ProcessBackend
-from rmqkit.fixtures.plugin import read_settings
+from rmqkit.fixtures.options import read_settings
 
 
 @pytest.fixture(scope="session")

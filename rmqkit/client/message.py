@@ -125,7 +125,7 @@ def check_fits(size: int, *, what: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class OutgoingMessage:
-    """A message to send. ``message_id`` is sent as UNIQ_KEY and as the first of KEYS.
+    """A message to send. ``message_id`` is sent as UNIQ_KEY, and is the key of a message that has no ``keys``.
 
     ``delay_level`` is the broker's delay level (messageDelayLevel: 1 is 1 s, 2 is 5 s, … 18 is 2 h), or 0 for no delay.
     Messages with the same ``sharding_key`` go to the same queue: see :class:`~rmqkit.client.producer.Producer`. Raises
@@ -165,7 +165,7 @@ class OutgoingMessage:
     def _encode_properties(self) -> str:
         properties = dict(self.properties)
         own = self.message_id
-        properties[KEYS] = own if not self.keys else " ".join(dict.fromkeys((own, *self.keys)))
+        properties[KEYS] = " ".join(self.keys) or own
         properties[UNIQUE_KEY] = own
         if self.tags:
             properties[TAGS] = self.tags

@@ -234,8 +234,7 @@ class Grpc:
 
 
 def _grpc_fields(message: Any) -> dict[str, Any]:
-    own = message.properties.get("rmqkit-id") or message.message_id
-    keys = sorted(message.keys, key=lambda key: (key != own, key))  # the client keeps them in a set
+    keys = sorted(message.keys)  # the client keeps them in a set
     return {
         "topic": message.topic,
         "body": base64.b64encode(message.body or b"").decode(),

@@ -234,7 +234,7 @@ class PythonProducer(_Client):
     """Base class of producers. Up to ``threads`` sends may be pending.
 
     These clients try each send several times, and do not report that. One message may therefore be stored more than
-    once, so rmqkit's id is sent in KEYS and in the property rmqkit-id.
+    once, so rmqkit's id is sent in the property rmqkit-id.
     """
 
     rules: ClassVar[tuple[ResponseRule, ...]]
@@ -306,7 +306,7 @@ class PythonProducer(_Client):
             "topic": message.topic,
             "body": base64.b64encode(message.body).decode(),
             "tags": message.tags,
-            "keys": " ".join(dict.fromkeys((message.message_id, *message.keys))),
+            "keys": " ".join(message.keys) or message.message_id,
             "properties": properties,
             "sharding_key": message.sharding_key,
             "delay_level": message.delay_level,

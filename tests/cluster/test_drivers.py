@@ -63,7 +63,7 @@ def test_every_driver_receives_the_messages_of_every_driver_unchanged(
             assert message.body.decode() == sent[message.message_id]
             assert message.topic == rmq_topic
             assert message.tags == "TagA"
-            assert message.keys == (message.message_id, "order-1")
+            assert message.keys == ("order-1",)
             assert message.properties["colour"] == "blue"
         assert consumer.drain(timeout_s=30), "what assert_received kept"
     healthy_cluster.wait_caught_up()

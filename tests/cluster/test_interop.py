@@ -103,7 +103,7 @@ def test_java_reads_what_the_built_in_client_wrote(
         received = {message.message_id: message for message in java_reads(consumer, 2)}
     assert set(received) == set(places)
     first = received[plain.message_id]
-    assert (first.body, first.tags, first.keys) == (plain.body, "TagA", (plain.message_id, "k1", "k2"))
+    assert (first.body, first.tags, first.keys) == (plain.body, "TagA", ("k1", "k2"))
     assert PROPERTIES.items() <= first.properties.items()
     assert received[long.message_id].body == LONG
     for message_id, place in places.items():
@@ -121,7 +121,7 @@ def test_the_built_in_client_reads_what_java_wrote(
     received = {message.unique_key: message for message in rmq_consumer.expect(2, timeout_s=60)}
     assert set(received) == set(places)
     first = received[plain.message_id]
-    assert (first.body, first.tags, first.keys) == (plain.body, "TagA", (plain.message_id, "k1", "k2"))
+    assert (first.body, first.tags, first.keys) == (plain.body, "TagA", ("k1", "k2"))
     assert PROPERTIES.items() <= first.properties.items()
     assert received[long.message_id].body == LONG
     leader = rmq_cluster.leader().address
@@ -170,7 +170,7 @@ def test_the_built_in_client_reads_javas_batch(
         assert {getattr(outcome, "code", None) for outcome in outcomes} == {13}
         return
     received = rmq_consumer.expect(4, timeout_s=60)
-    assert [(m.unique_key, m.body, m.tags, m.keys[1]) for m in received] == [
+    assert [(m.unique_key, m.body, m.tags, m.keys[0]) for m in received] == [
         (m.message_id, m.body, "T", m.keys[0]) for m in batch
     ]
 

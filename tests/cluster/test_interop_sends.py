@@ -81,7 +81,7 @@ def test_java_reads_the_built_in_clients_batch(
         acked(outcome)
     received = java_reads(rmq_cluster, java_process, rmq_topic, 4)
     assert sorted((m.message_id, m.body, m.tags, m.keys) for m in received) == sorted(
-        (m.message_id, m.body, "T", (m.message_id, *m.keys)) for m in batch
+        (m.message_id, m.body, "T", m.keys) for m in batch
     )
 
 

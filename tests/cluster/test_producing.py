@@ -94,7 +94,7 @@ def test_tags_keys_properties_and_compressed_bodies_round_trip(
     for message_id, message in sent.items():
         stored = held[message_id]
         assert stored.body == message.body
-        assert (stored.tags, stored.keys) == (message.tags, (message_id, *message.keys))
+        assert (stored.tags, stored.keys) == (message.tags, message.keys or (message_id,))
         assert {name: stored.properties.get(name) for name in message.properties} == message.properties
     compressed = [bool(held[message_id].sys_flag & FLAG_COMPRESSED) for message_id in sent]
     assert compressed == [False, True, False, False], "only what is over 4 KiB and gains by it"
@@ -201,7 +201,7 @@ def test_a_batch_gets_consecutive_offsets_or_is_rejected_naming_the_version(
     assert_receipts_match_replicas((*first, *second), held)
     for message in batch:
         stored = held[message.message_id]
-        assert (stored.body, stored.tags, stored.keys[1:]) == (message.body, "T", tuple(message.keys))
+        assert (stored.body, stored.tags, stored.keys) == (message.body, "T", tuple(message.keys))
 
 
 def test_an_oversized_message_is_rejected_and_not_stored(

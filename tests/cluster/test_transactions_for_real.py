@@ -95,7 +95,7 @@ def test_a_committed_transaction_is_visible_and_a_rolled_back_one_is_not(asking_
     assert held.keys() == expected
     assert len(decided.keys() & expected) == 1, "one was committed because the broker asked back"
     for message in held.values():
-        assert (message.tags, message.keys) == ("Pay", (message.unique_key, "k"))
+        assert (message.tags, message.keys) == ("Pay", ("k",))
         assert message.body.startswith((b"COMMIT", b"UNKNOWN COMMIT"))
 
     replicas = replica_addresses(asking_cluster.peers)

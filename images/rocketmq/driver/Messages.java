@@ -15,8 +15,8 @@ final class Messages {
     }
 
     /**
-     * Returns the message that a command describes. rmqkit's own id becomes UNIQ_KEY and the first of KEYS, as in the
-     * built-in client.
+     * Returns the message that a command describes. rmqkit's own id becomes UNIQ_KEY, and the key of a message that
+     * has none, as in the built-in client.
      */
     static Message of(Command command) {
         Message message = new Message(command.text("topic"), Base64.getDecoder().decode(command.text("body")));
@@ -27,8 +27,9 @@ final class Messages {
         if (command.has("messageId")) {
             String id = command.text("messageId");
             MessageAccessor.putProperty(message, MessageConst.PROPERTY_UNIQ_CLIENT_MESSAGE_ID_KEYIDX, id);
-            keys.remove(id);
-            keys.add(0, id);
+            if (keys.isEmpty()) {
+                keys.add(id);
+            }
         }
         if (!keys.isEmpty()) {
             message.setKeys(keys);

@@ -23,7 +23,7 @@ def test_ids_keys_delay_and_sharding_key_travel_as_properties() -> None:
     )
     assert decode_properties(message.encoded_properties) == {
         "p": "q",
-        "KEYS": "m k1",
+        "KEYS": "k1 m",
         "UNIQ_KEY": "m",
         "TAGS": "A",
         "DELAY": "3",

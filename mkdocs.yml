@@ -71,6 +71,7 @@ nav:
           - backends.md
           - versions.md
           - platforms.md
+      - extending.md
   - Explanations:
       - verdict.md
       - audit-method.md

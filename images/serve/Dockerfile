@@ -25,7 +25,7 @@ RUN --mount=type=secret,id=ca_bundle set -eu; cd /opt/rmqkit; \
     python3 -m venv --without-pip /opt/venv; \
     python "$(ls /usr/share/python-wheels/pip-*.whl)/pip" install --quiet --no-cache-dir --target /tmp/uv uv; \
     /tmp/uv/bin/uv pip install --quiet --no-cache --python /opt/venv ${PIP_INDEX_URL:+--default-index "$PIP_INDEX_URL"} \
-        --requirement pyproject.toml --extra embedded --constraint requirements-dev.txt; \
+        --requirement pyproject.toml --extra api --extra embedded --constraint requirements-dev.txt; \
     rm -rf /tmp/uv
 # Write the bytecode of the large packages, which each start would otherwise compile.
 RUN python -c "import docker, duckdb, fastapi, jinja2, psutil, rich.console, typer, uvicorn, yaml"

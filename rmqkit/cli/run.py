@@ -16,6 +16,7 @@ from rmqkit.drills.artifacts.collect import artifact_folder
 from rmqkit.drills.artifacts.run_folder import check_target
 from rmqkit.report.trials import save_results
 from rmqkit.services.api import serve_api
+from rmqkit.services.api.server import require_api_libraries
 from rmqkit.services.judgement import assess
 from rmqkit.services.results import PASSED
 from rmqkit.services.runner import CommandRunner, TrialPlan, without_passwords
@@ -39,6 +40,7 @@ def run(
     """Starts a cluster, and passes its address in NAMESRV_ADDR and ROCKETMQ_NAME_SERVER. See docs/run.md.
     Reads options from rmqkit.toml. Exit code: 0 PASSED, 1 FAILED, 3 INCONCLUSIVE.
     """
+    require_api_libraries()
     from_file = read_options_file(new_cluster=not sandbox_plan.namespace)
     plan = with_file_options(plan, from_file, context)
     sandbox_plan = with_file_options(sandbox_plan, from_file, context)

@@ -20,7 +20,7 @@ from rmqkit.cli.output import EXIT_OK, show_unwrapped
 from rmqkit.cluster.ports import ports_in_use
 from rmqkit.cluster.spec.layout import LOOPBACK
 from rmqkit.services.api import serve_api
-from rmqkit.services.api.server import ApiServer
+from rmqkit.services.api.server import ApiServer, require_api_libraries
 from rmqkit.services.interceptor.exposure import ALL_ADDRESSES, Exposure, View
 from rmqkit.services.sandbox import SandboxPlan, start_sandbox
 from rmqkit.system.platforms import terminate_self
@@ -49,6 +49,7 @@ def serve(
     ] = False,
 ) -> int:
     """Listens on 9876 if that is free, prints the addresses, and runs until Ctrl-C. See docs/serve.md."""
+    require_api_libraries()
     plan = with_file_options(plan, read_options_file(new_cluster=not plan.namespace), context)
     exposure = None
     if listen_all:

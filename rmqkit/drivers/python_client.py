@@ -578,7 +578,7 @@ GRPC_RULES: tuple[ResponseRule, ...] = (
 )
 
 _GRPC_HINTS = {
-    "package": "pip install 'rocketmq-python-client>=5.1,<6'. If another client with the import name rocketmq is"
+    "package": "pip install 'rocketmq-python-client>=5.1'. If another client with the import name rocketmq is"
     " installed, add --target FOLDER, and set RMQKIT_GRPC_PATH=FOLDER"
 }
 GRPC_ATTEMPTS = 3

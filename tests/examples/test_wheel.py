@@ -103,7 +103,7 @@ def test_the_links_of_the_installed_readme_work(site: Path, name: str) -> None:
 def test_the_page_on_pypi_needs_no_checkout(site: Path) -> None:
     (metadata,) = site.glob("*.dist-info/METADATA")
     page = str(message_from_string(metadata.read_text(encoding="utf-8")).get_payload())
-    assert "pip install 'rmqkit[audit,embedded,report]'\nrmqkit drill\n" in page
+    assert "pip install 'rmqkit[api,audit,embedded,report]'\nrmqkit drill\n" in page
     assert "## Test your service" in page
     assert not RELATIVE_LINK.findall(page)
     assert not re.findall(r"!\[|<!--|/path/to/|pip install '?\.", page)

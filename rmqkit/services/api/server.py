@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import secrets
 import socket
 import threading
@@ -9,7 +10,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
-from rmqkit.errors import PortInUseError
+from rmqkit.errors import MachineError, PortInUseError
+from rmqkit.resources import install_extra_command
 from rmqkit.services.api.session import Addresses, Session
 from rmqkit.services.interceptor.exposure import ALL_ADDRESSES
 from rmqkit.services.sandbox import Sandbox
@@ -31,6 +33,16 @@ class ApiServer:
         return {"RMQKIT_API_URL": self.url, "RMQKIT_API_TOKEN": self.token}
 
 
+def require_api_libraries() -> None:
+    """Raise MachineError if a library of the extra ``api`` is missing. FastAPI imports the other two."""
+    for name in ("fastapi", "uvicorn"):
+        try:
+            importlib.import_module(name)
+        except ImportError as error:
+            what = f"this command needs rmqkit's extra api: {error}"
+            raise MachineError(what, hint=install_extra_command("api")) from None
+
+
 @contextmanager
 def serve_api(
     sandbox: Sandbox, *, port: int = 0, listen_all: bool = False, token: str = "", bounded: bool = False
@@ -40,7 +52,7 @@ def serve_api(
     If it is ``bounded``, only the newest events of clients are kept, and none in the sandbox's histories.
     Without a ``token``, it gets a random one. Raises PortInUseError.
     """
-    import uvicorn  # noqa: PLC0415 - both are slow to import
+    import uvicorn  # noqa: PLC0415 - both need the extra api
 
     from rmqkit.services.api.routes import create_app  # noqa: PLC0415
 

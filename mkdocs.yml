@@ -17,6 +17,21 @@ plugins:
   - search:
       # Zensical finds Chinese words only on a site whose language is Chinese, so index each character.
       separator: '[\s\-,:!=\[\]()"`/，。、：；（）]+|\.(?!\d)|(?=[\u4e00-\u9fff])|(?<=[\u4e00-\u9fff])'
+  - mkdocstrings:
+      handlers:
+        python: # reads the rmqkit that is installed
+          options:
+            heading_level: 3
+            members: false # the page lists the public ones
+            inherited_members: true
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_root_full_path: false
+            show_bases: false
+            show_source: false
+            show_attribute_values: false
+            show_signature_annotations: true
+            separate_signature: true
 
 markdown_extensions:
   - sane_lists

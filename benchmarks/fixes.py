@@ -17,9 +17,11 @@ from typing import Any
 
 from _pairs import timed
 
-from rmqkit import Cluster, RunPlan, run_schedule, start_cluster
+from rmqkit import Cluster, start_cluster
 from rmqkit.cluster.topics import create_topic
 from rmqkit.drills.checks import lost_ids
+from rmqkit.drills.runs.execution import run_schedule
+from rmqkit.drills.runs.plan import RunPlan
 from rmqkit.faults import Kill, PowerCut, Schedule, Step, inject, stop_leader
 from rmqkit.history import Outcome
 

@@ -1,4 +1,4 @@
-"""Writes docs/reference/ from the code. With --check, only reports the pages that are out of date.
+"""Writes docs/reference/, except the Python API. With --check, only reports the pages that are out of date.
 
 The pages must be the same on every machine, so they use no text that Python or a library has formatted.
 """
@@ -15,7 +15,6 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -151,7 +150,7 @@ def _default(parameter: Any) -> str:
 def fixtures() -> Iterator[str]:
     yield "# Fixtures, markers and pytest options"
     yield "For examples, see the guides to [failover tests](../fixtures.md) and [services](../service-fixtures.md)."
-    yield "The [Python API](python-api.md) describes the objects that fixtures return."
+    yield "The [Python API](python-api.md) describes the objects that fixtures return. Other types are internal."
     yield "## Fixtures"
     modules = (_tree(plugin), _tree(service_plugin))
     for function in (node for module in modules for node in module.body if isinstance(node, ast.FunctionDef)):
@@ -193,8 +192,9 @@ def _pytest_options() -> Iterator[Sequence[str]]:
 
 def faults() -> Iterator[str]:
     yield "# Faults"
-    yield "Write options after the name of a fault: `busy:times=5:topic=orders`. The classes are in `rmqkit.faults`."
-    built_in = [fault for fault in registered_faults().values() if _is_ours(fault)]
+    yield "Write options after the name of a fault: `busy:times=5:topic=orders`."
+    yield 'In Python, you can also call `create_fault("busy", times=5, topic="orders")`.'
+    built_in = [fault for fault in registered_faults().values() if fault.__module__.startswith("rmqkit.")]
     yield "## Message faults"
     yield "These [act on the requests of your service](../message-faults.md)."
     yield (
@@ -220,7 +220,6 @@ def _fault(fault: Any) -> Iterator[str]:
     if issubclass(fault, MessageFault):
         needs = [fault.needs]
     facts = {
-        "Class": code(fault.__name__),
         "Options and defaults": code(*options),
         "Needs": markdown("; ".join(dict.fromkeys(needs))),
         "Part of `all` when testing": ", ".join(f"a {each.name.lower()}" for each in fault.in_all),
@@ -272,86 +271,6 @@ def _with_advice(text: str, advice: str) -> str:
     if not advice:
         return markdown(text)
     return f"{markdown(text)}<br>**What to do:** {markdown(_sentence(advice))}"
-
-
-# ---- Python API
-
-PUBLIC_NAMES = {
-    "rmqkit": sorted(rmqkit.__all__, key=str.lower),
-    "rmqkit.faults": [
-        *("inject", "kill_leader", "stop_leader", "Injection", "Schedule", "Step"),
-        *("Fault", "PeerFault", "ProducerFault", "ConsumerFault", "register_fault"),
-    ],
-    "rmqkit.drivers": ["open_producer", "open_consumer", "Target"],
-    "rmqkit.testcontainers": ["RocketMQContainer", "DLedgerCluster"],
-}
-
-
-def python_api() -> Iterator[str]:
-    yield "# Python API"
-    yield "For an introduction, see [Use rmqkit from Python](../api.md). [Faults](faults.md) have their own page."
-    for module, names in PUBLIC_NAMES.items():
-        yield f"## {module}"
-        for name in names:
-            yield from _definition(name, getattr(import_module(module), name))
-    yield "## rmqkit.errors"
-    classes = inspect.getmembers(import_module("rmqkit.errors"), inspect.isclass)
-    rows = [(code(name), doc(item)) for name, item in classes if issubclass(item, Exception)]
-    yield table(("Exception", "Description"), rows)
-
-
-def _is_ours(item: object) -> bool:
-    return item.__module__.startswith("rmqkit.")
-
-
-def _definition(name: str, item: Any) -> Iterator[str]:
-    yield f"### {name}"
-    if not callable(item):
-        yield f"A constant of the type `{type(item).__name__}`."
-        return
-    if isinstance(item, enum.EnumType):
-        yield f"One of {code(*item.__members__)}."
-    elif not inspect.isabstract(item):
-        yield code(name + _signature(item))
-    yield doc(item)
-    if inspect.isclass(item):
-        yield "\n".join(_members(item))
-
-
-def _members(owner: type) -> Iterator[str]:
-    members = {}
-    for base in filter(_is_ours, reversed(owner.__mro__)):
-        members.update(vars(base))
-    for name in sorted(name for name in members if not name.startswith("_")):
-        if isinstance(members[name], property):
-            usage = name
-        elif inspect.isfunction(members[name]) or isinstance(members[name], classmethod | staticmethod):
-            usage = name + _signature(getattr(owner, name))
-        else:
-            continue
-        if text := markdown(inspect.cleandoc(getattr(owner, name).__doc__ or "")):
-            yield f"- `{usage}`<br>{' '.join(text.split())}"
-
-
-def _signature(item: Any) -> str:
-    signature = inspect.signature(item)
-    words = []
-    for parameter in signature.parameters.values():
-        if parameter.name == "self" or parameter.name.startswith("_"):
-            continue
-        if parameter.kind is parameter.KEYWORD_ONLY and not any(word.startswith("*") for word in words):
-            words.append("*")
-        word = str(parameter.replace(annotation=parameter.empty, default=parameter.empty))
-        if parameter.default is not parameter.empty:
-            word += f"={literal(parameter.default)}"
-        words.append(word)
-    text = f"({', '.join(words)})"
-    result = signature.return_annotation
-    if isinstance(result, str) and result != "None":
-        if inspect.isgeneratorfunction(getattr(item, "__wrapped__", None)):
-            result = result.replace("Iterator", "ContextManager", 1)
-        text += f" -> {result}"
-    return text
 
 
 # ---- HTTP API
@@ -409,7 +328,7 @@ def main() -> None:
     parser.add_argument("--check", action="store_true", help="write nothing, and fail if a page is out of date")
     only_check = parser.parse_args().check
     changes = []
-    for page in (commands, fixtures, faults, rules, python_api, http_api):
+    for page in (commands, fixtures, faults, rules, http_api):
         path = FOLDER / f"{page.__name__.replace('_', '-')}.md"
         text = "\n\n".join(filter(None, [*page(), NOTICE])) + "\n"
         if only_check:

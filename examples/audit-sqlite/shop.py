@@ -12,7 +12,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
+from rmqkit import Acknowledged, RmqConsumer, RmqProducer
 
 FIXED = "--fixed" in sys.argv
 NAMESERVERS = os.environ["NAMESRV_ADDR"]
@@ -27,7 +27,7 @@ SCHEMA = """
     INSERT OR IGNORE INTO account VALUES (1, 100);
 """
 
-producer = Producer(ChannelPool(), NAMESERVERS, producer_group="order-desk")
+producer = RmqProducer(NAMESERVERS, producer_group="order-desk")
 
 
 @contextmanager
@@ -71,18 +71,19 @@ def ship(database, order):
     database.execute("INSERT OR IGNORE INTO parcel VALUES (:id)", order)
 
 
-def consume(consumer_group, handle):
-    with GroupConsumer(NAMESERVERS, consumer_group, topics={"orders": "*"}) as consumer:
+def consume(consumer_group, work):
+    def on_message(message):
+        """Return False to get the message again."""
+        try:
+            with transaction() as database:
+                work(database, json.loads(message.body))
+        except sqlite3.Error:
+            return False
+        return True
+
+    with RmqConsumer(NAMESERVERS, topic="orders", consumer_group=consumer_group) as consumer:
         while True:
-            messages = consumer.poll(timeout_s=1)
-            for message in messages:
-                try:
-                    with transaction() as database:
-                        handle(database, json.loads(message.body))
-                except sqlite3.Error:
-                    consumer.send_back(message)
-            if messages:
-                consumer.commit()
+            consumer.handle(on_message)
 
 
 class OrderDesk(BaseHTTPRequestHandler):

@@ -14,7 +14,10 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
+from rmqkit import Acknowledged
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 PORT, NAME, *QUIRKS = sys.argv[1:]
 NAMESERVERS = os.environ["NAMESRV_ADDR"].split(";")

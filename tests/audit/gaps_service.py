@@ -16,7 +16,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.request import urlopen
 
-from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
+from rmqkit import Acknowledged
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 PORT, *NAMES = sys.argv[1:]
 NAMESERVERS = os.environ["NAMESRV_ADDR"]

@@ -8,7 +8,9 @@ import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from rmqkit import ChannelPool, GroupConsumer, Producer
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 PORT, NAME = sys.argv[1:3]
 NAMESERVERS = os.environ["NAMESRV_ADDR"].split(";")

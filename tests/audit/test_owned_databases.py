@@ -26,7 +26,7 @@ SCHEMA = ["CREATE TABLE account (id INT PRIMARY KEY, balance INT)", "INSERT INTO
 SERVICE = """
 import os, sys
 from database_accounts import Account
-from rmqkit import GroupConsumer
+from rmqkit.client.consumer import GroupConsumer
 
 with GroupConsumer(os.environ["NAMESRV_ADDR"], "crediting", topics={"credits": "*"}) as consumer:
     while True:

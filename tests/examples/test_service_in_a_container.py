@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from docker.models.networks import Network
 
-from rmqkit import Cluster, DockerBackend, RmqAdmin, RmqConsumer, RmqProducer, start_cluster
+from rmqkit import Cluster, RmqAdmin, RmqConsumer, RmqProducer, start_cluster
+from rmqkit.cluster.backends.docker import DockerBackend
 
 pytestmark = pytest.mark.cluster
 

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import inspect
+import pkgutil
 import re
-import runpy
 import socket
 from collections.abc import Callable, Iterator, Sequence
-from importlib import import_module
-from pathlib import Path
 
 import pytest
 from loopback_broker import LoopbackBroker
+from public_api import NAMES
 
 import rmqkit
+from rmqkit.client.consumer import GroupConsumer
 from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.producer import Producer
+from rmqkit.client.transactions import TransactionProducer
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.peers import PeerSet
 from rmqkit.drivers import Target, open_producer
@@ -33,13 +35,13 @@ def attach(nameservers: Sequence[str]) -> None:
 
 
 def group_consumer(nameservers: Sequence[str]) -> None:
-    with rmqkit.GroupConsumer(nameservers, "billing", topics={TOPIC: "*"}):
+    with GroupConsumer(nameservers, "billing", topics={TOPIC: "*"}):
         pass
 
 
 def producer(nameservers: Sequence[str]) -> None:
     with ChannelPool() as pool:
-        rmqkit.Producer(pool, nameservers).send(TOPIC, b"tea")
+        Producer(pool, nameservers).send(TOPIC, b"tea")
 
 
 def rmq_consumer(nameservers: Sequence[str]) -> None:
@@ -63,7 +65,7 @@ def target(nameservers: Sequence[str]) -> None:
 
 
 def transaction_producer(nameservers: Sequence[str]) -> None:
-    with rmqkit.TransactionProducer(
+    with TransactionProducer(
         nameservers, producer_group="shop", check=lambda _: pytest.fail("nothing was sent"), topics=[TOPIC]
     ):
         pass
@@ -84,15 +86,13 @@ USES = {
 
 def public_callables() -> Iterator[tuple[str, Callable[..., object]]]:
     """Yield the functions, classes and methods of the API reference."""
-    reference = runpy.run_path(str(Path(__file__).resolve().parents[2] / "scripts" / "reference.py"))
-    for module, names in reference["PUBLIC_NAMES"].items():
-        for name in names:
-            item = getattr(import_module(module), name)
-            if callable(item):
-                yield name, item
-            for member, method in inspect.getmembers(item, inspect.isroutine):
-                if not member.startswith("_") and str(getattr(method, "__module__", "")).startswith("rmqkit."):
-                    yield f"{name}.{member}", method
+    for path, members in NAMES.items():
+        name = path.rpartition(".")[2]
+        item = pkgutil.resolve_name(path)
+        yield name, item
+        for member in members:
+            if inspect.isroutine(method := getattr(item, member, None)):
+                yield f"{name}.{member}", method
 
 
 def test_every_public_function_that_takes_addresses_of_nameservers_is_tested() -> None:
@@ -101,7 +101,8 @@ def test_every_public_function_that_takes_addresses_of_nameservers_is_tested() -
         for parameter in inspect.signature(item).parameters.values():
             if re.match("namesrv|nameservers", parameter.name) and "str" in str(parameter.annotation):
                 found.add(name)
-    assert found - {"Settings"} == set(USES)  # Settings only stores the string of --namesrv
+    assert found
+    assert found <= set(USES)
 
 
 @pytest.mark.parametrize("in_a_list", [False, True])

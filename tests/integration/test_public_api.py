@@ -2,24 +2,43 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import runpy
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from textwrap import dedent
+
+import pytest
+from public_api import NAMES, RECEIVED
 
 import rmqkit
-from rmqkit import faults
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "api.md").read_text()
-MODULES = re.findall(r"^\| `(rmqkit\.\w+)`", PAGE, re.MULTILINE)
-TEXTS = {
-    str(file.relative_to(ROOT)): file.read_text()
-    for pattern in ("README*.md", "docs/*.md", "examples/**/*.py", "rmqkit/report/*.jinja")
-    for file in ROOT.glob(pattern)
+MEMBERS = {path.rpartition(".")[2]: members for path, members in (NAMES | RECEIVED).items()}
+VARIABLES = {
+    "admin": ["RmqAdmin"],
+    "billing": ["RmqService"],
+    "cluster": ["Cluster"],
+    "consumer": ["RmqConsumer"],
+    "delivery": ["Delivery"],
+    "failover": ["Injection"],
+    "fault": ["Injection"],
+    "history": ["History"],
+    "injection": ["Injection"],
+    "message": ["Received"],
+    "mq": ["RocketMQContainer", "DLedgerCluster"],
+    "peer": ["Peer"],
+    "producer": ["RmqProducer"],
+    "sandbox": ["Sandbox"],
+    "sender": ["BackgroundSender"],
+    "spec": ["ClusterSpec"],
+    "traffic": ["SteadyTraffic"],
+    "verdict": ["Verdict"],
 }
-"""Everything that shows users how to use the API."""
+"""The classes for which the guides use a variable, or the fixture with that name after ``rmq_``."""
 
 
 def test_type_checkers_see_the_same_objects_as_programs() -> None:
@@ -32,44 +51,64 @@ def test_importing_the_package_loads_none_of_its_modules() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "[]\n"
 
 
-def test_every_public_name_has_a_documented_use() -> None:
-    """Public names are hard to remove, so a guide or an example must use it. The tables in api.md do not count."""
-    texts = [re.sub(r"^\|.*", "", text, flags=re.MULTILINE) if text == PAGE else text for text in TEXTS.values()]
-    # The first alternative skips other code blocks, such as the output of a command.
-    pattern = r"```(?!python).*?```|```python(.*?)```|`([^`]+)`|from rmqkit import ([^\n]+)"
-    code = " ".join(" ".join(groups) for text in texts for groups in re.findall(pattern, text, re.DOTALL))
-    assert set(rmqkit.__all__) - set(re.findall(r"\w+", code)) - types_of_fixtures() == set()
+def code_for_users() -> Iterator[tuple[Path, str]]:
+    """Yield the examples, and the Python blocks and inline code of the guides."""
+    for example in ROOT.glob("examples/*/*.py"):
+        yield example, example.read_text(encoding="utf-8")
+    for pattern in ("README*.md", "docs/*.md", "examples/README.md", "examples/*/README.md"):
+        for page in ROOT.glob(pattern):
+            text = page.read_text(encoding="utf-8")
+            for language, block, span in re.findall(r"(?s)```(\w*)\n(.*?)```|`([^`]+)`", text):
+                is_file_or_label = re.fullmatch(r"(?!rmq_)\w+\.(\w+=\S+|json|jsonl|log|md|py|toml|yaml)", span)
+                if language == "python" or (span and not is_file_or_label):
+                    yield page, dedent(block or span)
 
 
-def types_of_fixtures() -> set[str]:
-    values = re.findall(r"Value: `(.+)`", (ROOT / "docs" / "reference" / "fixtures.md").read_text())
-    assert values
-    return set(re.findall(r"[A-Z]\w+", " ".join(values))) - {"AbstractContextManager", "Callable", "None"}
+def internal_names(code: str) -> Iterator[str]:
+    """Yield the imports and attributes in a piece of code that the reference does not list."""
+    try:
+        nodes = list(ast.walk(ast.parse(code)))
+    except SyntaxError:  # inline code that is not Python
+        return
+    has_other_client = "from rocketmq" in code
+    for node in nodes:
+        if isinstance(node, ast.ImportFrom) and node.module.startswith("rmqkit") and node.module != "rmqkit.fixtures":
+            yield from {f"{node.module}.{alias.name}" for alias in node.names} - NAMES.keys()
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names if alias.name.startswith("rmqkit."))
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            owner = node.value.id
+            if owner == "rmqkit":
+                allowed = [*rmqkit.__all__, "fixtures", "testcontainers"]
+            elif owner in MEMBERS:
+                allowed = MEMBERS[owner]
+            elif owner.startswith("rmq_") or (owner in VARIABLES and not has_other_client):
+                allowed = [name for kind in VARIABLES.get(owner.removeprefix("rmq_"), ()) for name in MEMBERS[kind]]
+            else:
+                continue
+            if node.attr not in allowed:
+                yield f"{owner}.{node.attr}"
 
 
-def test_the_types_of_all_fixtures_can_be_imported() -> None:
-    assert types_of_fixtures() - {*rmqkit.__all__, *vars(faults)} == set()
+def test_the_guides_and_examples_use_only_the_30_public_names_and_their_listed_members() -> None:
+    assert len(NAMES) <= 30
+    containers = {"rmqkit.testcontainers.RocketMQContainer", "rmqkit.testcontainers.DLedgerCluster"}
+    assert NAMES.keys() == {f"rmqkit.{name}" for name in rmqkit.__all__} | containers
+    assert [f"{file.name}: {name}" for file, code in code_for_users() for name in internal_names(code)] == []
 
 
-def test_no_name_can_be_imported_in_two_public_ways() -> None:
-    assert MODULES
-    assert [(module, name) for module in MODULES for name in rmqkit.__all__ if defines(module, name)] == []
-
-
-def defines(module: str, name: str) -> bool:
-    return getattr(getattr(rmqkit, name), "__module__", "").startswith(module) and hasattr(sys.modules[module], name)
-
-
-def test_documents_and_examples_import_only_public_names() -> None:
-    imports = [
-        (file, module, name)
-        for file, text in TEXTS.items()
-        for module, names in re.findall(r"from (rmqkit\S*) import ([\w, ]+)", text)
-        for name in re.findall(r"\w+", names)
-    ]
-    assert imports
-    assert [
-        (file, module, name)
-        for file, module, name in imports
-        if not (name in rmqkit.__all__ if module == "rmqkit" else module in MODULES)
-    ] == []
+@pytest.mark.parametrize(
+    "code",
+    [
+        "from rmqkit import Producer",
+        "from rmqkit.faults import Pause",
+        "import rmqkit.drivers",
+        "rmqkit.run_plan()",
+        "Cluster.attach",
+        "rmq_cluster.mark_recovering(group)",
+        "rmq_backend.client",
+        "sandbox.interceptor",
+    ],
+)
+def test_an_internal_name_is_noticed(code: str) -> None:
+    assert len(list(internal_names(code))) == 1

@@ -21,9 +21,9 @@ import pytest
 import yaml
 from broker_requests import update_config
 
-from rmqkit import attach_namespace
 from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 from rmqkit.deployments.cluster_yaml import load_deployment, read_deployment
+from rmqkit.deployments.kubernetes.attach import attach_namespace
 from rmqkit.deployments.kubernetes.manifests import kubernetes_files, namesrv_addr
 from rmqkit.drills.runs.execution import drill_schedule, run_schedule
 from rmqkit.errors import NotSupportedError

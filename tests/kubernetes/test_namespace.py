@@ -20,8 +20,12 @@ import pytest
 import yaml
 from projects import copy_project
 
-from rmqkit import Cluster, RunPlan, VerdictStatus, attach_namespace, run_plan
+from rmqkit import Cluster
 from rmqkit.cluster.peers import Peer
+from rmqkit.deployments.kubernetes.attach import attach_namespace
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.drills.runs.plan import RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.errors import FaultError, NotSupportedError, ReadOnlyClusterError
 from rmqkit.faults import (
     DeletePod,

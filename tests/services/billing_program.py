@@ -8,7 +8,10 @@ import time
 import urllib.request
 from pathlib import Path
 
-from rmqkit import Acknowledged, ChannelPool, GroupConsumer, Producer
+from rmqkit import Acknowledged
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 TOPIC = os.environ.get("TOPIC", "orders")
 ORDERS = ["order-1", "order-2", "<script>order-3"]

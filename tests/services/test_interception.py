@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import rmqkit
+from rmqkit.drills.checks import judge_clients
 from rmqkit.errors import NotSupportedError
 from rmqkit.faults import inject
 from rmqkit.services.message_faults import Busy, DuplicateSend
@@ -37,7 +38,7 @@ def test_all_traffic_passes_through_the_interceptor(options) -> None:
                 for body in bodies:
                     producer.send_acked("orders", body)
             consumer.drain()
-            verdict = rmqkit.judge_clients(sandbox.history)
+            verdict = judge_clients(sandbox.history)
             assert (verdict.status, injection.hits) == ("PASSED", 16), verdict
             delivered = [event for event in sandbox.history.client_events() if event.kind == "deliver"]
             assert sorted(event.body.encode() for event in delivered) == sorted(bodies * 2)
@@ -45,4 +46,4 @@ def test_all_traffic_passes_through_the_interceptor(options) -> None:
 
             with sandbox.inject(Busy(topic="another")):
                 producer.send_acked("orders", b"unharmed")
-            assert [doubt.kind for doubt in rmqkit.judge_clients(sandbox.history).doubts] == ["fault-without-hit"]
+            assert [doubt.kind for doubt in judge_clients(sandbox.history).doubts] == ["fault-without-hit"]

@@ -15,6 +15,7 @@ from rmqkit.client.group import Sql92
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.drills.checks import judge_clients
 from rmqkit.errors import NotFoundError, NotSupportedError, PortInUseError, WaitTimeoutError
 from rmqkit.faults import Kill
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, open_sandbox, start_sandbox
@@ -136,7 +137,7 @@ def test_a_message_that_was_made_due_arrives_at_once_and_not_again(
         client.wait_handled("on-time")  # the broker has released "early" before it
         rmq_sandbox.wait_consumed(topic)
         assert client.bodies == ["early", "fail-1", "fail-1", "on-time"]
-        assert not rmqkit.judge_clients(rmq_sandbox.history).violations
+        assert not judge_clients(rmq_sandbox.history).violations
 
 
 def test_only_the_waiting_messages_of_this_test_are_made_due(rmq_sandbox: Sandbox, topic: str) -> None:

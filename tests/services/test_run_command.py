@@ -149,7 +149,9 @@ def test_all_tries_each_fault_or_says_why_not_and_keeps_a_fixed_port() -> None:
 
 SENDERS = """
 import os, sys
-from rmqkit import Acknowledged, ChannelPool, Producer
+from rmqkit import Acknowledged
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 with ChannelPool() as pool:
     for group in sys.argv[1:]:
@@ -182,7 +184,9 @@ def test_a_kill_does_not_blame_the_service_for_the_producer_of_the_tests() -> No
 
 SILENT_PAYMENTS = """
 import os
-from rmqkit import ChannelPool, GroupConsumer, Producer
+from rmqkit.client.consumer import GroupConsumer
+from rmqkit.client.producer import Producer
+from rmqkit.client.transport.pool import ChannelPool
 
 namesrv = [os.environ["NAMESRV_ADDR"]]
 with ChannelPool() as pool, GroupConsumer(namesrv, consumer_group="cancel", topics={"unpaid": "*"}) as consumer:

@@ -15,11 +15,12 @@ from typing import Any, NamedTuple
 import pytest
 from official_clients import JAVA, SEND_OK, Client
 
-from rmqkit import judge_clients, open_sandbox, start_cluster
+from rmqkit import open_sandbox, start_cluster
 from rmqkit.client.message import retry_topic
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import judge_clients
 from rmqkit.faults import Pause
 from rmqkit.services.sandbox import Sandbox, SandboxPlan, sandbox_around
 from rmqkit.waiting import Pending, wait_until

@@ -8,8 +8,9 @@ from contextlib import ExitStack
 import pytest
 from official_clients import JAVA, LANGUAGES, Client, command_of
 
-from rmqkit import judge_clients, open_sandbox, start_cluster
+from rmqkit import open_sandbox, start_cluster
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
+from rmqkit.drills.checks import judge_clients
 from rmqkit.faults import kill_leader
 
 pytestmark = pytest.mark.cluster

@@ -10,9 +10,10 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import JAVA, SEND_OK, Client
 
-from rmqkit import judge_clients, open_sandbox
+from rmqkit import open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import judge_clients
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -9,9 +9,10 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check
 from official_clients import CPP, GO, JAVA, SEND_OK, Client
 
-from rmqkit import judge_clients, open_sandbox, traces
+from rmqkit import open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import judge_clients, traces
 from rmqkit.services.message_faults import RefuseSendBack
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

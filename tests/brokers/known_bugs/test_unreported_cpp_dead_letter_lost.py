@@ -10,9 +10,10 @@ import pytest
 from known_bug import BugFinding, BugStatus, Check, red_and_green
 from official_clients import CPP, SEND_OK, Client
 
-from rmqkit import judge_clients, open_sandbox, traces
+from rmqkit import open_sandbox
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.topics import create_topic
+from rmqkit.drills.checks import judge_clients, traces
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

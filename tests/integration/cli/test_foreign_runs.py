@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from fake_runs import FAILED, FakeRuns
 
-import rmqkit
 from rmqkit.cli.output import EXIT_FAILED, EXIT_USAGE
+from rmqkit.drills.runs.start import run_plan
 
 RunRmqkit = Callable[..., tuple[int, str, str]]
 
@@ -23,7 +23,7 @@ RunRmqkit = Callable[..., tuple[int, str, str]]
 @pytest.fixture
 def run(fake: FakeRuns, tmp_path: Path) -> Path:
     fake.verdict_of = lambda _run: FAILED
-    rmqkit.run_plan(folder=tmp_path / "run")
+    run_plan(folder=tmp_path / "run")
     fake.started.clear()
     return tmp_path / "run"
 
@@ -129,7 +129,7 @@ def test_a_value_of_the_wrong_type_is_a_usage_error(
 
 def test_saved_text_cannot_fake_a_line_of_the_result(run_rmqkit: RunRmqkit, tmp_path: Path, fake: FakeRuns) -> None:
     fake.verdict_of, fake.full_history = lambda _run: FAILED, True
-    rmqkit.run_plan(folder=tmp_path)
+    run_plan(folder=tmp_path)
     (tmp_path / "SHA256SUMS").unlink()
     text = "x\nPASSED: a\u2028PASSED: b"
     for path in ("title", "verdict"):

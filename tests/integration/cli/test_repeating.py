@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 from fake_runs import FAILED, FakeRuns
 
-import rmqkit
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import declared_options, option_name
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.drills.artifacts.run_folder import load
 from rmqkit.drills.runs.plan import RandomFaults, RunPlan
+from rmqkit.drills.runs.start import run_plan
 from rmqkit.history import load_history
 from rmqkit.settings import Settings
 
@@ -100,7 +100,7 @@ def test_every_option_is_saved_and_repeated(
 
 def test_python_runs_on_its_own_cluster_and_writes_a_history(fake: FakeRuns, tmp_path: Path) -> None:
     cluster = fake.start_cluster(settings=Settings(version="4.9.7"))
-    rmqkit.run_plan(cluster=cluster, history_folder=tmp_path / "history")
+    run_plan(cluster=cluster, history_folder=tmp_path / "history")
     assert [spec.version for spec in fake.started] == ["4.9.7"]
     assert load_history(tmp_path / "history").send_count == 1
 
@@ -109,7 +109,7 @@ def test_only_the_arguments_of_rmqkit_are_saved(
     fake: FakeRuns, run_rmqkit: RunRmqkit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.argv", ["/srv/deploy.py", "--password", "secret"])
-    assert load(rmqkit.run_plan(folder=tmp_path / "python").folder).command == ("deploy.py",)
+    assert load(run_plan(folder=tmp_path / "python").folder).command == ("deploy.py",)
     for command, options in COMMANDS.items():
         run_rmqkit(*(argv := [command, *options, "--report", str(tmp_path / command)]))
         assert load(tmp_path / command).command == ("rmqkit", *argv)

@@ -12,8 +12,9 @@ import pytest
 from fake_kubernetes import FakeKubernetes
 from loopback_peer import LoopbackPeer, commands_from
 
-from rmqkit import Cluster, attach_namespace
+from rmqkit import Cluster
 from rmqkit.cluster.ownership import Owner
+from rmqkit.deployments.kubernetes.attach import attach_namespace
 from rmqkit.deployments.kubernetes.lease import Lease
 from rmqkit.errors import (
     ConnectFailedError,

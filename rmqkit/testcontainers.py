@@ -60,7 +60,7 @@ def _version_of(image: str | None, version: str | None) -> str | None:
 
 
 class RocketMQContainer(DockerContainer):
-    """A container with a NameServer and a broker. It is ready when :meth:`start` returns.
+    """A container with a NameServer and a broker. It is ready when ``start`` returns.
 
     ``image`` is an official image, such as ``apache/rocketmq:5.3.2``, or one that rmqkit built. Without it, rmqkit
     builds ``version`` if that is missing; the default is ``RMQKIT_VERSION``, or 5.5.1.
@@ -94,7 +94,7 @@ class RocketMQContainer(DockerContainer):
         self._undo = ExitStack()
 
     def with_proxy(self) -> Self:
-        """Start a proxy for gRPC clients with the broker (RocketMQ 5). See :meth:`get_grpc_endpoint`."""
+        """Start a proxy for gRPC clients with the broker (RocketMQ 5). See ``get_grpc_endpoint``."""
         self._proxy = True
         return self.with_env("RMQ_JAVA_OPTS", proxy_java_opts(self.env["RMQ_JAVA_OPTS"]))
 
@@ -265,9 +265,9 @@ class RocketMQContainer(DockerContainer):
 class DLedgerCluster:
     """A DLedger group of three brokers with a NameServer, in containers.
 
-    ``image`` and ``version`` are as for :class:`RocketMQContainer`, but the default version is that of
+    ``image`` and ``version`` are as for ``RocketMQContainer``, but the default version is that of
     ``start_cluster``. ``spec_overrides`` has further arguments for ``ClusterSpec.local``, such as ``groups=2``.
-    ``cluster`` is the running :class:`~rmqkit.cluster.Cluster`, for other faults.
+    ``cluster`` is the running ``Cluster``, for other faults.
     """
 
     cluster: Cluster
@@ -279,7 +279,7 @@ class DLedgerCluster:
         self._undo = ExitStack()
 
     def with_network(self, network: Network) -> Self:
-        """Let the containers on a network reach the cluster, at :meth:`get_namesrv_address`."""
+        """Let the containers on a network reach the cluster, at ``get_namesrv_address``."""
         self._network = network
         return self
 

@@ -60,9 +60,9 @@ def new_cluster_name() -> str:
 class Cluster:
     """A running cluster.
 
-    Get one from ``start_cluster``, ``attach_cluster`` or :meth:`attach`. Peers are named by id (``n0``). If a cluster
+    Get one from ``start_cluster``, ``attach_cluster`` or ``rmq_cluster``. Peers are named by id (``n0``). If a cluster
     has several groups, pass ``group=`` too. Errors of the network and of brokers are raised as
-    :class:`~rmqkit.errors.RmqkitError` with the peer's address.
+    ``RmqkitError`` with the peer's address.
     """
 
     def __init__(
@@ -333,7 +333,7 @@ class Cluster:
         return self.nameserver_hosts.get(target, "")
 
     def kill(self, peer: Peer | str) -> None:
-        """Kill a peer with SIGKILL. It stays down until :meth:`start_process`."""
+        """Kill a peer with SIGKILL. It stays down until ``start_process``."""
         self._expect(peer, down=True)
         self._backend_for(peer).kill(self.process_id_of(peer))
 
@@ -397,7 +397,7 @@ class Cluster:
         if self.spec is None or not self.spec.grpc_endpoint:
             raise NotFoundError(
                 "this cluster has no proxy for gRPC clients",
-                hint="enable the proxy: --rmq-proxy, `rmqkit up --proxy`, or ClusterSpec.local(proxy=True, …)",
+                hint="enable the proxy: --rmq-proxy, `rmqkit up --proxy`, or start_cluster(proxy=True)",
             )
         return self.spec.grpc_endpoint
 
@@ -521,7 +521,7 @@ class Cluster:
         If nobody writes, DLedger never fills an emptied replica. So one message is written to the topic
         ``rmqkit_probe`` if a replica stays behind for some seconds, unless the cluster is read-only. In a cluster that
         rmqkit started, a peer that stays outside the SyncStateSet is restarted, with a warning (docs/known-bugs.md).
-        ``alive`` is called during the wait instead of :meth:`check_alive`.
+        ``alive`` is called during the wait instead of ``check_alive``.
         """
         name = self.peer_set.group_name(group)
         status = wait_caught_up(

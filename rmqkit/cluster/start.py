@@ -57,7 +57,7 @@ def start_cluster(
     ``settings`` replaces the variables, and also ``version``, ``timeout_s`` and the name of the backend.
 
     Raises UsageError or SpecError (invalid arguments), MachineError (no backend, or a failed build), and the errors of
-    :meth:`Cluster.start`.
+    ``Cluster.start``.
     """
     if spec is not None and (version or spec_options or if_supported):
         raise UsageError("version and other options do not apply to a spec", hint="use spec.replace(…) instead")
@@ -98,7 +98,7 @@ def attach_cluster(name: str, *, timeout_s: float | None = None, settings: Setti
 
     The cluster accepts faults, and keeps running after the block. Credentials and TLS settings come from the
     ``RMQKIT_*`` environment variables, or else from the cluster's specification. ``timeout_s`` and ``settings`` are as
-    for :func:`start_cluster`. Raises NotFoundError or EngineError.
+    for ``start_cluster``. Raises NotFoundError or EngineError.
     """
     settings = settings or _read_settings(timeout_s=timeout_s)
     access = access_of(settings)

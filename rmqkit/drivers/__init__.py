@@ -86,7 +86,7 @@ class Target:
 class Received:
     """One message as a consumer received it.
 
-    ``message_id`` is rmqkit's id (:func:`message_id_of`); it is empty if the message has none. ``queue_id`` and
+    ``message_id`` is rmqkit's id (``message_id_of``); it is empty if the message has none. ``queue_id`` and
     ``queue_offset`` are None if the client does not report them. ``token`` identifies the message for the driver's
     ``ack`` and ``later``.
     """

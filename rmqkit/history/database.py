@@ -244,7 +244,7 @@ def _new_database(history: History, metadata: _Metadata) -> Iterator[DuckDBPyCon
 def query(history: History, sql: str) -> tuple[list[str], list[tuple[Any, ...]]]:
     """Run a query and return its column names and rows. Tables of messages also have a column ``message_id``.
 
-    Raises :class:`UsageError` if the query is not valid, and :class:`MachineError` if it needs too much memory.
+    Raises ``UsageError`` if the query is not valid, and ``MachineError`` if it needs too much memory.
     """
     import duckdb  # noqa: PLC0415 - slow to import
 

@@ -45,10 +45,10 @@ _CHECKSUM = re.compile(rb'\{"type": "end", "lines": \d+, "sha256": "(\w+)"\}\n')
 
 
 def load_history(path: Path, *, incomplete_ok: bool = False) -> History:
-    """Load a folder written by :func:`save_history` or :func:`record_history`, or one file of JSON lines.
+    """Load a folder written by ``save_history`` or ``record_history``, or one file of JSON lines.
 
-    Raises :class:`UsageError` if it is damaged, or incomplete because the run was killed. With ``incomplete_ok``, loads
-    the existing part of an incomplete folder and sets :attr:`History.incomplete`, so that it is judged as INCONCLUSIVE.
+    Raises ``UsageError`` if it is damaged, or incomplete because the run was killed. With ``incomplete_ok``, loads
+    the existing part of an incomplete folder and sets ``History.incomplete``, so that it is judged as INCONCLUSIVE.
     """
     history = History()
     hint = "name a file or a folder that a history was saved to"

@@ -50,7 +50,7 @@ SEND_S: Final = 7.0
 
 
 class Sandbox:
-    """A cluster behind an interceptor, for testing a service. Get one from :func:`open_sandbox`.
+    """A cluster behind an interceptor, for testing a service. Get one from ``open_sandbox``.
 
     Give the service ``namesrv_addr`` or ``environment()``. Its traffic is then recorded, and message faults can hit it.
     ``cluster.namesrv_addr`` still leads straight to the brokers.
@@ -86,7 +86,7 @@ class Sandbox:
 
     @property
     def history(self) -> History:
-        """The events of the present test; all events if :meth:`begin_test` was never called."""
+        """The events of the present test; all events if ``begin_test`` was never called."""
         return self.interceptor.history
 
     def begin_test(self, history: History | None = None) -> None:
@@ -153,7 +153,7 @@ class Sandbox:
     def inject(self, fault: Fault | str, **options: Any) -> AbstractContextManager[Injection]:
         """Inject a fault during a block. A text is an item of ``--faults``, such as ``busy:times=5``.
 
-        :func:`~rmqkit.faults.inject` describes the ``options`` and the errors.
+        ``inject`` describes the ``options`` and the errors.
         """
         if isinstance(fault, str):
             fault = parse_block_fault(fault)

@@ -39,6 +39,8 @@ VARIABLES = {
     "verdict": ["Verdict"],
 }
 """The classes for which the guides use a variable, or the fixture with that name after ``rmq_``."""
+NOT_OUR_CODE = re.compile(r"\w+\.(json|md|py|toml|yaml|\w+=\S+|push\b.*)|.*\.get[A-Z].*")
+"""Inline code that names a file, a label, or a part of a Java client."""
 
 
 def test_type_checkers_see_the_same_objects_as_programs() -> None:
@@ -59,8 +61,7 @@ def code_for_users() -> Iterator[tuple[Path, str]]:
         for page in ROOT.glob(pattern):
             text = page.read_text(encoding="utf-8")
             for language, block, span in re.findall(r"(?s)```(\w*)\n(.*?)```|`([^`]+)`", text):
-                is_file_or_label = re.fullmatch(r"(?!rmq_)\w+\.(\w+=\S+|json|jsonl|log|md|py|toml|yaml)", span)
-                if language == "python" or (span and not is_file_or_label):
+                if language == "python" or (span and not NOT_OUR_CODE.fullmatch(span)):
                     yield page, dedent(block or span)
 
 

@@ -188,7 +188,7 @@ def local_ports_needed(*, peers: int = 3, groups: int = 1) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSpec:
-    """A whole cluster. Create one with :meth:`stock` or :meth:`local`, and change it with :meth:`replace`.
+    """A whole cluster. The fixture ``rmq_spec`` returns one; change it with ``replace``.
 
     ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
     ``mode``: how the brokers of a group replicate messages (``rmqkit.cluster.replication.MODES``).

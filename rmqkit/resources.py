@@ -47,12 +47,12 @@ def images_dir() -> Path:
 
 def broker_keys() -> str:
     """Return the table of the keys that RocketMQ knows."""
-    return (_PACKAGE / "spec" / "broker_keys.txt").read_text(encoding="utf-8")
+    return (_PACKAGE / "cluster" / "spec" / "broker_keys.txt").read_text(encoding="utf-8")
 
 
 def known_bugs_file() -> str:
     """Return the text of ``drills/bugs/known_bugs.toml``."""
-    return (_PACKAGE / "bugs" / "known_bugs.toml").read_text(encoding="utf-8")
+    return (_PACKAGE / "drills" / "bugs" / "known_bugs.toml").read_text(encoding="utf-8")
 
 
 def program(name: str) -> str:

@@ -75,7 +75,7 @@ def test_both_mistakes_are_found_under_other_names(sqlite_shop, rmq_audit, style
 
 
 def test_the_fixture_fails_for_a_finding_until_it_is_fixed(sqlite_shop, rmq_audit, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("rmqkit.drills.failed_tests.artifacts_root", lambda *_: tmp_path / "kept")
+    monkeypatch.setattr("rmqkit.fixtures.reports.artifacts_root", lambda *_: tmp_path / "kept")
     options = {"db": "sqlite:///shop.db", "only": "billing", "experiment": "redeliver"}
     with pytest.raises(pytest.fail.Exception, match=r"(?s)FAILED: billing.*balance.*to repeat: pytest"):
         rmq_audit(["python", "order.py"], service="python shop.py", **options)

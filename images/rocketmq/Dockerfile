@@ -1,4 +1,4 @@
-# Apache RocketMQ for rmqkit, built from source or from published jars. The stages are fetch, compile, driver (rmqkit's
+# Apache RocketMQ for rmqkit, built from source or from published jars. The stages are fetch, compile, java (rmqkit's
 # own Java programs) and runtime. README.md describes the build arguments; `rmqkit build` sets them for you.
 # Works with Docker Engine 20.10 and later: no frontend line (it would be pulled), no heredocs, no COPY --link.
 
@@ -7,7 +7,7 @@ ARG BUILD_IMAGE=maven:3.9-eclipse-temurin-8-noble
 ARG RUNTIME_IMAGE=eclipse-temurin:8-jre-noble
 # For SOURCE=image: an image that contains RocketMQ, such as apache/rocketmq:5.5.0.
 ARG IMAGE=scratch
-# reused: IMAGE was built from this file. Keep its RocketMQ, and build only the stages driver and runtime again.
+# reused: IMAGE was built from this file. Keep its RocketMQ, and build only the stages java and runtime again.
 ARG ROCKETMQ=compiled
 FROM ${IMAGE} AS given
 
@@ -20,9 +20,11 @@ USER root
 RUN command -v git >/dev/null || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git ca-certificates \
     && rm -rf /var/lib/apt/lists/*; } || true
 COPY build/ /rmqkit/build/
+COPY java/truststore/ /rmqkit/java/truststore/
 # For build/check.sh, which starts a broker of the default branch.
-COPY launcher/ /rmqkit/launcher/
-COPY ListenOn.java /rmqkit/
+COPY java/launcher/ /rmqkit/java/launcher/
+COPY java/listen_on/ /rmqkit/java/listen_on/
+COPY java/broker_check/ /rmqkit/java/broker_check/
 COPY runtime/jvm-options.table /rmqkit/runtime/
 # Lists of published jars, for releases without a source release.
 COPY jars/ /rmqkit/jars/
@@ -51,7 +53,8 @@ RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
 # The cache key is the content of /src, so release 4.5.1 and the fallback to it share one build.
 FROM ${BUILD_IMAGE} AS compile
 USER root
-COPY build/common.sh build/compile.sh build/logs-utc-stdout.sh build/PemToTruststore.java /rmqkit/build/
+COPY build/common.sh build/compile.sh build/logs-utc-stdout.sh /rmqkit/build/
+COPY java/truststore/ /rmqkit/java/truststore/
 COPY --from=fetch /src /src
 RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     --mount=type=cache,id=rmqkit-maven,target=/var/cache/rmqkit-m2,sharing=private \
@@ -71,27 +74,20 @@ RUN --mount=type=bind,from=given,source=/opt/rocketmq,target=/given set -eu; mkd
 
 FROM ${ROCKETMQ} AS rocketmq
 
-# ---- driver: /out/driver/driver.jar, launcher.jar and fixes.jar --------------------------------------------------
+# ---- java: /out/java has a jar for each of rmqkit's programs --------------------------------------------------------
 # A separate stage, so that a release is not compiled again when only rmqkit's programs change.
-FROM ${BUILD_IMAGE} AS driver
+FROM ${BUILD_IMAGE} AS java
 USER root
-COPY build/common.sh build/driver.sh build/PemToTruststore.java /rmqkit/build/
-COPY driver/ /rmqkit/driver/
-COPY launcher/ /rmqkit/launcher/
-COPY fixes/ /rmqkit/fixes/
+COPY build/common.sh build/java.sh /rmqkit/build/
+COPY java/ /rmqkit/java/
 RUN --mount=type=secret,id=ca_bundle --mount=type=secret,id=maven_settings \
     --mount=type=cache,id=rmqkit-maven,target=/var/cache/rmqkit-m2,sharing=private --mount=type=tmpfs,target=/run/rmqkit \
-    --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib sh /rmqkit/build/driver.sh
+    --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib \
+    sh /rmqkit/build/java.sh driver launcher fixes listen_on tcp_timeout yaml_check
 # The library of RocksDB, which brokers of RocketMQ 5 otherwise unpack at each start.
-RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/driver; \
+RUN --mount=type=bind,from=rocketmq,source=/out/rocketmq/lib,target=/out/rocketmq/lib cd /out/java; \
     library=librocksdbjni-linux$(uname -m | sed 's/^x86_64$/64/; s/^aarch/-aarch/').so; \
     for jar in /out/rocketmq/lib/*rocksdb*.jar; do [ ! -f "$jar" ] || jar xf "$jar" "$library"; done
-COPY ListenOn.java TcpTimeout.java YamlCheck.java /rmqkit/
-RUN cd /out/driver; mkdir classes; compiled=yes; \
-    javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d classes /rmqkit/ListenOn.java || compiled=no; \
-    javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d classes /rmqkit/TcpTimeout.java; \
-    javac -source 8 -target 8 -nowarn -d classes /rmqkit/YamlCheck.java; \
-    echo "listen_on=$compiled" >>driver.env
 
 # ---- runtime -------------------------------------------------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime
@@ -113,7 +109,7 @@ COPY --from=rocketmq /out/rocketmq /opt/rocketmq
 RUN find /opt/rocketmq/conf -name '*logback*.xml' -exec \
     sed -i 's/<maxFileSize>[^<]*/<maxFileSize>16MB/; s/<maxIndex>[^<]*/<maxIndex>3/' {} +
 COPY runtime/ /usr/local/lib/rmq/
-COPY --from=driver /out/driver/ /usr/local/lib/rmq/
+COPY --from=java /out/java/ /usr/local/lib/rmq/
 COPY --from=rocketmq /out/build.env /tmp/rmqkit-info/build.env
 COPY build/build-info.sh /tmp/rmqkit-info/
 # If this is empty, BUILD-INFO.json names the ref or release that was built.
@@ -128,7 +124,7 @@ RUN set -eu; chmod -R a+rX /usr/local/lib/rmq; mv /usr/local/lib/rmq/rmq /usr/lo
       echo "iptables=$(has command -v iptables)"; echo "tc=$(has command -v tc)"; \
       echo "mkfs.ext4=$(has command -v mkfs.ext4)"; \
       echo "faketime=$(has ls /usr/lib/*/faketime/libfaketimeMT.so.1)"; } >/tmp/rmqkit-info/runtime.env; \
-    mv /usr/local/lib/rmq/driver.env /tmp/rmqkit-info/; \
+    mv /usr/local/lib/rmq/java.env /tmp/rmqkit-info/; \
     sh /tmp/rmqkit-info/build-info.sh /tmp/rmqkit-info/*.env >/opt/rocketmq/BUILD-INFO.json; \
     rm -rf /tmp/rmqkit-info; \
     mkdir -p /var/lib/rocketmq /etc/rocketmq; chmod 1777 /var/lib/rocketmq

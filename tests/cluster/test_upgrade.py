@@ -26,7 +26,7 @@ def upgrade(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Switch to an rmqkit with another entrypoint and launcher, which can neither fetch nor compile RocketMQ."""
     files = shutil.copytree(images_dir() / "rocketmq", folder / "rocketmq")
     (files / "runtime/rmq").write_text("#!/bin/sh\ngrep -ao Upgraded.class /usr/local/lib/rmq/launcher.jar\n")
-    (files / "launcher/Upgraded.java").write_text("class Upgraded {}")
+    (files / "java/launcher/Upgraded.java").write_text("class Upgraded {}")
     for script in ("fetch.sh", "compile.sh"):  # Docker's cache has no result of these either
         (files / "build" / script).write_text("exit 1")
     for module in ("build", "backends.docker", "backends.distribution"):
@@ -83,6 +83,6 @@ def test_a_distribution_gets_the_new_launcher(
     assert "Upgraded.class" not in launcher()
     files = upgrade(tmp_path, monkeypatch)
     assert "Upgraded.class" in launcher()
-    (files / "launcher/Upgraded.java").write_text("not Java")
+    (files / "java/launcher/Upgraded.java").write_text("not Java")
     with pytest.raises(DistributionError, match=r"(?s)cannot compile rmqkit's launcher.*Upgraded\.java"):
         launcher()

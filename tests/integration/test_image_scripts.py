@@ -316,18 +316,18 @@ def test_an_incompatible_program_is_left_out_without_failing_the_image(tmp_path:
     tools, out = tmp_path / "bin", tmp_path / "out"
     tools.mkdir()
     javac = f"""#!/bin/sh
-case "$*" in *"/rmqkit/{misfit}/"*) echo 'Main.java:1: error: cannot find symbol'; exit 1 ;; esac
+case "$*" in *"/rmqkit/java/{misfit}/"*) echo 'Main.java:1: error: cannot find symbol'; exit 1 ;; esac
 """
     for name, text in {"javac": javac, "jar": '#!/bin/sh\n: >"$2"\n'}.items():
         (tools / name).write_text(text)
         (tools / name).chmod(0o755)
     (tmp_path / "rmqkit").symlink_to(IMAGE)
     environment = {"PATH": f"{tools}:{os.environ['PATH']}", "RMQKIT_ROOT": str(tmp_path)}
-    done = run("sh", str(BUILD / "driver.sh"), env=environment)
+    done = run("sh", str(BUILD / "java.sh"), "driver", "launcher", env=environment)
     assert done.returncode == 0, done.stderr
-    notes = dict(line.split("=", 1) for line in (out / "driver/driver.env").read_text().splitlines())
+    notes = dict(line.split("=", 1) for line in (out / "java/java.env").read_text().splitlines())
     for program in ("driver", "launcher"):
         fits = program != misfit
         assert notes[program] == ("yes" if fits else "no: error: cannot find symbol")
-        assert (out / f"driver/{program}.jar").exists() == fits
+        assert (out / f"java/{program}.jar").exists() == fits
     assert ("does not compile" in done.stdout) == (misfit != "none")

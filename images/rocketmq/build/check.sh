@@ -7,14 +7,12 @@ set -eu
 home=$ROOT/out/rocketmq work=$RMQKIT_TMP/check
 
 step "checking that a broker starts"
-RMQKIT_PROGRAMS=launcher sh "$ROOT"/rmqkit/build/driver.sh >/dev/null
-error=$(sed -n 's/^launcher=no: //p' "$ROOT"/out/driver/driver.env)
-[ -z "$error" ] || die "rmqkit's launcher does not compile against it: $error"
+sh "$ROOT"/rmqkit/build/java.sh launcher listen_on broker_check >/dev/null
+error=$(sed -n "s/=no: / does not compile against it: /p" "$ROOT"/out/java/java.env | head -n 1)
+[ -z "$error" ] || die "rmqkit's $error"
 
 mkdir "$work"
-export CLASSPATH="$work:$ROOT/out/driver/launcher.jar:$home/lib/*"
-javac -XDignore.symbol.file -source 8 -target 8 -nowarn -d "$work" \
-    "$ROOT"/rmqkit/ListenOn.java "$ROOT"/rmqkit/build/BrokerCheck.java
+export CLASSPATH="$ROOT/out/java/*:$home/lib/*"
 
 # Java 8 needs none of these options, and ignores this variable.
 opens=$(grep -o -- '--add-.*' "$ROOT"/rmqkit/runtime/jvm-options.table)

@@ -41,7 +41,8 @@ use_ca_bundle() {
     cat "$RMQKIT_SECRETS/ca_bundle" /etc/ssl/certs/ca-certificates.crt >"$RMQKIT_TMP/ca.pem" 2>/dev/null || true
     export GIT_SSL_CAINFO="$RMQKIT_TMP/ca.pem" CURL_CA_BUNDLE="$RMQKIT_TMP/ca.pem" SSL_CERT_FILE="$RMQKIT_TMP/ca.pem"
     # keytool takes one certificate a call and half a second for each; this takes all in one second.
-    javac -d "$RMQKIT_TMP" "$ROOT"/rmqkit/build/PemToTruststore.java
+    # java.sh cannot compile it, because the stages before java.sh need it for their downloads.
+    javac -d "$RMQKIT_TMP" "$ROOT"/rmqkit/java/truststore/PemToTruststore.java
     java -cp "$RMQKIT_TMP" PemToTruststore "$RMQKIT_SECRETS/ca_bundle" "$RMQKIT_TMP/truststore.jks"
     export MAVEN_OPTS="${MAVEN_OPTS:-} -Djavax.net.ssl.trustStore=$RMQKIT_TMP/truststore.jks -Djavax.net.ssl.trustStorePassword=changeit"
 }

@@ -1,28 +1,29 @@
 #!/bin/sh
-# Compiles rmqkit's Java programs against the RocketMQ that was just built, into /out/driver: the Java driver, the broker
-# launcher and the fixes. RMQKIT_PROGRAMS selects some of them.
-# If the driver or the launcher does not compile, the build continues, and BUILD-INFO.json says what is missing.
+# java.sh NAME...: compiles each folder java/NAME into /out/java/NAME.jar, against the RocketMQ that was just built and the
+# jars before it. Plain processes may have no shell and no JDK, so rmqkit/cluster/backends/distribution.py compiles theirs.
+# If a program other than the fixes does not compile, the build continues, and java.env says why it is missing.
 set -eu
 # shellcheck source-path=SCRIPTDIR source=common.sh
 . "${RMQKIT_ROOT:-}"/rmqkit/build/common.sh
-NOTES=$ROOT/out/driver/driver.env
-mkdir -p "$ROOT"/out/driver
+OUT=$ROOT/out/java
+NOTES=$OUT/java.env
+mkdir -p "$OUT"
 : >"$NOTES"
 
 compile() { # NAME
-    mkdir "$ROOT"/out/driver/classes
+    mkdir "$OUT"/classes
     # -source 8: the runtime image may have an older Java than this one.
-    if javac -source 8 -target 8 -nowarn -Xlint:none -encoding UTF-8 -cp "$ROOT/out/rocketmq/lib/*:$ROOT/out/driver/*" \
-        -d "$ROOT"/out/driver/classes "$ROOT"/rmqkit/"$1"/*.java >"$ROOT"/out/driver/javac.log 2>&1; then
-        jar cf "$ROOT"/out/driver/"$1".jar -C "$ROOT"/out/driver/classes .
-        chmod 0644 "$ROOT"/out/driver/"$1".jar
+    if javac -XDignore.symbol.file -source 8 -target 8 -nowarn -Xlint:none -proc:none -encoding UTF-8 \
+        -cp "$ROOT/out/rocketmq/lib/*:$OUT/*" -d "$OUT"/classes "$ROOT"/rmqkit/java/"$1"/*.java >"$OUT"/javac.log 2>&1; then
+        jar cf "$OUT/$1.jar" -C "$OUT"/classes .
+        chmod 0644 "$OUT/$1.jar"
         note "$1" yes
     else
-        say "NOTE: the $1 does not compile against this version; it is left out:"
-        grep error: "$ROOT"/out/driver/javac.log >&2 || tail -n 5 "$ROOT"/out/driver/javac.log >&2
-        note "$1" "no: $(grep -m 1 -o 'error: .*' "$ROOT"/out/driver/javac.log || echo 'javac failed')"
+        say "NOTE: java/$1 does not compile against this version; it is left out:"
+        grep error: "$OUT"/javac.log >&2 || tail -n 5 "$OUT"/javac.log >&2
+        note "$1" "no: $(grep -m 1 -o 'error: .*' "$OUT"/javac.log || echo 'javac failed')"
     fi
-    rm -rf "$ROOT"/out/driver/classes "$ROOT"/out/driver/javac.log
+    rm -rf "$OUT"/classes "$OUT"/javac.log
 }
 
 # The releases are FIXED_RELEASES of rmqkit/cluster/spec/versions.py.
@@ -33,13 +34,13 @@ compile_fixes() {
     fi
     fetch_byte_buddy
     compile fixes
-    [ -f "$ROOT"/out/driver/fixes.jar ] || die "the fixes do not compile against this RocketMQ" "use an unmodified release"
-    jar ufm "$ROOT"/out/driver/fixes.jar "$ROOT"/rmqkit/fixes/META-INF/MANIFEST.MF
-    chmod 0644 "$ROOT"/out/driver/*.jar
+    [ -f "$OUT"/fixes.jar ] || die "the fixes do not compile against this RocketMQ" "use an unmodified release"
+    jar ufm "$OUT"/fixes.jar "$ROOT"/rmqkit/java/fixes/META-INF/MANIFEST.MF
+    chmod 0644 "$OUT"/*.jar
 }
 
 fetch_byte_buddy() {
-    read -r checksum path <"$ROOT"/rmqkit/fixes/byte-buddy.sha256
+    read -r checksum path <"$ROOT"/rmqkit/java/fixes/byte-buddy.sha256
     if [ ! -f "$RMQKIT_M2/$path" ]; then
         use_ca_bundle
         use_maven_settings
@@ -47,10 +48,10 @@ fetch_byte_buddy() {
             -Dartifact="net.bytebuddy:byte-buddy:$(basename "${path%/*}")" || mvn_failed "the agent with the fixes" "$RMQKIT_TMP/get.log"
     fi
     echo "$checksum  $RMQKIT_M2/$path" | sha256sum --quiet -c - ||
-        die "$path does not have the checksum in images/rocketmq/fixes/byte-buddy.sha256" "does the mirror serve modified files?"
-    cp "$RMQKIT_M2/$path" "$ROOT"/out/driver/byte-buddy.jar
+        die "$path does not have the checksum in images/rocketmq/java/fixes/byte-buddy.sha256" "does the mirror serve modified files?"
+    cp "$RMQKIT_M2/$path" "$OUT"/byte-buddy.jar
 }
 
-for program in ${RMQKIT_PROGRAMS:-driver launcher fixes}; do
+for program in "$@"; do
     if [ "$program" = fixes ]; then compile_fixes; else compile "$program"; fi
 done

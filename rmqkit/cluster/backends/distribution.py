@@ -58,7 +58,7 @@ from rmqkit.cluster.build import (
 from rmqkit.cluster.locks import try_file_lock, wait_for_lock
 from rmqkit.cluster.spec.versions import NO_SOURCE_RELEASE
 from rmqkit.errors import DistributionError, ImageError, MachineError, UsageError
-from rmqkit.resources import images_dir, program, replacing, temp_prefix
+from rmqkit.resources import images_dir, replacing, temp_prefix
 from rmqkit.settings import Settings
 from rmqkit.system.signals import signals_deferred
 
@@ -110,7 +110,7 @@ class Cache:
     @property
     def listen_on(self) -> Path:
         """The folder of the class ``ListenOn``, compiled from its current source."""
-        return self.root / FORMAT / "classes" / hashlib.sha256(_listen_on_source()).hexdigest()[:16]
+        return self.root / FORMAT / "classes" / checksum_of(_listen_on_sources())
 
     @property
     def staging(self) -> Path:
@@ -329,7 +329,7 @@ def _cache_key(request: BuildRequest, arguments: Mapping[str, str], java: Java) 
         return ""
     inputs = {**arguments, "JAVA": java.version, "REFRESH": ""}
     files = own_files("build") | own_files("jars")
-    del files["driver.sh"]  # it compiles rmqkit's programs, not RocketMQ
+    del files["java.sh"]  # it compiles rmqkit's programs, not RocketMQ
     return checksum_of(files | {name: value.encode() for name, value in inputs.items()})
 
 
@@ -701,10 +701,11 @@ def _fetch_jar(cache: Cache, digest: str, path: str) -> Path:
     return jar.absolute()
 
 
-def _listen_on_source() -> bytes:
+def _listen_on_sources() -> dict[str, bytes]:
+    files = own_files("java/listen_on")
     if sys.platform != "linux":
-        return program(f"{LISTEN_ON}.java").encode()
-    return (images_dir() / "rocketmq" / f"{LISTEN_ON}.java").read_bytes()
+        del files["BindHook.java"]
+    return files
 
 
 def compile_listen_on(cache: Cache, java: Java) -> Path:
@@ -714,7 +715,7 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
     """
     if not cache.listen_on.is_dir():
         hint = "select another Java with RMQKIT_JAVA, or use Docker (--backend docker)"
-        files = {f"{LISTEN_ON}.java": _listen_on_source()}
+        files = _listen_on_sources()
         with _compiled(LISTEN_ON, files, cache=cache, java=java, hint=hint) as classes, suppress(OSError):
             classes.rename(cache.listen_on)  # fails if another process was faster
     return cache.listen_on
@@ -722,7 +723,7 @@ def compile_listen_on(cache: Cache, java: Java) -> Path:
 
 def compile_fixes(distribution: Distribution, *, cache: Cache, java: Java) -> Path:
     """Return the Java agent with the fixes, and add Byte Buddy to the distribution. Raises DistributionError."""
-    digest, path = own_files("fixes")["byte-buddy.sha256"].decode().split()
+    digest, path = own_files("java/fixes")["byte-buddy.sha256"].decode().split()
     library = distribution.home / "lib" / "byte-buddy.jar"
     if not _has_checksum(library, digest):
         with replacing(library) as unfinished:
@@ -731,11 +732,11 @@ def compile_fixes(distribution: Distribution, *, cache: Cache, java: Java) -> Pa
 
 
 def compile_program(name: str, distribution: Distribution, *, cache: Cache, java: Java, hint: str = "") -> Path:
-    """Return the jar of the folder ``images/rocketmq/NAME``, which is compiled against a distribution on first use.
+    """Return the jar of the folder ``images/rocketmq/java/NAME``, compiled against a distribution on first use.
 
     The jar also has the launcher's classes. Raises DistributionError with the ``hint``.
     """
-    files = own_files("launcher") | own_files(name)
+    files = own_files("java/launcher") | own_files(f"java/{name}")
     jar = distribution.folder / f"{name}-{checksum_of(files)}.jar"
     if not jar.is_file():
         libraries = os.pathsep.join(map(str, sorted(distribution.home.absolute().glob("lib/*.jar"))))
@@ -750,7 +751,10 @@ def compile_program(name: str, distribution: Distribution, *, cache: Cache, java
 def _compiled(
     name: str, files: Mapping[str, bytes], *options: str, cache: Cache, java: Java, hint: str
 ) -> Iterator[Path]:
-    """Yield a temporary folder in the cache with the ``files`` and their classes."""
+    """Yield a temporary folder in the cache with the ``files`` and their classes.
+
+    The image's ``java.sh`` cannot do this, because it needs a shell and a JDK.
+    """
     if java.jdk:
         compiler = [str(java.compiler), "-J-XX:TieredStopAtLevel=1", "-XDignore.symbol.file"]
     else:

@@ -226,9 +226,9 @@ MAIN_CLASSES: Final = {
     "proxy": "org.apache.rocketmq.proxy.ProxyStartup",
 }
 LAUNCHER: Final = "rmqkit.BrokerLauncher"
-"""The main class that starts a broker with a timing profile (``images/rocketmq/launcher``)."""
+"""The main class that starts a broker with a timing profile (``images/rocketmq/java/launcher``)."""
 LISTEN_ON: Final = "ListenOn"
-"""The main class that makes another one listen on a single address (``images/rocketmq/ListenOn.java``)."""
+"""The main class that makes another one listen on a single address (``images/rocketmq/java/listen_on``)."""
 LISTEN_ON_OPENS: Final = ("--add-opens=java.base/java.net=ALL-UNNAMED", "--add-opens=java.base/sun.net=ALL-UNNAMED")
 _MEMORY_OPTION = re.compile(r"(-Xmx|-XX:MaxHeapSize=|-XX:MaxDirectMemorySize=)(\d+)([kKmMgGtT]?)$")
 _COLLECTOR_OPTION = re.compile(r"-XX:\+Use\w+GC")
@@ -314,6 +314,8 @@ def jvm_command(
         folder, address = listen_on
         if java.major > 8:
             options += LISTEN_ON_OPENS
+        if sys.platform != "linux":
+            options.append("-Drmqkit.portable=true")
         paths.insert(0, folder)
         main = [LISTEN_ON, address, *main]
     arguments = ["-pm", "cluster", "-pc"] if role == "proxy" else ["-c"]

@@ -384,7 +384,7 @@ class Child:
 
 
 class PortableChild(Child):
-    """A JVM on Windows or macOS, whose main class is ``programs/ListenOn.java``.
+    """A JVM on Windows or macOS, whose main class is ``ListenOn`` (``images/rocketmq/java/listen_on``).
 
     If the supervisor is killed, Windows kills the members of its job. On macOS, the JVM halts at the end of its input.
     A paused one does too, because the kernel continues a process group that has lost its parent in the same session.

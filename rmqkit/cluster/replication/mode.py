@@ -117,7 +117,7 @@ class Replication(abc.ABC):
     def timing(self, config: Mapping[str, str]) -> str:
         """Return the timing profile with which a broker was started.
 
-        Only brokers started by rmqkit's launcher (images/rocketmq/launcher) report their interval. RocketMQ has no
+        Only brokers started by rmqkit's launcher (images/rocketmq/java/launcher) report their interval. RocketMQ has no
         such setting.
         """
         return timing_of(int(config.get("heartBeatTimeIntervalMs", HEARTBEATS_MS[STOCK])))

@@ -31,7 +31,7 @@ PROXY_MILLICORES: Final = 1000
 PROXY_MAX_MB: Final = 2048
 PROXY_PORT: Final = 8081
 TCP_TIMEOUT_MS: Final = 10_000
-"""After a node's crash, nothing resets the connections to its pods: see ``images/rocketmq/TcpTimeout.java``."""
+"""After a node's crash, nothing resets the connections to its pods: see ``images/rocketmq/java/tcp_timeout``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

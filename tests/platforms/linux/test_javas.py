@@ -84,9 +84,8 @@ def test_every_suitable_java_gives_up_a_connection_that_takes_no_data(machine: P
     (tmp_path / "Writer.java").write_text(WRITER)
     javac = pick_java(machine.javas, required, build=True).home / "bin" / "javac"
     options = ["-XDignore.symbol.file", "-source", "8", "-target", "8", "-d", "."]
-    subprocess.run(
-        [javac, *options, "Writer.java", images_dir() / "rocketmq/TcpTimeout.java"], cwd=tmp_path, check=True
-    )
+    source = images_dir() / "rocketmq/java/tcp_timeout/TcpTimeout.java"
+    subprocess.run([javac, *options, "Writer.java", source], cwd=tmp_path, check=True)
     timeout = ["-Djava.nio.channels.spi.SelectorProvider=TcpTimeout", "-Drmqkit.tcpTimeoutMs=500"]
     for java in (java for java in machine.javas if not required.unsupported_reason(java)):
         chosen = jvm_options("broker", major=java.major, heap=512, data=tmp_path, home=tmp_path)

@@ -77,7 +77,8 @@ class VeryBusy(Busy):
 
 
 def test_a_registered_fault_can_be_named_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_REGISTRY", registry.registered_faults())
+    copy = registry.registered_faults()
+    monkeypatch.setattr(registry, "_registry", lambda: copy)
     register_fault(VeryBusy)
     assert FaultChoice.parse("very-busy:level=2").create() == VeryBusy(level=2)
     assert Schedule.parse('{"steps": [{"fault": "very-busy", "level": 2}]}').steps[0].fault == VeryBusy(level=2)
@@ -94,7 +95,7 @@ def test_a_fault_cannot_take_the_name_of_another() -> None:
 
 
 def test_an_installed_package_can_bring_a_fault(tmp_path: Path) -> None:
-    (tmp_path / "ours.py").write_text("from rmqkit.faults import Busy\nclass Ours(Busy): kind = 'ours'\n")
+    (tmp_path / "ours.py").write_text("from rmqkit.services.message_faults import Busy\nclass Ours(Busy): kind = 'ours'\n")
     metadata = tmp_path / "ours-1.dist-info"
     metadata.mkdir()
     (metadata / "METADATA").write_text("Name: ours\nVersion: 1\n")

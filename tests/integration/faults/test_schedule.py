@@ -52,7 +52,7 @@ def test_a_seed_always_gives_the_same_schedule() -> None:
 
 
 def test_every_fault_of_the_package_can_be_in_a_schedule() -> None:
-    items = (*vars(faults).values(), *vars(message_faults).values())
+    items = [item for name, item in (vars(faults) | vars(message_faults)).items() if not name.startswith("_")]
     classes = {item for item in items if isinstance(item, type) and issubclass(item, faults.Fault)}
     bases = {faults.Fault, faults.PeerFault, message_faults.MessageFault}
     bases |= {message_faults.ConsumerFault, message_faults.ProducerFault}

@@ -17,7 +17,7 @@ TIME_LIMITS_S = {"cluster": 900, "failover": 900, "long": 1800}
 
 TESTS = Path(__file__).parent / "tests"
 TEST_MODULES = ("hypothesis", "pytest_timeout")
-"""Some modules of the extra ``test``, which only the failover tests can do without."""
+"""Some modules of the dependency group ``test``, which only the failover tests can do without."""
 DEV_MODULES = (*TEST_MODULES, "trustme")
 
 
@@ -57,7 +57,8 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     runs_everything = session.config.args_source is not pytest.Config.ArgsSource.ARGS
     modules = DEV_MODULES if runs_everything else TEST_MODULES
     if not _selects_failover_tests(session.config) and not all(map(find_spec, modules)):
-        raise pytest.UsageError("run pytest -m failover, or install what the other tests need: pip install -e '.[dev]'")
+        install = "pip install --upgrade pip && pip install -e . --group dev"
+        raise pytest.UsageError(f"run pytest -m failover, or install what the other tests need: {install}")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -57,7 +57,8 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: pip install --constraint requirements-dev.txt --editable ".[dev,embedded]" uv
+      - run: python -m pip install --constraint requirements-dev.txt pip
+      - run: python -m pip install --constraint requirements-dev.txt --editable . --group dev uv
       - run: >-
           python -m pytest tests/smoke tests/platforms/windows
           tests/integration/test_portability.py tests/integration/test_system.py --all

@@ -9,7 +9,7 @@
 # shellcheck source=scripts/lib/debian.sh
 . "$(dirname "${BASH_SOURCE[0]}")/debian.sh"
 
-# The folder with dockerd.pid and dockerd.log if we started the engine, else empty.
+# The folder with dockerd.pid and dockerd.log. It exists only if we started the engine. The caller may choose its name.
 ENGINE_STATE=${ENGINE_STATE:-}
 # The Debian release that provides the Compose and buildx plugins if the installed release has no Compose v2.
 ENGINE_PLUGIN_SUITE=trixie
@@ -98,7 +98,8 @@ engine_ensure() {
 
 _engine_start() {
     local started_at=$SECONDS pid
-    ENGINE_STATE=$(mktemp -d "${TMPDIR:-/tmp}/rmqkit-engine.XXXXXX")
+    ENGINE_STATE=${ENGINE_STATE:-$(mktemp -d "${TMPDIR:-/tmp}/rmqkit-engine.XXXXXX")}
+    mkdir -p "$ENGINE_STATE"
     # Use a new session, so that Ctrl-C does not stop the engine while the clean-up still needs it.
     # shellcheck disable=SC2086  # the options must be split into words
     setsid dockerd --pidfile "$ENGINE_STATE/dockerd.pid" ${RMQKIT_DOCKERD_OPTIONS:-} >"$ENGINE_STATE/dockerd.log" 2>&1 </dev/null &
@@ -116,6 +117,9 @@ _engine_start() {
     _engine_say "Docker Engine $(docker version --format '{{.Server.Version}}') started for this run ($((SECONDS - started_at)) s)"
 }
 
+# A zombie has ended. The shell that started the engine may be gone, and not every container has an init that reaps it.
+_engine_runs() { grep -qsE '^State:[[:space:]]+[A-Y]' "/proc/$1/status"; }
+
 engine_stop() {
     [ -n "$ENGINE_STATE" ] || return 0
     local pid started_at=$SECONDS children=''
@@ -127,8 +131,8 @@ engine_stop() {
         # dockerd stops its containers first, then containerd. Wait for both daemons to exit.
         local each
         for each in $pid $children; do
-            while kill -0 "$each" 2>/dev/null && [ $((SECONDS - started_at)) -lt 45 ]; do sleep 0.2; done
-            if kill -0 "$each" 2>/dev/null; then
+            while _engine_runs "$each" && [ $((SECONDS - started_at)) -lt 45 ]; do sleep 0.2; done
+            if _engine_runs "$each"; then
                 _engine_say "pid $each of the engine does not end; killing it"
                 kill -KILL "$each" 2>/dev/null || true
             fi

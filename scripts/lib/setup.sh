@@ -2,7 +2,8 @@
 # Set-up shared by scripts/test and scripts/drill: the virtual environment, the engine and the images. Also handles
 # signals, so that a long command exits before the clean-up removes what it uses. Each step prints its name and duration,
 # and returns quickly if there is nothing to do.
-# Needs $ROOT (the checkout). Sources engine.sh for Docker Engine and Compose.
+# scripts/runner/machine.py calls these functions, too. Needs $ROOT (the checkout).
+# Sources engine.sh for Docker Engine and Compose.
 #
 # Functions called by `timed` run without errexit, because bash disables it left of `||` and in conditions. A *_ensure
 # function must therefore handle failures explicitly, with `|| die` or `|| return`.
@@ -16,6 +17,8 @@ if [ "${SUDO_UID:-0}" != 0 ] && [ "$(id -u)" = 0 ]; then
     VENV=${RMQKIT_VENV:-$ROOT/.venv-root}
     export RMQKIT_CACHE=${RMQKIT_CACHE:-/var/cache/rmqkit} RUFF_CACHE_DIR=$VENV/ruff MYPY_CACHE_DIR=$VENV/mypy
 fi
+# Its first line identifies the requirements. Each further line is an extra or a group that was installed completely.
+MARK=$VENV/.rmqkit-made-from
 # The current step. The scripts report it if they exit early.
 STEP=
 
@@ -114,24 +117,28 @@ _python_found() {
     return 1
 }
 
-# venv_ensure [EXTRA...]: makes sure that the virtual environment has rmqkit (editable) with these extras, in the versions
-# of the lock file. Recreates the environment if the requirements or the chosen Python change.
+# venv_ensure [EXTRA | --group=GROUP]: makes sure that the virtual environment has rmqkit (editable) with this extra or
+# dependency group, in the versions of the lock file. Recreates it if the requirements or the chosen Python change.
 venv_ensure() {
     find_python
-    local mark=$VENV/.rmqkit-made-from want extra missing=''
+    local want
     want=$(cd "$ROOT" && { echo "$ROOT $PYTHON ${RMQKIT_TEST_DEPENDENCIES:-}" && cat pyproject.toml requirements-dev.txt; } | cksum) ||
         die "cannot read pyproject.toml and requirements-dev.txt in $ROOT"
-    # The first line of the mark identifies the requirements. Each further line is an extra that was installed completely.
-    if [ "$(head -n 1 "$mark" 2>/dev/null)" = "$want" ] && [ -x "$VENV/bin/rmqkit" ] && "$VENV/bin/python" -c '' 2>/dev/null; then
-        for extra; do grep -qxF "$extra" "$mark" || missing=1; done
-        [ -n "$missing" ] || return 0
-    else
-        rm -f "$mark" || die "cannot replace $VENV" "check its owner and permissions, or name another folder with RMQKIT_VENV"
-        _venv_create
+    if [ "$(head -n 1 "$MARK" 2>/dev/null)" = "$want" ] && [ -x "$VENV/bin/rmqkit" ] && "$VENV/bin/python" -c '' 2>/dev/null; then
+        [ $# = 0 ] || venv_add "$1"
+        return
     fi
-    _install_rmqkit "$ROOT${1:+[$(IFS=, && echo "$*")]}"
-    [ -f "$mark" ] || echo "$want" >"$mark" || die "cannot write $mark"
-    printf '%s\n' "$@" >>"$mark"
+    rm -f "$MARK" || die "cannot replace $VENV" "check its owner and permissions, or name another folder with RMQKIT_VENV"
+    _venv_create
+    _install_rmqkit "${1:-}"
+    printf '%s\n' "$want" "${1:-}" >"$MARK" || die "cannot write $MARK"
+}
+
+# venv_add EXTRA | --group=GROUP: installs more into the environment, unless it is there already.
+venv_add() {
+    ! grep -qsxF -e "$1" "$MARK" || return 0
+    _install_rmqkit "$1"
+    printf '%s\n' "$1" >>"$MARK"
 }
 
 _venv_create() {
@@ -160,13 +167,19 @@ _venv_with_debian_pip() ( # FOLDER
     "$python" "$wheel/pip" install --quiet --disable-pip-version-check --no-index --no-compile "$wheel"
 )
 
-_install_rmqkit() {
+_install_rmqkit() { # EXTRA | --group=GROUP | ''
+    local wanted=(--editable "$ROOT${1:+[$1]}") locked=(--constraint "$ROOT/requirements-dev.txt")
+    [[ $1 != --group=* ]] || wanted=(--group "$ROOT/pyproject.toml:${1#*=}" --editable "$ROOT")
     case ${RMQKIT_TEST_DEPENDENCIES:-locked} in
-        locked) _pip_install --constraint "$ROOT/requirements-dev.txt" --editable "$1" ;;
+        locked)
+            # The pip that comes with Python may be too old for groups.
+            [[ $1 != --group=* ]] || pip_install "${locked[@]}" pip
+            pip_install "${locked[@]}" "${wanted[@]}"
+            ;;
         lowest)
             # pip cannot choose the lowest versions.
-            _pip_install uv
-            run_interruptible "$VENV/bin/uv" pip install --quiet --python "$VENV" --resolution lowest-direct --editable "$1" ||
+            pip_install uv
+            run_interruptible "$VENV/bin/uv" pip install --quiet --python "$VENV" --resolution lowest-direct "${wanted[@]}" ||
                 die "uv could not install the lowest versions that pyproject.toml allows" "see uv's message above"
             ;;
         *) die "RMQKIT_TEST_DEPENDENCIES is '$RMQKIT_TEST_DEPENDENCIES'" "set it to locked or lowest" ;;
@@ -174,21 +187,15 @@ _install_rmqkit() {
 }
 
 # Compiling every module takes longer than the rest of the installation, and most of them are never imported.
-_pip_install() {
+pip_install() {
     run_interruptible "$VENV/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile "$@" ||
         die "pip could not install ${*: -1}" \
             "see pip's message above, and check that the package index is reachable (pip reads PIP_INDEX_URL and HTTPS_PROXY)"
 }
 
-# Gives rocketmq-client-python its library. The extra test has that client only on this platform.
+# Gives rocketmq-client-python its library. The group test has that client only on this platform.
 librocketmq_ensure() {
-    [ "$(uname -sm)" != "Linux x86_64" ] || run_interruptible "$VENV/bin/rmqkit" install-librocketmq >&2
-}
-
-# Installs the gRPC client in a separate folder, because another client in the environment has the same import name.
-grpc_client_ensure() {
-    [ -d "$VENV/grpc/rocketmq" ] ||
-        _pip_install --target "$VENV/grpc" "$(sed -n 's/^grpc = \["\(.*\)"\].*$/\1/p' "$ROOT/pyproject.toml")"
+    [ "$(uname -sm)" != "Linux x86_64" ] || run_interruptible "$VENV/bin/rmqkit" install-librocketmq >&2 || exit 4
 }
 
 # ---- images -------------------------------------------------------------------------------------------------------
@@ -235,52 +242,11 @@ docker_is_available() {
     }
 }
 
-# have_java: succeeds if a JDK and Maven are installed. rmqkit checks whether the JDK suits a RocketMQ version.
-have_java() {
-    command -v mvn >/dev/null && { [ -n "${RMQKIT_JAVA:-}${JAVA_HOME:-}" ] || command -v javac >/dev/null; }
-}
+# ---- system packages ----------------------------------------------------------------------------------------------
 
-# java_ensure: makes sure that a JDK and Maven are installed, for the process backend.
-java_ensure() {
+# packages_install PACKAGE...: installs Debian packages if that is allowed, and otherwise exits with advice.
+packages_install() {
     local advice
-    ! have_java || return 0
-    advice=$(_engine_may_install "a JDK (8 to 21) and Maven") ||
-        die "clusters of plain processes need a JDK and Maven, and one of them is not in the PATH" "$advice"
-    _engine_apt default-jdk-headless maven
-}
-
-# browser_ensure: makes sure that Chromium or Chrome is installed, for the tests of the live page.
-browser_ensure() {
-    local advice
-    ! command -v chromium google-chrome >/dev/null || return 0
-    advice=$(_engine_may_install Chromium) || die "the tests of the live page need chromium or google-chrome in the PATH" "$advice"
-    _engine_apt chromium
-}
-
-# go_ensure: puts a Go in the PATH that is new enough for bindings/go, and so for all tests in Go.
-go_ensure() {
-    local advice toolchain
-    if ! command -v go >/dev/null; then
-        advice=$(_engine_may_install Go) || die "the tests of the Go client need Go, which is not in the PATH" "$advice"
-        _engine_apt golang-go
-    fi
-    ! go -C "$ROOT/bindings/go" list -m >/dev/null 2>&1 || return 0
-    # Since 1.21, Go downloads a newer Go as a module. Do the same for an older one, such as 1.19 of Debian 12.
-    toolchain=golang.org/toolchain@v0.0.1-go1.24.13.$(go env GOHOSTOS)-$(go env GOHOSTARCH)
-    go mod download "$toolchain" ||
-        die "$(go env GOVERSION) is too old, and could not download a newer Go" "put Go 1.23 or later first in the PATH"
-    GOROOT=$(go env GOMODCACHE)/$toolchain
-    chmod -R a+x "$GOROOT/bin" "$GOROOT/pkg/tool" # a module has no file modes
-    export GOROOT PATH=$GOROOT/bin:$PATH
-}
-
-# The tests start private servers, so only the programs are needed.
-databases_ensure() {
-    local advice missing=()
-    PATH=$PATH:/usr/sbin command -v mysqld mariadbd >/dev/null || missing+=(mariadb-server)
-    command -v initdb /usr/lib/postgresql/*/bin/initdb >/dev/null || missing+=(postgresql)
-    command -v redis-server >/dev/null || missing+=(redis-server)
-    [ ${#missing[@]} != 0 ] || return 0
-    advice=$(_engine_may_install "${missing[*]}") || die "the tests of rmqkit audit need ${missing[*]}" "$advice"
-    _engine_apt "${missing[@]}"
+    advice=$(_engine_may_install "$*") || die "the tests need programs that are not in the PATH: ${STEP:-$*}" "$advice"
+    _engine_apt "$@"
 }

@@ -27,84 +27,39 @@ engine_stop() { echo 'engine stopped' >>"$NOTES"; }
 PYTHON = f"""#!/bin/bash
 case "$*" in
     '-c '*pick_java*) command -v java >/dev/null ;;
-    '-c '* | 'scripts/reference.py '*) exit 0 ;;
+    '-c '*) exit 0 ;;
     '-m venv '*) mkdir -p "${{@: -1}}/bin" && cp "$0" "${{@: -1}}/bin/python" && touch "${{@: -1}}/pyvenv.cfg" ;;
     '-m pip '*)
         echo pip >>"$NOTES"
-        [ -z "$INSTALLED" ] || echo "${{@: -1}}" >>"$INSTALLED"
-        # Builds run rmqkit while the gRPC client is installed, and would fail with "Text file busy".
-        [[ $* == *--target* ]] || cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
+        cp "$STUBS/rmqkit" "$(dirname "$0")/rmqkit"
         exit "${{PIP_CODE:-0}}" ;;
-    '-m pytest '*)
-        echo pytest >>"$NOTES"
-        [ -z "$WORDS" ] || echo "$*" >>"$WORDS"
-        [[ -z $UNMATCHED || $* != *"$UNMATCHED"* ]] || exit 5
-        echo "<testsuites><testsuite ${{PYTEST_SUITE-tests='1'}}>$PYTEST_ERROR</testsuite></testsuites>" >"${{3#*=}}"
-        # Numbers that no process has, and one that lives on.
-        [ "$LEFT" != folder ] || mkdir "$TMPDIR/rmqkit-run-99999999@1-x"
-        [ "$LEFT" != run ] || mkdir -p "$HOME/.cache/rmqkit/v1/runs/rmqkit-99999999-x"
-        [ "$LEFT" != theirs ] || mkdir "$TMPDIR/rmqkit-run-$PPID@1-x"
-        [ -z "$LINGER" ] || exec {sys.executable} -c "$LINGER"
-        exit "${{PYTEST_CODE:-0}}" ;;
     *) exec {sys.executable} "$@" ;;
-esac
-"""
-
-# A stub for scripts/kubernetes. The check of KUBECONFIG is the real one.
-KUBERNETES = f"""#!/bin/bash
-[ "$1" != check ] || exec "{ROOT}/scripts/kubernetes" check
-echo "kubernetes $1" >>"$NOTES"
-case $1 in
-    up)
-        [ -z "$UP_LINGER" ] || exec {sys.executable} -c "$UP_LINGER"
-        [ -z "$UP_CODE" ] || exit "$UP_CODE"
-        echo "export RMQKIT_KUBERNETES=$(mktemp -d -t "rmqkit-kubernetes-$3-XXX")" ;;
-    down) [ "$LEFT" = kubernetes ] || rmdir "$RMQKIT_KUBERNETES" ;;
 esac
 """
 
 STUBS = {
     "python3": PYTHON,
     "rmqkit": f"""#!/bin/bash
-case "$*" in 'drill '*' --help') exit "${{HELP_CODE:-0}}" ;; install-librocketmq) exit ;; esac
+case "$*" in 'drill '*' --help') exit "${{HELP_CODE:-0}}" ;; esac
 echo "rmqkit $1" >>"$NOTES"
-[ "$1" != build ] || [ -z "$BUILD_LINGER" ] || exec {sys.executable} -c "$BUILD_LINGER"
 [ -z "$WORDS" ] || echo "$*" >>"$WORDS"
-[ "$1" != build ] || exit "${{BUILD_CODE:-0}}"
 [ -z "$LINGER" ] || exec {sys.executable} -c "$LINGER"
 exit "${{DRILL_CODE:-0}}"
 """,
-    # $HAVE lists the engine's images. With $THERE, rmqkit resources exist from the start. $LEFT is left over at the
-    # end.
+    # $HAVE lists the engine's images.
     "docker": """#!/bin/bash
 echo "docker $*" >>"$NOTES"
 [ -z "$DEAD" ] || { echo 'Cannot connect to the Docker daemon' >&2; exit 1; }
 case "$*" in
     'image inspect '*) case " $HAVE " in *" $3 "*) ;; *) exit 1 ;; esac ;;
     'pull '*) exit "${PULL_CODE:-0}" ;;
-    'ps '* | 'network ls '* | 'volume ls '*)
-        [ -z "$THERE" ] || echo "$1 of somebody"
-        grep -q '^pytest' "$NOTES" || exit 0
-        [ "$LEFT" != engine ] || exit 1
-        [ "$LEFT" != "$1" ] || echo "$1 left" ;;
 esac
 """,
     "apt-get": "#!/bin/sh\nexit 100\n",
-    "chromium": "#!/bin/sh\n",
     "java": "#!/bin/sh\n",
-    "javac": "#!/bin/sh\n",
-    "mvn": "#!/bin/sh\n",
-    "go": "#!/bin/sh\n",
-    "kubectl": '#!/bin/sh\necho "$CONTEXT"\n',
-    "ruff": "#!/bin/sh\n",
-    "lint-imports": "#!/bin/sh\n",
-    "deptry": "#!/bin/sh\n",
-    "zensical": "#!/bin/sh\n",
-    "mypy": "#!/bin/sh\n",
-    "shellcheck": "#!/bin/sh\n",
 }
 
-# Simulates an interrupted test or drill, which takes a while to clean up.
+# Simulates an interrupted drill, which takes a while to clean up.
 LINGER = """
 import os, time
 def note(text):
@@ -143,25 +98,13 @@ class Machine:
         self.venv = at / "venv"
         for folder in (self.root / "scripts/lib", self.root / "images/rocketmq", self.stubs, self.temp):
             folder.mkdir(parents=True)
-        for name in (
-            "test",
-            "drill",
-            "lib/setup.sh",
-            "lib/build",
-            "lib/kubernetes.sh",
-            "lib/leftovers.sh",
-            "lib/engine.sh",
-            "lib/debian.sh",
-        ):
+        for name in ("drill", "lib/setup.sh", "lib/engine.sh", "lib/debian.sh"):
             shutil.copy(ROOT / "scripts" / name, self.root / "scripts" / name)
         shutil.copy(ROOT / "images/rocketmq/Dockerfile", self.root / "images/rocketmq")
-        (self.root / "docs").mkdir()
-        (self.root / "mkdocs.yml").touch()
         (self.root / "pyproject.toml").write_text("[project]\n")
         (self.root / "requirements-dev.txt").touch()
         for name, text in STUBS.items():
             self.program(self.stubs / name, text)
-        self.program(self.root / "scripts/kubernetes", KUBERNETES)
         self.program(
             self.root / "scripts/make-base-image", '#!/bin/sh\necho make-base-image >>"$NOTES"\nexit ${MAKE_CODE:-0}\n'
         )
@@ -206,12 +149,8 @@ class Machine:
         )
 
     def ready(self) -> Machine:
-        """Stub out the Docker setup, and install the tools where scripts/test expects them."""
+        """Stub out the Docker setup."""
         (self.root / "scripts/lib/engine.sh").write_text(ENGINE)
-        (self.venv / "bin").mkdir(parents=True)
-        (self.venv / "pyvenv.cfg").touch()
-        for name in ("ruff", "lint-imports", "deptry", "zensical", "mypy", "shellcheck"):
-            shutil.copy(self.stubs / name, self.venv / "bin" / name)
         return self
 
     def script(self, name: str, *arguments: str, **env: str) -> subprocess.CompletedProcess[str]:

@@ -112,17 +112,3 @@ def test_without_ensurepip_the_wheel_of_pip_is_downloaded(tmp_path: Path, apt_co
     assert machine.notes == ([] if code else ["pip"])
     assert ("apt-get install python3-venv" in done.stderr) is bool(code)
     assert not list(machine.temp.iterdir())
-
-
-def test_an_old_go_downloads_a_newer_one(tmp_path: Path) -> None:
-    old_go = """#!/bin/bash
-case "$1 $2" in
-    'env GOMODCACHE') echo "$HOME" ;;
-    'env '*) echo any ;;
-    'mod download') mkdir -p "$HOME/$3"/{bin,pkg/tool} && echo 'echo newer' >"$HOME/$3/bin/go" ;;
-    *) exit 2 ;;
-esac
-"""
-    machine = Machine(tmp_path)
-    machine.program(machine.stubs / "go", old_go)
-    assert machine.with_setup("go_ensure; go version").stdout == "newer\n"

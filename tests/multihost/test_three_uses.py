@@ -85,9 +85,9 @@ def test_the_failover_tests_run_in_a_clone(shell: Shell, checkout: Path) -> None
     assert int(result[2]) < 500, "the unit tests were imported"
 
 
-def test_a_bare_pytest_names_the_missing_extra(shell: Shell, checkout: Path) -> None:
+def test_a_bare_pytest_names_the_missing_group(shell: Shell, checkout: Path) -> None:
     (line,) = shell.run("pytest", cwd=checkout, exit_code=pytest.ExitCode.USAGE_ERROR).strip().splitlines()
-    assert ".[dev]" in line
+    assert "--group dev" in line
 
 
 def test_a_service_imports_the_fixtures(shell: Shell, tmp_path: Path) -> None:

@@ -13,14 +13,16 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[2]
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+PROJECT = PYPROJECT["project"]
 PYTHONS = re.findall(r"Python :: (3\.\d+)", "\n".join(PROJECT["classifiers"]))
 LOCK = (ROOT / "requirements-dev.txt").read_text(encoding="utf-8")
 
 
 def requirements(*extras: str) -> list[Requirement]:
-    """Return the package's requirements with those of the extras."""
+    """Return the package's requirements with those of the extras and of all dependency groups."""
     lines = [*PROJECT["dependencies"], *(line for extra in extras for line in PROJECT["optional-dependencies"][extra])]
+    lines += [line for group in PYPROJECT["dependency-groups"].values() for line in group if isinstance(line, str)]
     return [requirement for requirement in map(Requirement, lines) if requirement.name != "rmqkit"]
 
 
@@ -43,9 +45,8 @@ def not_locked(wanted: Iterable[Requirement], lock: str, python: str) -> list[st
 
 @pytest.mark.parametrize("python", PYTHONS)
 def test_the_lock_file_satisfies_every_requirement(python: str) -> None:
-    assert not not_locked(requirements("report", "kubernetes", "embedded", "test", "dev"), LOCK, python), (
-        "run scripts/lock"
-    )
+    wanted = requirements("api", "audit", "embedded", "kubernetes", "report")
+    assert not not_locked(wanted, LOCK, python), "run scripts/lock"
 
 
 @pytest.mark.parametrize("lock", ["", "typer==0.12.5", "typer==0.20.0 ; python_full_version >= '3.12'"])

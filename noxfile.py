@@ -1,0 +1,280 @@
+"""The stages of ``scripts/test``, in the order in which they run. Each is a nox session.
+
+Each stage except ``lint`` runs the folder of the same name in ``tests/``. Those that need nothing are the default.
+"""
+
+import os
+import re
+import shutil
+
+from scripts.runner import machine
+from scripts.runner.processes import BIN, PYTHON, ROOT, VENV, output_of, say
+from scripts.runner.run import Run
+from scripts.runner.sessions import stage
+
+DEFAULT_VERSION = "store_with_dledger"
+OTHER_VERSIONS = ("4.5.1", "4.9.8", "5.3.2")
+# The next three releases have published jars, so nothing is compiled for them.
+SMOKE_VERSION = "4.9.7"
+# On 5.3.2, a failover in Controller mode sometimes takes 100 s (rocketmq #9811). This is also SERVICE_VERSION.
+CONTROLLER_VERSION = "5.5.1"
+# VERSION in tests/multihost/commands.py, and DLEDGER_VERSION in tests/support/kube.py.
+HOSTS_VERSION = "4.9.7"
+
+TIMEOUT = "--rmq-timeout 180"
+# Two clusters at a time. The tests mostly wait, for example for an election.
+PARALLEL = f"{TIMEOUT} --numprocesses 2"
+# Keeps the tests of a file together, because some files start a cluster of their own.
+BY_FILE = f"{PARALLEL} --dist loadfile"
+FAILOVER = "tests/cluster/test_failover.py tests/cluster/test_broker_zero.py"
+KILLED_LEADER = "tests/cluster/test_failover.py::test_acknowledged_messages_survive_a_killed_leader"
+
+
+def images(*versions: str) -> list[str]:
+    return [f"docker:{version}" for version in versions]
+
+
+def distributions(*versions: str) -> list[str]:
+    return [f"process:{version}" for version in versions]
+
+
+@stage(needs="dev", on_macos=True)
+def lint(run: Run) -> None:
+    """ruff, import-linter, deptry, mypy, ShellCheck, the reference and the site"""
+    run.ruff()
+    run.check("import-linter", BIN / "lint-imports", "--no-cache", "--no-logo")
+    run.check("deptry", BIN / "deptry", "rmqkit")
+    check_types(run)
+    check_shell_scripts(run)
+    check_docs(run)
+
+
+def check_types(run: Run) -> None:
+    run.check("mypy", BIN / "mypy", "--platform", "linux")
+    # To save minutes, check only the files that use the system, and only against the standard library.
+    modules = "asyncio|ctypes|errno|fcntl|grp|mmap|os|pwd|resource|select|selectors|signal|socket|subprocess|sys"
+    files = run.work / "modules"
+    files.write_text(output_of("grep", "-rlE", f"^ *(import|from) ({modules})( |$)", "--include=*.py", "rmqkit"))
+    options = ["--config-file=", "--follow-imports", "skip", "--no-site-packages", "--ignore-missing-imports"]
+    options += ["--python-version", "3.13", "--disable-error-code", "has-type", f"@{files}"]
+    for platform in ("win32", "darwin"):
+        cache = VENV / f"mypy-{platform}"
+        run.check(f"mypy for {platform}", BIN / "mypy", "--platform", platform, "--cache-dir", cache, *options)
+
+
+def check_shell_scripts(run: Run) -> None:
+    first_line = "^#(!.*[/ ](ba)?sh$| shellcheck shell=)"
+    folders = (".ci", "scripts", "images", "rmqkit")
+    files = run.work / "scripts"
+    files.write_text(output_of("grep", "-rlIE", first_line, "--exclude=*.py", "--exclude=*.md", *folders))
+    run.check("ShellCheck", "xargs", "-n", "1", "-P", "4", BIN / "shellcheck", "--external-sources", stdin=files)
+
+
+def check_docs(run: Run) -> None:
+    run.check("reference", PYTHON, "scripts/reference.py", "--check")
+    # Zensical writes the site and a cache beside its configuration, so build a copy.
+    shutil.copytree("docs", run.work / "docs")
+    shutil.copy("mkdocs.yml", run.work)
+    run.check("site", BIN / "zensical", "build", "--config-file", run.work / "mkdocs.yml")
+
+
+@stage()
+def unit(run: Run) -> None:
+    """tests that start no process and wait for no timeout"""
+    run.pytest("unit tests", f"{on_all_cores()} tests/unit")
+
+
+def on_all_cores() -> str:
+    return f"--numprocesses {len(os.sched_getaffinity(0))} --dist worksteal"
+
+
+@stage(builds=distributions(SMOKE_VERSION), on_macos=True)
+def smoke(run: Run) -> None:
+    """the failover tests, rmqkit run and rmqkit audit, on brokers as plain processes"""
+    tests = f"tests/cluster/test_readme.py {FAILOVER} tests/smoke"
+    run.pytest("smoke tests", f"{BY_FILE} {tests} --rmq-backend process --rmq-version {SMOKE_VERSION}")
+    if not machine.IS_LINUX:
+        run_macos_tests(run)
+
+
+def run_macos_tests(run: Run, options: str = "", env: dict[str, str] | None = None) -> None:
+    tests = "tests/platforms/macos tests/integration/test_portability.py"
+    cluster = f"--rmq-backend process --rmq-mode single --rmq-version {SMOKE_VERSION}"
+    run.pytest("tests for macOS", f"{tests} {options} {TIMEOUT} {cluster}", env=env)
+
+
+@stage(needs="dev")
+def integration(run: Run) -> None:
+    """commands, scripts, sockets and threads, without brokers"""
+    run.pytest("integration tests", f"{on_all_cores()} tests/integration")
+
+
+@stage(
+    needs="dev docker",
+    builds=[*images(DEFAULT_VERSION, CONTROLLER_VERSION), "grpc"],
+    builds_with_all=images(*OTHER_VERSIONS),
+)
+def cluster(run: Run) -> None:
+    """clients, faults and fixtures on DLedger clusters; Controller mode"""
+    # The stage smoke runs the README's test and its controls.
+    run.pytest("cluster tests", f"{BY_FILE} tests/cluster --ignore tests/cluster/test_readme.py --rmq-backend docker")
+    test_controller_mode(run)
+    if run.all:
+        test_other_versions(run)
+        repeat_failovers(run)
+
+
+def test_controller_mode(run: Run) -> None:
+    grpc = "tests/cluster/test_grpc.py tests/cluster/test_container.py::test_grpc_clients_use_a_container_with_a_proxy"
+    failover = KILLED_LEADER
+    if run.all:
+        failover = f"tests/cluster/test_drivers.py tests/cluster/test_driver_failover.py {FAILOVER}"
+    cluster = f"--rmq-backend docker --rmq-version {CONTROLLER_VERSION} --rmq-mode controller --rmq-proxy"
+    run.pytest("Controller mode and gRPC clients", f"{TIMEOUT} {grpc} {failover} {cluster}")
+
+
+def test_other_versions(run: Run) -> None:
+    for version in OTHER_VERSIONS:
+        sources = sources_of(version)
+        if sources and sources == sources_of(DEFAULT_VERSION):
+            say(f"the default version was built from {version}, which is therefore tested already")
+            continue
+        markers = "not one_version"
+        options = BY_FILE
+        if version.startswith("5."):
+            # With DLedger, a killed broker sometimes loses messages (rocketmq #9084). The stage brokers shows that.
+            markers += " and not kills_broker"
+            # One worker: some tests start a second cluster, and three of 5.x are too much for two cores.
+            options = TIMEOUT
+        cluster = f"--rmq-backend docker --rmq-version {version} --rmq-mode dledger"
+        run.pytest(f"cluster tests on {version}", f"{options} tests/cluster -m '{markers}' {cluster}")
+
+
+def sources_of(version: str) -> list[str]:
+    """Return the commits and checksums that an image was built from."""
+    info = output_of("docker", "run", "--rm", f"rmqkit/rocketmq:{version}", "info")
+    return re.findall(r'"(?:rocketmq|dledger)_(?:commit|checksum)".*', info)
+
+
+def repeat_failovers(run: Run) -> None:
+    # The rounds share one pair of clusters. They leave out the long tests, which repeat a failover themselves.
+    rounds = " ".join([FAILOVER] * 4)
+    for version in (DEFAULT_VERSION, "4.9.8"):
+        arguments = f"{PARALLEL} --keep-duplicates {rounds} --rmq-backend docker --rmq-version {version}"
+        run.pytest(f"four rounds on {version}", arguments, long_tests=False)
+
+
+@stage(
+    needs="dev docker root",
+    builds=images(DEFAULT_VERSION, HOSTS_VERSION, CONTROLLER_VERSION),
+    builds_with_all=images(*OTHER_VERSIONS),
+)
+def multihost(run: Run) -> None:
+    """deployments on three hosts, and a remote engine"""
+    run.pytest("three hosts", "tests/multihost")
+
+
+@stage(
+    needs="dev docker jdk go",
+    builds=[*images(DEFAULT_VERSION, SMOKE_VERSION), *distributions(CONTROLLER_VERSION)],
+    builds_with_all=[*images("4.9.8", "5.3.2", CONTROLLER_VERSION), "grpc"],
+)
+def examples(run: Run) -> None:
+    """the wheel, the examples and the CI recipes"""
+    of_guides = "tests/examples/test_page_commands.py"
+    run.pytest("examples", f"tests/examples --ignore {of_guides}")
+    if run.all:
+        # One at a time, because some of these commands keep two cores busy.
+        run.pytest("commands of the guides", f"{of_guides} --rmq-version 4.9.8")
+
+
+@stage(needs="dev docker jdk root", builds=[*distributions("4.9.8", SMOKE_VERSION), *images(DEFAULT_VERSION)])
+def platforms(run: Run) -> None:
+    """plain processes on Linux, and in an imitation of macOS; with --all, under Wine"""
+    run.pytest("plain processes", f"{BY_FILE} tests/platforms/linux")
+    tests = KILLED_LEADER
+    if run.all:
+        tests = f"{FAILOVER} tests/cluster/test_network_faults.py tests/cluster/test_power_cut.py"
+    run.pytest("failover tests on 4.9.8", f"{PARALLEL} {tests} --rmq-backend process --rmq-version 4.9.8")
+    run_macos_tests(run, "-p like_macos", env={"PYTHONPATH": str(ROOT / "tests/support")})
+    if run.all:
+        test_under_wine(run)
+
+
+def test_under_wine(run: Run) -> None:
+    wine = ROOT / "scripts/wine"
+    env = machine.provide_wine_tools()
+    if run.check("installation of Wine", wine, "--version", env=env):
+        tests = "tests/smoke tests/platforms/windows"
+        tests += " tests/integration/test_portability.py tests/integration/test_system.py"
+        cluster = f"--rmq-backend process --rmq-version {SMOKE_VERSION}"
+        run.pytest("tests under Wine", f"{tests} {cluster} {TIMEOUT}", python=wine, env=env)
+
+
+@stage(
+    needs="dev browser docker jdk go",
+    builds=[*distributions("4.9.8", CONTROLLER_VERSION), *images(CONTROLLER_VERSION, DEFAULT_VERSION), "grpc"],
+)
+def services(run: Run) -> None:
+    """message faults with the official clients, rmqkit run, the HTTP API"""
+    cluster = "--rmq-backend process --rmq-mode single --rmq-version"
+    # Chromium aborts requests when a network interface appears, so it must not run beside tests that start containers.
+    in_browser = "tests/services/test_live_page.py"
+    run.pytest("services on 4.9.8", f"{BY_FILE} tests/services --ignore {in_browser} {cluster} 4.9.8")
+    tests = f"{in_browser} tests/services/test_grpc_faults.py"
+    if run.all:
+        tests += " tests/services/test_message_faults.py tests/services/test_no_setup.py"
+        tests += " tests/services/test_shortcuts.py"
+    arguments = f"{BY_FILE} {tests} {cluster} {CONTROLLER_VERSION} --rmq-proxy"
+    run.pytest(f"message faults on {CONTROLLER_VERSION}", arguments)
+
+
+@stage(needs="dev databases docker jdk go", builds=[*distributions(CONTROLLER_VERSION), "grpc"])
+def audit(run: Run) -> None:
+    """rmqkit audit, with MariaDB, PostgreSQL, Redis and SQLite"""
+    cluster = f"--rmq-backend process --rmq-mode single --rmq-version {CONTROLLER_VERSION}"
+    run.pytest("audit", f"{BY_FILE} tests/audit {cluster}")
+
+
+@stage(
+    needs="dev docker jdk go",
+    builds=[
+        *distributions("4.9.8", CONTROLLER_VERSION, SMOKE_VERSION),
+        *images("4.9.8", CONTROLLER_VERSION, DEFAULT_VERSION),
+        "grpc",
+    ],
+    builds_with_all=images(*OTHER_VERSIONS, "5.3.1"),
+)
+def brokers(run: Run) -> None:
+    """the image and every kind of message; with --all, the known bugs"""
+    without_image = "tests/brokers/image/test_distribution_build.py"
+    run.pytest("build scripts", f"--numprocesses 2 {without_image}")
+    run.pytest("image tests", f"tests/brokers/image --ignore {without_image}")
+    # Two groups count as two clusters, so nothing runs beside them.
+    two_groups = "tests/brokers/workloads/test_topology.py"
+    run.pytest("workloads", f"{BY_FILE} tests/brokers/workloads --ignore {two_groups} --rmq-backend process")
+    run.pytest("two broker groups", f"{TIMEOUT} {two_groups} --rmq-backend process")
+    if run.all:
+        run.pytest("known bugs", f"{PARALLEL} tests/brokers/known_bugs")
+
+
+@stage(needs="dev docker root", builds=images(HOSTS_VERSION), builds_with_all=[*images(CONTROLLER_VERSION), "grpc"])
+def kubernetes(run: Run) -> None:
+    """the manifests and the Kubernetes backend, on three nodes on this machine"""
+    of_script = "tests/kubernetes/test_kubernetes_script.py"
+    tests = f"tests/kubernetes --ignore {of_script}"
+    env = {"KUBECACHEDIR": str(run.work / "kubectl")}
+    if machine.kubernetes_is_given(env):
+        run.pytest("tests on Kubernetes", tests, env=env)
+        return
+    machine.provide_kubernetes_tools()
+    if run.all:
+        # These tests come first, so that they see the host before any kubelet has run.
+        run.pytest("scripts/kubernetes", of_script, env=env)
+    exports = run.work / "kubernetes.env"
+    try:
+        up = (machine.KUBERNETES, "up", "--owner", str(os.getpid()))
+        if run.check("start of Kubernetes", *up, env=env, stdout=exports):
+            run.pytest("tests on Kubernetes", tests, env=machine.kubernetes_variables(exports))
+    finally:
+        machine.stop_kubernetes(exports)

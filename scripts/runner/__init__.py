@@ -1,0 +1,1 @@
+"""What the stages in ``noxfile.py`` share: options, set-up, counting and clean-up."""

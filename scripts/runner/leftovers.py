@@ -40,14 +40,14 @@ def belongs_to_another_run(resource: str) -> bool:
     owner = re.search(r"rmqkit-(?:[a-z]+-)?([0-9]+)[@-]", resource)
     if owner is None or f"rmqkit-kubernetes-{os.getpid()}-" in resource:
         return False
-    return psutil.pid_exists(int(owner[1]))
+    return int(owner[1]) in psutil.pids()
 
 
 def _runs_folder() -> Path:
     """The folder of the process backend's clusters (rmqkit/cluster/backends/distribution.py)."""
     base = Path(os.environ.get("XDG_CACHE_HOME", ""))
     if not base.is_absolute():
-        base = Path.home() / ".cache"
+        base = Path(os.environ.get("HOME") or "/", ".cache")
     return Path(os.environ.get("RMQKIT_CACHE") or base / "rmqkit", "v1/runs")
 
 

@@ -179,6 +179,8 @@ _install_rmqkit() { # EXTRA | --group=GROUP | ''
         lowest)
             # pip cannot choose the lowest versions.
             pip_install uv
+            # uv lowers only direct dependencies, and the extras that a group names do not count as such.
+            [[ $1 != --group=* ]] || wanted+=(--editable "${ROOT}[api,audit,embedded,kubernetes,report]")
             run_interruptible "$VENV/bin/uv" pip install --quiet --python "$VENV" --resolution lowest-direct "${wanted[@]}" ||
                 die "uv could not install the lowest versions that pyproject.toml allows" "see uv's message above"
             ;;

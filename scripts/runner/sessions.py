@@ -66,7 +66,7 @@ def stage(
                 session.error(f"{run.failed - failed_before} failed")
 
         run_stage.__doc__ = this.description
-        nox.session(run_stage, name=this.name, python=False, default=False)
+        nox.session(name=this.name, python=False, default=False)(run_stage)
 
     return register
 

@@ -1,0 +1,1 @@
+"""Makes ``scripts.runner`` one package for noxfile.py and for mypy."""

@@ -37,9 +37,10 @@ x-process: &process
   # By default, the image is built locally and never pulled from a registry.
   pull_policy: ${RMQ_PULL_POLICY:-never}
   # A broker advertises one address, which both clients and other brokers must be able to reach.
-  # With RMQ_ACL_FILE, the value is invalid on purpose, and docker-compose.secure.yml replaces it. So if you forget
-  # that file, Compose stops instead of starting brokers without accounts.
-  network_mode: "${RMQ_ACL_FILE:+service:RMQ_ACL_FILE is set, so also use docker-compose.secure.yml on this }host"
+  network_mode: host
+  # A guard, which is empty without RMQ_ACL_FILE. With it, this names a service that does not exist, unless
+  # docker-compose.secure.yml replaces the line. So if you forget that file, Compose stops before it changes anything.
+  ipc: "${RMQ_ACL_FILE:+service:RMQ_ACL_FILE is set, so also use docker-compose.secure.yml}"
   # Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,
   # set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
   restart: ${RMQ_RESTART:-unless-stopped}

@@ -18,7 +18,7 @@ x-file: &file
     create_host_path: false
 
 x-nameserver: &nameserver
-  network_mode: host
+  ipc: private  # Docker's default; lifts the guard in the first file
   environment:
     RMQ_JAVA_OPTS: >-
       ${RMQ_NAMESRV_JAVA_OPTS:-}
@@ -41,7 +41,7 @@ x-nameserver: &nameserver
       target: /etc/rocketmq/tls/ca.pem
 
 x-broker: &broker
-  network_mode: host
+  ipc: private  # Docker's default; lifts the guard in the first file
   environment:
     RMQ_CONF_aclEnable: "true"
     # Brokers also accept plain text. On 4.x, Raft cannot use TLS, so `enforcing` would prevent every election.

@@ -45,6 +45,11 @@ def images_dir() -> Path:
     return _folder("images")
 
 
+def compose_dir() -> Path:
+    """Return the folder with the Compose files for hosts."""
+    return _folder("compose")
+
+
 def broker_keys() -> str:
     """Return the table of the keys that RocketMQ knows."""
     return (_PACKAGE / "cluster" / "spec" / "broker_keys.txt").read_text(encoding="utf-8")

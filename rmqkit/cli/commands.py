@@ -58,7 +58,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "report": Subcommand("report", "report", "Print the verdict of a saved run, and create its HTML page."),
     },
     "Prepare production": {
-        "render": Subcommand("render", "render", "Generate Compose or Kubernetes files (experimental)."),
+        "render": Subcommand("render", "render", "Generate .env or Kubernetes files (experimental)."),
     },
 }
 """Each command under its heading in ``rmqkit --help``."""

@@ -23,10 +23,10 @@ def render(
     spec: Annotated[Path, typer.Argument(metavar="SPEC", help="the cluster.yaml")],
     *,
     output: Annotated[Path, typer.Option("--output", "-o", help="output folder, with a subfolder for each host")],
-    target: Annotated[str, typer.Option("--for", help="hosts (Compose files) or kubernetes")] = "hosts",
+    target: Annotated[str, typer.Option("--for", help="hosts (.env files for Compose) or kubernetes")] = "hosts",
     force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
 ) -> int:
-    """Each host gets a Compose file, a .env file, a script for its stores, and one broker.conf per broker."""
+    """Each host gets one .env file per broker group, for the Compose files in compose/."""
     if target not in ("hosts", "kubernetes"):
         raise UsageError(f"--for {target} is unknown", hint="use hosts or kubernetes")
     plan = read_deployment(spec)

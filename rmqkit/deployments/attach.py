@@ -16,6 +16,7 @@ from rmqkit.cluster.backends.docker_command import last_lines
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.options import NamespaceOptions
 from rmqkit.cluster.sidecar import revert_orphaned
+from rmqkit.cluster.spec.layout import LABEL_SERVICE
 from rmqkit.cluster.start import attach_cluster
 from rmqkit.deployments.deployment import Deployment, DeploymentPlan, Environment
 from rmqkit.deployments.engine import (
@@ -86,7 +87,7 @@ def attach(
 
 
 class RemoteBackend(ComposeProjects):
-    """Acts on the containers of one Compose project on several hosts. ``engines`` maps container ids to engines."""
+    """Acts on the containers of a deployment on several hosts. ``engines`` maps container ids to engines."""
 
     name: ClassVar[str] = "remote"
     runs: ClassVar[str] = "on the hosts of a deployment"
@@ -97,7 +98,7 @@ class RemoteBackend(ComposeProjects):
         self.containers = tuple(containers)
         self.engines = dict(engines)
 
-    def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one project
+    def project_containers(self, project: str) -> list[ProjectContainer]:  # noqa: ARG002 - all are of one deployment
         return list(self.containers)
 
     def state(self, process_id: str) -> ProcessState:
@@ -157,7 +158,7 @@ def attach_deployment(
         )
     backend = None
     if not read_only_reason:
-        hosts = fetch_hosts(engines_of(deployment, engines).values(), deployment.name)
+        hosts = fetch_hosts(engines_of(deployment, engines).values(), deployment)
         errors = [host.error.what for host in hosts if host.error is not None]
         read_only_reason = "; ".join(errors)
         if len(errors) < len(hosts):
@@ -179,6 +180,7 @@ def _backend_for(deployment: Deployment, hosts: Sequence[HostState]) -> RemoteBa
     for host in hosts:
         address = addresses[host.engine.host]
         for container in host.containers:
-            containers.append(ProjectContainer(container.id, container.labels, container.settings.environment, address))
+            labels = {**container.labels, LABEL_SERVICE: container.service}  # unique among all groups
+            containers.append(ProjectContainer(container.id, labels, container.settings.environment, address))
             engines[container.id] = host.engine
     return RemoteBackend(containers, engines)

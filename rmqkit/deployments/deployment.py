@@ -311,6 +311,10 @@ class Deployment:
         """Return the host with that name, which must exist."""
         return next(host for host in self.hosts if host.name == name)
 
+    def project_of(self, group: str) -> str:
+        """Return the Compose project of a group. That of the first group also runs the NameServers."""
+        return f"{self.name}-{group.lower()}"
+
 
 DEFAULT_NAMESERVER_COUNT = 3
 MAX_BROKER_HEAP_MB = 8192
@@ -334,9 +338,6 @@ class DeploymentPlan:
         """Return the brokers of a host, in order."""
         services = self.services_on(host)
         return tuple(broker for broker in self.spec.all_peers() if self.spec.service_of(*broker) in services)
-
-    def nameservers_on(self, host: HostSpec) -> tuple[NameServerSpec, ...]:
-        return tuple(server for server in self.spec.nameservers if self.host_of[server.name] == host.name)
 
     def broker_heap_mb(self, host: HostSpec) -> int:
         """Return the heap of each broker of a host in MiB. ``auto``: they share a quarter of its memory."""

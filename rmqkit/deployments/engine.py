@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from rmqkit.cluster.backends.docker_command import INTERRUPTED, LABEL_PROJECT, DockerCommand, environment_of, last_lines
-from rmqkit.cluster.spec.layout import LABEL_ROLE, LABEL_SERVICE
+from rmqkit.cluster.spec.layout import LABEL_GROUP, LABEL_ROLE, LABEL_SERVICE
 from rmqkit.deployments.deployment import Deployment
 from rmqkit.errors import EngineError, EngineTimeoutError, UsageError
 
@@ -38,6 +38,7 @@ class Container:
 
     id: str
     service: str
+    """The name of its process: see :func:`process_name`."""
     labels: Mapping[str, str]
     settings: ContainerSettings
     image_id: str
@@ -56,14 +57,14 @@ class Container:
 class Engine(DockerCommand):
     """The ``docker`` command for one host."""
 
-    def containers(self, project: str) -> tuple[Container, ...]:
-        """Return the containers of a Compose project that come from rendered files, running or not.
+    def containers(self, deployment: Deployment) -> tuple[Container, ...]:
+        """Return the containers of a deployment, running or not, including those of groups that it no longer has.
 
         Raises EngineError with the address that was tried and a command to try by hand.
         """
-        label = f"label={LABEL_PROJECT}={project}"
+        filters = ("--filter", f"name=^/?{deployment.name}-", "--filter", f"label={LABEL_ROLE}")
         try:
-            result = self.try_run("ps", "--all", "--quiet", "--filter", label, timeout_s=CONNECT_TIMEOUT_S)
+            result = self.try_run("ps", "--all", "--quiet", *filters, timeout_s=CONNECT_TIMEOUT_S)
         except EngineTimeoutError as error:
             raise self._unreachable([f"no answer within {CONNECT_TIMEOUT_S:g} s"]) from error
         if result.returncode != 0:
@@ -71,9 +72,9 @@ class Engine(DockerCommand):
         ids = result.stdout.split()
         if not ids:
             return ()
-        output = self.run("inspect", "--type", "container", *ids, doing=f"inspect the containers of {project}")
-        # Somebody else's project may have the same name.
-        return tuple(_container(info) for info in json.loads(output) if LABEL_ROLE in info["Config"]["Labels"])
+        output = self.run("inspect", "--type", "container", *ids, doing=f"inspect the containers of {deployment.name}")
+        containers = map(_container, json.loads(output))
+        return tuple(container for container in containers if _belongs_to(deployment, container.labels))
 
     def _unreachable(self, details: Sequence[str]) -> EngineError:
         tried = " ".join(self.command("info"))
@@ -86,6 +87,17 @@ class Engine(DockerCommand):
             hint=f"try `{tried}`: check {check}; to use another address, set `engine:` for that host in cluster.yaml, "
             f"or pass --engine {self.host}=…",
         )
+
+
+def _belongs_to(deployment: Deployment, labels: Mapping[str, str]) -> bool:
+    """Return whether a container is in its group's project. Another deployment's name may begin with this one's."""
+    group = labels.get(LABEL_GROUP, deployment.groups[0].name)
+    return labels.get(LABEL_PROJECT) == deployment.project_of(group)
+
+
+def process_name(service: str, labels: Mapping[str, str]) -> str:
+    """Return the name of a Compose service in the whole deployment, where every group has an n0: ``raftnode00-n0``."""
+    return f"{labels[LABEL_GROUP].lower()}-{service}" if LABEL_GROUP in labels else service
 
 
 def _container(info: Mapping[str, Any]) -> Container:
@@ -102,7 +114,7 @@ def _container(info: Mapping[str, Any]) -> Container:
     )
     return Container(
         id=info["Id"],
-        service=config["Labels"].get(LABEL_SERVICE, ""),
+        service=process_name(config["Labels"].get(LABEL_SERVICE, ""), config["Labels"]),
         labels=config["Labels"],
         settings=settings,
         image_id=info["Image"],
@@ -152,15 +164,15 @@ class HostState:
     error: EngineError | None = None
 
 
-def fetch_hosts(engines: Iterable[Engine], project: str) -> list[HostState]:
-    """Ask all engines in parallel for the containers of a Compose project. Errors are part of the result.
+def fetch_hosts(engines: Iterable[Engine], deployment: Deployment) -> list[HostState]:
+    """Ask all engines in parallel for the containers of a deployment. Errors are part of the result.
 
     Ctrl-C kills the docker commands, because an engine that does not answer could delay it by minutes.
     """
 
     def fetch(engine: Engine) -> HostState:
         try:
-            return HostState(engine, engine.containers(project))
+            return HostState(engine, engine.containers(deployment))
         except EngineError as error:
             return HostState(engine, error=error)
 

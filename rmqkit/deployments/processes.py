@@ -12,11 +12,12 @@ from typing import Any
 
 from rmqkit.cluster.backends.docker_command import LOCAL, compose_error, docker_environment
 from rmqkit.cluster.spec.broker_conf import CONF
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.deployments.deployment import DeploymentPlan
-from rmqkit.deployments.engine import Container, ContainerSettings, HostState, engines_of, fetch_hosts
-from rmqkit.deployments.host_files import COMPOSE_NAME, ENV_NAME, deployment_files, write_folder
+from rmqkit.deployments.engine import Container, ContainerSettings, HostState, engines_of, fetch_hosts, process_name
+from rmqkit.deployments.host_files import ENV_NAME, compose_files, deployment_files, write_folder
 from rmqkit.errors import EngineError
-from rmqkit.resources import temp_prefix
+from rmqkit.resources import compose_dir, temp_prefix
 from rmqkit.system.signals import sigterm_as_exception
 
 
@@ -86,13 +87,17 @@ class Process:
 def fetch_processes(plan: DeploymentPlan, engines: Mapping[str, str]) -> list[Process]:
     """Return the processes of every host. ``engines`` overrides engines of the ``cluster.yaml``.
 
-    Raises UsageError if it names an unknown host, and ComposeError if this machine has no Compose.
+    Raises UsageError if it names an unknown host, SpecError if the Compose files cannot express the deployment, and
+    ComposeError if this machine has no Compose.
     """
     processes = []
     with sigterm_as_exception(), tempfile.TemporaryDirectory(prefix=temp_prefix()) as folder:
         write_folder(Path(folder), deployment_files(plan))
-        for host in fetch_hosts(engines_of(plan.deployment, engines).values(), plan.deployment.name):
-            processes += _processes_on(host, _read_settings(Path(folder, host.engine.host)))
+        for host in fetch_hosts(engines_of(plan.deployment, engines).values(), plan.deployment):
+            expected: dict[str, ContainerSettings] = {}
+            for env_file in Path(folder, host.engine.host).glob(f"*/{ENV_NAME}"):
+                expected |= _read_settings(plan.spec, env_file)
+            processes += _processes_on(host, expected)
     return processes
 
 
@@ -104,16 +109,17 @@ def _processes_on(host: HostState, expected: Mapping[str, ContainerSettings]) ->
     ]
 
 
-def _read_settings(folder: Path) -> dict[str, ContainerSettings]:
-    """Return the settings of each service that Compose would start from a rendered folder."""
-    files = ("--file", str(folder / COMPOSE_NAME), "--env-file", str(folder / ENV_NAME))
-    result = LOCAL.try_run("compose", *files, "config", "--format", "json", environment=docker_environment())
+def _read_settings(spec: ClusterSpec, env_file: Path) -> dict[str, ContainerSettings]:
+    """Return the settings of each process that Compose would start with a rendered ``.env``."""
+    files = [f"--file={compose_dir() / name}" for name in compose_files(spec)]
+    command = ("compose", *files, f"--env-file={env_file}", "config", "--format", "json")
+    result = LOCAL.try_run(*command, environment=docker_environment())
     if result.returncode != 0:
-        raise compose_error(LOCAL, "Compose rejects the rendered folder", result.stderr)
+        raise compose_error(LOCAL, "Compose rejects a rendered .env", result.stderr)
     config = json.loads(result.stdout.replace("$$", "$"))  # Compose doubles each dollar sign
     volumes = {key: volume["name"] for key, volume in config.get("volumes", {}).items()}
     return {
-        name: _settings_of(service, volumes)
+        process_name(name, service["labels"]): _settings_of(service, volumes)
         for name, service in config["services"].items()
         if service["deploy"]["replicas"] == 1
     }

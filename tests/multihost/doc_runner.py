@@ -52,7 +52,7 @@ def env_file(number: int, hosts: Sequence[Host]) -> str:
     return f"{text}RMQ_BROKER_JAVA_OPTS={TEST_JAVA_OPTS}\nRMQ_NAMESRV_JAVA_OPTS={TEST_JAVA_OPTS}\n"
 
 
-RENDER, PREPARE, COPY_IMAGE, START, STATUS, CREATE_TOPIC, SEND = commands("Step by step", of="production.md")
+RENDER, PREPARE, COPY_IMAGE, FUNCTIONS, START, STATUS, CREATE_TOPIC, SEND = commands("Step by step", of="production.md")
 ROLL, REVERT_FIRST_HOST = commands("Make a rolling change", of="production.md")
 (STOP,) = commands("Stop the cluster", of="production.md")
 RUNBOOK = "runbook.md"
@@ -170,6 +170,7 @@ class DocRunner:
             text = re.sub(rf"\b10\.0\.0\.{number}\b", host.address, text)
         for prefix in ("rmqkit/rocketmq:", "version: "):
             text = text.replace(f"{prefix}{DOCUMENTED_VERSION}", f"{prefix}{VERSION}")
+        text = text.replace("~/rmqkit/compose", str(DOCS.parent / "compose"))
         return text.replace("/etc/", f"{self.folder}/etc/").replace("/srv/rocketmq", str(self.stores))
 
     def edit(self, old: str, new: str) -> None:
@@ -179,8 +180,8 @@ class DocRunner:
         self.spec.write_text(text.replace(old, new), encoding="utf-8")
 
     def run(self, block: str, *, on: Host | None = None, timeout_s: float = 900) -> CommandResult:
-        """Run a block until its first failing command, locally or ``on`` a host."""
-        command = ["bash", "-e", "-o", "pipefail", "-c", self.localize(block)]
+        """Run a block until its first failing command, locally or ``on`` a host. It may call ``FUNCTIONS``."""
+        command = ["bash", "-e", "-o", "pipefail", "-c", self.localize(FUNCTIONS + block)]
         if on is not None:
             command = [str(self.folder / "bin" / "ssh"), on.address, shlex.join(command)]
         done = subprocess.run(

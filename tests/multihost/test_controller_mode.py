@@ -33,7 +33,7 @@ def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.Fi
             yield runner
         finally:
             for host in three_hosts:  # pytest shows these logs if the test has failed
-                print(runner.run(f"cd {host.name} && docker compose logs --tail 150", on=host))
+                print(runner.run(f"each_group {host.name} 'logs --tail 150'"))
 
 
 def test_acknowledged_messages_survive_a_killed_master(doc_runner: DocRunner) -> None:

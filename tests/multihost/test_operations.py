@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 from commands import VERSION, write_spec
-from doc_runner import STOP, DocRunner, commands
+from doc_runner import START, STOP, DocRunner, commands
 from hosts import Host
 from loads import under_load
 
@@ -124,7 +124,7 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
             shutil.rmtree(left)
         host.power_on()
     doc_runner.copy_image()
-    start = 'ssh rmq-b "cd rmq-b && sudo sh create-stores.sh && docker compose up -d"'
+    start = START.partition("rmqkit status")[0].replace("rmq-a rmq-b rmq-c", "rmq-b")
 
     def filled(number: int) -> bool | Pending:
         with suppress(NoLeaderError):  # a leader fills an empty store only when somebody writes
@@ -195,7 +195,7 @@ def test_an_added_group_shares_a_topic_and_can_be_removed(doc_runner: DocRunner,
     wait_until(closed, label="producers are sent only to the first group", timeout_s=60)
     doc_runner.edit("groups: 2\n", "groups: 1\n")
     assert doc_runner.run(LOOK).out.count("should not run here") == 3
-    doc_runner.check_output(remove)
+    doc_runner.check_output(remove.replace("RaftNode02", "RaftNode01"))
     assert doc_runner.containers() == before
     assert all((doc_runner.stores / f"raftnode01-n{number}" / "store").is_dir() for number in range(3))
     doc_runner.retry_until_ok(LOOK)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 import pytest
 import yaml
@@ -25,6 +26,8 @@ from hosts import Host
 from loads import prepare, under_load
 
 from rmqkit.cluster import Cluster
+from rmqkit.deployments.attach import attach_deployment
+from rmqkit.deployments.cluster_yaml import load_deployment
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.drills.runs.execution import drill_schedule, run_schedule
 from rmqkit.drills.runs.plan import RunPlan
@@ -53,6 +56,13 @@ def host_of(cluster: Cluster, hosts: tuple[Host, ...], group: str) -> Host:
     address = cluster.leader(group).address
     assert address is not None
     return next(host for host in hosts if address.startswith(f"{host.address}:"))
+
+
+def attach_for_faults(runner: DocRunner) -> AbstractContextManager[Cluster]:
+    """Attach to the deployment as to a staging one, through the engines of its hosts."""
+    text = runner.spec.read_text(encoding="utf-8").replace("environment: production", "environment: staging")
+    engines = {host.name: host.engine for host in runner.hosts}
+    return attach_deployment(load_deployment(text, source="cluster.yaml"), engines=engines, timeout_s=180)
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +98,15 @@ def test_the_first_start_gives_two_groups_that_serve_clients(doc_runner: DocRunn
     assert placement == {group: [host.address for host in doc_runner.hosts] for group in GROUPS}
     doc_runner.check_output(CREATE_TOPIC)
     doc_runner.retry_until_ok(SEND)
+
+
+def test_faults_find_the_container_of_each_broker_although_both_groups_have_an_n0(doc_runner: DocRunner) -> None:
+    with attach_for_faults(doc_runner) as cluster:
+        assert cluster.nameserver_services == ("namesrv0", "namesrv1", "namesrv2")
+        labels = [cluster.state(peer).labels for peer in cluster.peers]
+        found = [(label["rmqkit.group"], label["rmqkit.peer"]) for label in labels]
+        assert found == [(peer.group, peer.id) for peer in cluster.peers]
+        assert len(found) == 6
 
 
 @pytest.mark.long
@@ -135,15 +154,10 @@ def test_a_staging_deployment_takes_faults(doc_runner: DocRunner, monkeypatch: p
 
 
 @pytest.mark.long
-def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(
-    doc_runner: DocRunner, three_hosts: tuple[Host, ...]
-) -> None:
+def test_a_killed_leader_loses_nothing_and_does_not_affect_the_other_group(doc_runner: DocRunner) -> None:
     with doc_runner.attach() as cluster:
-        victim, other = host_of(cluster, three_hosts, GROUPS[0]), cluster.leader(GROUPS[1])
-    with (
-        victim.connect() as engine,
-        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
-    ):
+        other = cluster.leader(GROUPS[1])
+    with attach_for_faults(doc_runner) as attached:
         result = run_schedule(
             attached,
             drill_schedule(attached, GROUPS[0]),
@@ -159,10 +173,7 @@ def test_a_killed_host_loses_nothing_in_any_group(doc_runner: DocRunner, three_h
     with doc_runner.attach() as cluster:
         victim = host_of(cluster, three_hosts, GROUPS[0])
     schedule = Schedule((Step(Kill(f"host:{victim.address}"), gap_s=0, hold_s=0, failover=True),))
-    with (
-        victim.connect() as engine,
-        Cluster.attach(cluster.nameservers, backend=engine, project="orders", timeout_s=180) as attached,
-    ):
+    with attach_for_faults(doc_runner) as attached:
         result = run_schedule(attached, schedule, plan=RunPlan(rate=RATE * len(GROUPS)))
     assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
     assert len(result.injections[0].target.split(",")) == 3, "two brokers and a NameServer"

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from commands import VERSION, CommandResult, compose, compose_up, rmqkit, ship, write_spec
-from doc_runner import DocRunner
+from commands import VERSION, CommandResult, rmqkit, write_spec
+from doc_runner import RENDER, DocRunner
 from hosts import Host
 
 from rmqkit.cluster import Cluster
@@ -114,19 +114,15 @@ def test_against_a_local_cluster_started_by_the_tests(suite: Path) -> None:
 def test_against_a_running_compose_project(suite: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     """Uses the first host and its engine, where the ports are free."""
     host = three_hosts[0]
-    spec = write_spec(tmp_path / "cluster.yaml", [host], name="alone", share_hosts=True)
-    rendered = rmqkit("render", spec, "-o", tmp_path / "deploy")
-    assert rendered.code == 0, str(rendered)
-    ship(f"rmqkit/rocketmq:{VERSION}", [host])
     nameserver = f"{host.address}:9876"
-    try:
-        compose_up([host], tmp_path / "deploy", brokers=3)
+    with DocRunner.at(tmp_path, [host]) as runner:
+        write_spec(runner.spec, [host], name="alone", share_hosts=True)
+        runner.copy_image()
+        runner.check_output(f"{RENDER}copy {host.name}\neach_group {host.name} 'up --wait'")
         wait_until_unchanged(nameserver)
-        named = ("--rmq-namesrv", nameserver, "--rmq-project", "alone")
+        named = ("--rmq-namesrv", nameserver, "--rmq-project", "alone-raftnode00")
         all_passed(run(suite, *named, "--rmq-allow-faults", environment={"DOCKER_HOST": host.engine}))
         wait_until_unchanged(nameserver)
-    finally:
-        compose([host], tmp_path / "deploy", "down", "--volumes")
 
 
 def test_against_a_deployment_on_three_hosts(suite: Path, three_hosts: tuple[Host, ...], tmp_path: Path) -> None:

@@ -190,7 +190,7 @@ def local_ports_needed(*, peers: int = 3, groups: int = 1) -> int:
 class ClusterSpec:
     """A whole cluster. The fixture ``rmq_spec`` returns one; change it with ``replace``.
 
-    ``name``: the Compose project of the rendered file. A cluster that rmqkit starts gets a unique name instead.
+    ``name``: the name of a deployment. A cluster that rmqkit starts gets a unique name instead.
     ``mode``: how the brokers of a group replicate messages (``rmqkit.cluster.replication.MODES``).
     ``config``, ``nameserver_config``: extra keys of broker.conf and namesrv.conf for every process. A peer's own
     ``config`` overrides the cluster's.

@@ -1,4 +1,4 @@
-"""Write YAML with comments and anchors, and reject files that would need much memory, much time or deep recursion."""
+"""Write YAML with comments, and reject files that would need much memory, much time or deep recursion."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Any, Final, TypeAlias, Union
 
 import yaml
 
-Node: TypeAlias = Union["Commented", "Anchor", "Merge", Mapping[str, "Node"], Sequence["Node"], str, int, bool, None]
+Node: TypeAlias = Union["Commented", Mapping[str, "Node"], Sequence["Node"], str, int, bool, None]
 
-_PLAIN = re.compile(r"[A-Za-z_/.][A-Za-z0-9_/.-]*|\$\{[A-Za-z0-9_]+:-[A-Za-z0-9_/.-]*\}")
+_PLAIN = re.compile(r"[A-Za-z_/.][A-Za-z0-9_/.-]*")
 _NOT_TEXT = re.compile(r"(?i)y|n|yes|no|on|off|true|false|null|\.nan|[-+]?\.inf|\.|\.[0-9].*")
 _SHORT_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t"}
 
@@ -25,21 +25,6 @@ class Commented:
     comment: str
 
 
-@dataclass(frozen=True, slots=True)
-class Anchor:
-    """A mapping with a YAML anchor, so that others can merge it."""
-
-    name: str
-    value: Mapping[str, Node]
-
-
-@dataclass(frozen=True, slots=True)
-class Merge:
-    """The value of the key ``<<``: merges the mapping with this anchor."""
-
-    name: str
-
-
 def yaml_text(tree: Mapping[str, Node]) -> str:
     """Return a mapping as YAML in block style."""
     return "".join(f"{line}\n" for key, value in tree.items() for line in _entry(key, value))
@@ -48,12 +33,7 @@ def yaml_text(tree: Mapping[str, Node]) -> str:
 def _entry(key: str, value: Node) -> list[str]:
     if isinstance(value, Commented):
         return [*(f"# {line}".rstrip() for line in value.comment.splitlines()), *_entry(key, value.value)]
-    if isinstance(value, Merge):
-        return [f"<<: *{value.name}"]
     head = f"{_scalar(key)}:"
-    if isinstance(value, Anchor):
-        head = f"{head} &{value.name}"
-        value = value.value
     if isinstance(value, Mapping) and value:
         return [head, *(f"  {line}" for name, entry in value.items() for line in _entry(name, entry))]
     if isinstance(value, Sequence) and not isinstance(value, str) and value:

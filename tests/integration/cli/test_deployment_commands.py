@@ -63,14 +63,15 @@ version: 4.9.8
 environment: staging
 image: images.example/rocketmq:4.9.8
 hosts: [{name: a, address: 10.0.0.1, cores: 4, memory: 8g}]
-groups: [{name: Orders, replicas: 1}]
+share_hosts: true
+groups: [{name: Orders}]
 """
 
 
 @pytest.mark.parametrize(
     ("target", "file", "expected"),
     [
-        ("hosts", "a/docker-compose.yml", "10.0.0.1, namesrv0, orders-n0"),
+        ("hosts", "a/Orders/.env", "10.0.0.1, namesrv0, orders-n0"),
         ("kubernetes", "kubernetes/group-orders.yaml", "NameServers, for clients: namesrv0.orders.svc:9876"),
     ],
 )

@@ -19,6 +19,7 @@ from rmqkit.deployments.deployment import DeploymentPlan
 from rmqkit.deployments.host_files import deployment_files
 from rmqkit.deployments.kubernetes.manifests import kubernetes_files
 from rmqkit.errors import SpecError
+from rmqkit.resources import compose_dir
 
 SPEC = """\
 name: orders
@@ -33,10 +34,16 @@ hosts:
     memory: 32g
 groups: 2
 """
+CONTROLLERS = SPEC.replace("4.9.8", "5.5.1\nmode: controller")
 
 
 def plan(text: str = SPEC) -> DeploymentPlan:
     return load_deployment(text, source="cluster.yaml")
+
+
+def env_values(made: DeploymentPlan, folder: str) -> dict[str, str]:
+    lines = deployment_files(made)[f"{folder}/.env"].splitlines()
+    return dict(line.split("=", 1) for line in lines if line and not line.startswith("#"))
 
 
 def test_three_hosts_get_a_nameserver_and_a_replica_of_each_group() -> None:
@@ -65,7 +72,7 @@ def test_three_hosts_in_controller_mode_have_three_controllers() -> None:
         assert config["controllerAddr"] == addresses
         assert config["brokerIP2"] == peer.host
         assert "dLegerPeers" not in config
-    env = deployment_files(made)["b/.env"]
+    env = deployment_files(made)["b/RaftNode00/.env"]
     assert f"RMQ_CONTROLLER_ADDR={addresses}\n" in env
     assert "RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877\n" in env
     assert "RMQ_TIMING=stock\n" in env
@@ -96,12 +103,10 @@ def test_accounts_and_certificates_are_paths_of_each_host() -> None:
         nameserver_mode="enforcing",
         client_auth=True,
     )
-    files = deployment_files(plan(SECURED))
-    assert "\naclEnable=true\n" in files["a/raftnode00-n0/broker.conf"]
-    # Without Docker, the JVM reads the TLS files from their original paths.
-    for file in ("a/raftnode00-n0/broker.conf", "a/namesrv0/namesrv.conf"):
-        assert "-Dtls.server.keyPath=/etc/rocketmq/server.key" in files[file]
-    assert "-Dtls.server.mode=enforcing" in files["a/namesrv0/namesrv.conf"]
+    values = env_values(plan(SECURED.replace("  client_auth: true\n", "")), "a/RaftNode01")
+    assert values["COMPOSE_FILE"] == "../docker-compose.dledger.yml:../docker-compose.secure.yml"
+    assert (values["RMQ_ACL_FILE"], values["RMQ_TLS_KEY"]) == (spec.acl.file, spec.tls.key)
+    assert values["RMQ_NAMESRV_TLS_MODE"] == "enforcing"
     assert plan().spec.acl is plan().spec.tls is None
 
 
@@ -241,45 +246,50 @@ def test_the_heap_sizes_match_the_tutorial() -> None:
     assert made.send_threads(c) == 16
 
 
-def test_each_host_gets_its_env_file_the_compose_file_and_its_broker_files() -> None:
-    files = deployment_files(plan())
-    assert sorted(path for path in files if path.startswith("b/")) == [
-        "b/.env",
-        "b/create-stores.sh",
-        "b/docker-compose.yml",
-        "b/namesrv1/namesrv.conf",
-        "b/raftnode00-n1/broker.conf",
-        "b/raftnode01-n1/broker.conf",
-    ]
-    assert files["a/docker-compose.yml"] == files["b/docker-compose.yml"] == files["c/docker-compose.yml"]
-    assert "build:" not in files["a/docker-compose.yml"]
+def test_each_host_gets_only_an_env_file_for_each_group() -> None:
+    assert list(deployment_files(plan())) == [f"{host}/RaftNode0{group}/.env" for host in "abc" for group in (0, 1)]
 
 
-def test_a_broker_conf_is_complete_commented_and_specific_to_its_host() -> None:
-    made = plan()
-    text = deployment_files(made)["b/raftnode01-n1/broker.conf"]
-    lines = text.splitlines()
-    values = dict(line.split("=", 1) for line in lines if "=" in line and not line.startswith("#"))
-    group = made.spec.groups[1]
-    expected = broker_config(made.spec, group, group.peers[1])
-    root = "/var/lib/rocketmq/raftnode01-n1/store"
-    assert values == expected | {
-        "sendMessageThreadPoolNums": "8",
-        "storePathRootDir": root,
-        "storePathCommitLog": f"{root}/commitlog",
-    }
-    for number, line in enumerate(lines):
-        if line and not line.startswith("#"):
-            assert lines[number - 1].startswith("# "), f"{line} has no comment"
-    sizes = "-Xms2048m -Xmx2048m -XX:MaxDirectMemorySize=2048m"
-    home = root.removesuffix("/store")
-    assert lines[1] == f"#     JAVA_OPT_EXT='{sizes} -Duser.home={home}' bin/mqbroker -c THIS-FILE"
-    keys = list(values)
-    assert keys[:3] == ["brokerClusterName", "brokerName", "listenPort"]
-    assert deployment_files(made)["a/raftnode00-n0/broker.conf"].count("/srv/rocketmq/raftnode00-n0/store") == 2
+@pytest.mark.parametrize("text", [SPEC, SECURED.replace("  client_auth: true\n", ""), CONTROLLERS])
+def test_the_compose_files_read_every_rendered_variable(text: str) -> None:
+    known = re.findall(r"^#(RMQ_\w+)=", (compose_dir() / ".env.example").read_text(encoding="utf-8"), re.MULTILINE)
+    assert env_values(plan(text), "a/RaftNode00").keys() - known == {"COMPOSE_FILE", "COMPOSE_PROJECT_NAME"}
 
 
-@pytest.mark.parametrize(("target", "file"), [("hosts", "a/.env"), ("kubernetes", "kubernetes/nameservers.yaml")])
+FOUR_HOSTS = SPEC.replace("groups:", "  - {name: d, address: 10.0.0.4, cores: 4, memory: 8g}\ngroups:")
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (SPEC.replace("groups: 2", "groups: [{name: A, replicas: 1}]"), "group A has 1 replica"),
+        (FOUR_HOSTS + "nameservers: {on: [a, b, c, d]}", "the files have three NameServers"),
+        (SPEC + "nameservers: {config: {orderMessageEnable: true}}", "nameservers.config"),
+        (CONTROLLERS + "nameservers: {on: [a, b]}", "one NameServer or three"),
+        (CONTROLLERS + "brokers: {timing: fast}", "brokers.timing: fast"),
+        (CONTROLLERS + "brokers: {config: {minInSyncReplicas: 1}}", "always set minInSyncReplicas=2"),
+        (SPEC + "brokers: {config: {note: a;b}}", "cannot hold ';' or '=' in note"),
+        (SECURED.partition("tls:")[0], "accounts and TLS together"),
+        (SECURED.replace("  ca: /etc/rocketmq/ca.pem\n", "").partition("  client_auth")[0], "tls.ca"),
+        (SECURED.replace("4.9.8", "5.3.2").replace("client_auth: true", "mode: enforcing"), "tls.mode"),
+        (SECURED, "tls.client_auth"),
+    ],
+    ids=lambda value: "" if "\n" in value else value,
+)
+def test_render_says_what_the_compose_files_cannot_express(
+    text: str, expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "cluster.yaml").write_text(text, encoding="utf-8")
+    assert main(["render", str(tmp_path / "cluster.yaml"), "-o", str(tmp_path / "deploy")]) == 2
+    error = " ".join(capsys.readouterr().err.split())
+    assert "cannot express" in error
+    assert expected in error
+    assert not (tmp_path / "deploy").exists()
+
+
+@pytest.mark.parametrize(
+    ("target", "file"), [("hosts", "a/RaftNode00/.env"), ("kubernetes", "kubernetes/nameservers.yaml")]
+)
 @pytest.mark.parametrize("allowed", [False, True])
 def test_only_the_specification_allows_a_vulnerable_version(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], target: str, file: str, allowed: bool
@@ -293,23 +303,19 @@ def test_only_the_specification_allows_a_vulnerable_version(
 
 
 def test_an_env_file_has_the_local_services_and_the_other_addresses() -> None:
-    text = deployment_files(plan())["b/.env"]
-    values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
-    on = {name for name, value in values.items() if value == "1"}
-    assert on == {"RMQ_NAMESRV1", "RMQ_RAFTNODE00_N1", "RMQ_RAFTNODE01_N1"}
-    assert values["RMQ_RAFTNODE00_N0_HOST"] == "10.0.0.1"
+    first, values = (env_values(plan(), f"b/RaftNode0{group}") for group in (0, 1))
+    assert {name for name, value in first.items() if value == "1"} == {"RMQ_NAMESRV1", "RMQ_N1"}
+    assert {name for name, value in values.items() if value == "1"} == {"RMQ_N1"}
+    assert (values["RMQ_N0_HOST"], values["RMQ_N0_PORT"]) == ("10.0.0.1", "30941")
     assert values["RMQ_NAMESRV_ADDR"] == "10.0.0.1:9876;10.0.0.2:9876;10.0.0.3:9876"
     assert (values["RMQ_BROKER_HEAP"], values["RMQ_SEND_THREADS"]) == ("2048m", "8")
     assert (values["RMQ_VERSION"], values["RMQ_IMAGE"]) == ("4.9.8", "rmqkit/rocketmq:4.9.8")
 
 
-def test_a_timing_profile_is_set_in_the_env_file_and_noted_in_broker_conf() -> None:
-    files = deployment_files(plan(SPEC + "brokers: {timing: 1000ms}\n"))
-    assert "RMQ_TIMING=1000ms" in files["a/.env"].splitlines()
-    assert "`timing: 1000ms` does not apply" in files["a/raftnode00-n0/broker.conf"]
-    stock = deployment_files(plan())
-    assert "RMQ_TIMING=stock" in stock["a/.env"].splitlines()
-    assert "timing" not in stock["a/raftnode00-n0/broker.conf"]
+@pytest.mark.parametrize("text", [SPEC, CONTROLLERS], ids=["dledger", "controller"])
+def test_a_timing_profile_is_set_in_the_env_file(text: str) -> None:
+    assert env_values(plan(text + "brokers: {timing: 500ms}\n"), "a/RaftNode00")["RMQ_TIMING"] == "500ms"
+    assert env_values(plan(text), "a/RaftNode00")["RMQ_TIMING"] == "stock"
 
 
 @pytest.mark.parametrize(
@@ -321,27 +327,12 @@ def test_a_timing_profile_is_set_in_the_env_file_and_noted_in_broker_conf() -> N
 )
 def test_hosts_and_pods_get_the_repairs_unless_they_are_turned_off(brokers: str, switch: str, flush: str) -> None:
     placed = plan(f"{SPEC}brokers: {brokers}\n")
-    lines = deployment_files(placed)["a/.env"].splitlines()
+    lines = deployment_files(placed)["a/RaftNode00/.env"].splitlines()
     assert {f"RMQ_FIXES={switch}", f"RMQ_REBUILD_QUEUES={switch}", f"RMQ_FLUSH={flush}"} <= set(lines)
     *_, stateful_set = yaml.safe_load_all(kubernetes_files(placed)["kubernetes/group-raftnode00.yaml"])
     pod = {row["name"]: row["value"] for row in stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]}
     assert (pod["RMQ_FIXES"], pod["RMQ_REBUILD_QUEUES"], pod["RMQ_CONF_flushDiskType"]) == (switch, switch, flush)
     assert pod["RMQ_CONF_cleanFileForciblyEnable"] == "false"
-
-
-def test_passwords_in_jvm_options_are_in_a_private_file() -> None:
-    secret = "-Dtls.server.keyPassword=of-the-key"
-    files = deployment_files(
-        plan(SPEC + f'brokers: {{java_opts: "{secret}"}}\nnameservers: {{java_opts: "{secret}"}}\n')
-    )
-    assert {path.rpartition("/")[2] for path, text in files.items() if "of-the-key" in text} == {".env"}
-    assert "-Dtls.server.keyPassword=***" in files["a/raftnode00-n0/broker.conf"]
-
-
-def test_a_deployment_in_controller_mode_takes_a_timing_profile() -> None:
-    files = deployment_files(plan(SPEC.replace("4.9.8", "5.5.1") + "mode: controller\nbrokers: {timing: 500ms}\n"))
-    assert "RMQ_TIMING=500ms" in files["a/.env"].splitlines()
-    assert any("${RMQ_TIMING:-" in text for text in files.values())
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ from rmqkit.deployments.host_files import CHECKSUM_FILE, deployment_files, write
 from rmqkit.deployments.kubernetes.manifests import kubernetes_files
 from rmqkit.errors import SpecError, UsageError
 
-FILES = {"a/.env": "A=1\n", "a/docker-compose.yml": "services: {}\n", "b/.env": "B=1\n"}
+FILES = {"a/.env": "A=1\n", "a/group.yaml": "services: {}\n", "b/group/.env": "B=1\n"}
 
 
 def content(folder: Path) -> dict[str, str]:
@@ -33,7 +32,7 @@ def test_a_folder_contains_the_files_and_can_be_rendered_again(tmp_path: Path) -
 def test_env_files_are_readable_by_their_owner_only(tmp_path: Path) -> None:
     write_folder(tmp_path, FILES)
     assert (tmp_path / "a/.env").stat().st_mode & 0o777 == 0o600
-    assert (tmp_path / "a/docker-compose.yml").stat().st_mode & 0o777 == 0o644
+    assert (tmp_path / "a/group.yaml").stat().st_mode & 0o777 == 0o644
     (tmp_path / "a/.env").chmod(0o644)
     write_folder(tmp_path, FILES)
     assert (tmp_path / "a/.env").stat().st_mode & 0o777 == 0o600
@@ -113,6 +112,7 @@ def test_an_invalid_record_counts_as_none(tmp_path: Path, text: str) -> None:
         'nameservers: {java_opts: "-Dproxy=http://alice:made-up-pw@proxy"}',
         'brokers: {java_opts: "-javaagent:/a.jar=user=me,api_token=made-up-pw"}',
         "brokers: {config: {objectStoreSecretKey: made-up-pw}}",
+        'brokers: {config: {metricsGrpcExporterTarget: "https://alice:made-up-pw@collector"}}',
     ],
 )
 def test_no_password_is_in_a_file_that_others_can_read(tmp_path: Path, setting: str) -> None:
@@ -128,23 +128,3 @@ def test_no_password_is_in_a_file_that_others_can_read(tmp_path: Path, setting: 
 def test_a_host_cannot_have_a_limited_store() -> None:
     with pytest.raises(SpecError, match="creates disks only for local clusters"):
         load_deployment(three_hosts().replace("8g}", '8g, store: "limited:1g"}'), source="cluster.yaml")
-
-
-def test_a_login_in_a_config_value_is_only_in_private_files(tmp_path: Path) -> None:
-    setting = 'brokers: {config: {metricsGrpcExporterTarget: "https://alice:made-up-pw@collector"}}'
-    write_folder(tmp_path, deployment_files(load_deployment(f"{three_hosts()}{setting}\n", source="cluster.yaml")))
-    for name, text in content(tmp_path).items():
-        private = "made-up" in text or name.endswith(".env")
-        assert (tmp_path / name).stat().st_mode & 0o777 == (0o600 if private else 0o644), name
-
-
-def test_the_stores_script_does_not_take_over_the_files_of_another_user(tmp_path: Path) -> None:
-    store = tmp_path / "namesrv0"
-    store.mkdir()
-    (store / "theirs").touch()
-    plan = load_deployment(three_hosts().replace("memory: 8g", f"memory: 8g, store: {tmp_path}"), source="f")
-    script = deployment_files(plan)["a/create-stores.sh"]
-    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False, timeout=30)
-    assert result.returncode == 1
-    assert "but its process runs as user 21001" in result.stderr
-    assert store.stat().st_uid == tmp_path.stat().st_uid

@@ -78,7 +78,7 @@ def test_environment_variables_of_the_user_do_not_reach_a_host(
 def test_an_unreachable_engine_is_reported_with_a_command_to_test_it(docker: Docker) -> None:
     docker("echo 'Cannot connect to the Docker daemon' >&2; exit 1")
     with pytest.raises(EngineError) as caught:
-        Engine("rmq-b", "ssh://10.0.0.2").containers("orders")
+        Engine("rmq-b", "ssh://10.0.0.2").containers(plan().deployment)
     text = str(caught.value)
     assert text.startswith("rmq-b: cannot reach its Docker engine at ssh://10.0.0.2")
     assert "docker --host ssh://10.0.0.2 info" in text
@@ -90,7 +90,7 @@ def test_a_missing_docker_command_is_reported(monkeypatch: pytest.MonkeyPatch, t
     (tmp_path / file).touch()
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(EngineError, match="there is no `docker` in the PATH"):
-        Engine("a", "x").containers("orders")
+        Engine("a", "x").containers(plan().deployment)
 
 
 CONFIGURED = {
@@ -99,7 +99,7 @@ CONFIGURED = {
             "image": "i:1",
             "user": "21101",
             "environment": {"RMQ_HEAP": "8g", "RMQ_JAVA_OPTS": "-Dx=$$y"},
-            "labels": {"rmqkit.role": "broker"},
+            "labels": {"rmqkit.role": "broker", "rmqkit.group": "RaftNode00"},
             "deploy": {"replicas": 1},
             "volumes": [{"type": "volume", "source": "n0-data", "target": "/var/lib/rocketmq"}],
         },
@@ -117,7 +117,12 @@ INSPECTED = {
         "User": "21101",
         "Image": "i:1",
         "Env": ["PATH=/bin", "RMQ_HEAP=8g", "RMQ_JAVA_OPTS=-Dx=$y"],
-        "Labels": {"com.docker.compose.service": "n0", "rmqkit.role": "broker"},
+        "Labels": {
+            "com.docker.compose.project": "orders-raftnode00",
+            "com.docker.compose.service": "n0",
+            "rmqkit.role": "broker",
+            "rmqkit.group": "RaftNode00",
+        },
     },
 }
 
@@ -263,14 +268,15 @@ esac
 @pytest.mark.parametrize(
     ("old", "new", "row"),
     [
-        ("running", "exited", "b n0 exited, exit code 0"),
-        ("i:1", "i:0", "1 image c n0"),
-        ("8g", "4g", "1 RMQ_HEAP c n0"),
-        ("PATH=/bin", "RMQ_CONF_secretKey=hidden", "1 secretKey c n0"),
-        ("orders_n0-data", "another", "1 mounts c n0"),
-        ('"Memory": 0', '"Memory": 5', "1 memory_limit c n0"),
+        ("running", "exited", "b raftnode00-n0 exited, exit code 0"),
+        ("i:1", "i:0", "1 image c raftnode00-n0"),
+        ("8g", "4g", "1 RMQ_HEAP c raftnode00-n0"),
+        ("PATH=/bin", "RMQ_CONF_secretKey=hidden", "1 secretKey c raftnode00-n0"),
+        ("orders_n0-data", "another", "1 mounts c raftnode00-n0"),
+        ('"Memory": 0', '"Memory": 5', "1 memory_limit c raftnode00-n0"),
         ('"n0"', '"n1"', "1 should not run here"),
-        ("rmqkit.role", "somebody.else", "b n0 not there"),
+        ("ode00", "ode01", "1 should not run here"),
+        ("orders-raftnode00", "orders-staging-raftnode00", "b raftnode00-n0 not there"),
     ],
 )
 def test_a_container_that_differs_from_the_file_is_shown(

@@ -1,10 +1,8 @@
-"""Rendered Compose files of both topologies, read back with a YAML library."""
+"""The Compose file of a local cluster, read back with a YAML library."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -13,33 +11,17 @@ import yaml
 
 from rmqkit.cluster.spec import layout
 from rmqkit.cluster.spec.broker_conf import DATA_DIR, broker_config, nameserver_config, proxy_config
-from rmqkit.cluster.spec.compose import compose_file, local_compose_file, volume_name
+from rmqkit.cluster.spec.compose import local_compose_file, volume_name
 from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
-from rmqkit.cluster.spec.spec import ClusterSpec, GroupSpec, Topology
+from rmqkit.cluster.spec.spec import ClusterSpec
 
 LABELS = {"rmqkit.run": "r1", "rmqkit.spec": '{"a": "$b"}'}
 
-_INNERMOST = re.compile(r"(?<!\$)\$\{(\w+):-([^${}]*)\}")
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
-def interpolated(value: Any) -> Any:
-    """Resolve ``${name:-default}`` from the inside out, as Compose does if no variable is set."""
-    if isinstance(value, dict):
-        return {key: interpolated(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [interpolated(item) for item in value]
-    if not isinstance(value, str):
-        return value
-    while (again := _INNERMOST.sub(r"\2", value)) != value:
-        value = again
-    return value
-
-
 def document(spec: ClusterSpec, **options: Any) -> dict[str, Any]:
-    is_local = spec.topology is Topology.LOCAL
-    text = local_compose_file(spec, labels=LABELS, **options) if is_local else compose_file(spec).text
-    tree: dict[str, Any] = interpolated(yaml.load(text, Loader=_LOADER))
+    tree: dict[str, Any] = yaml.load(local_compose_file(spec, labels=LABELS, **options), Loader=_LOADER)
     return tree
 
 
@@ -68,9 +50,6 @@ SPECS = {
     "a local cluster with a proxy": local(version="5.3.2", proxy=True),
     "a local cluster in Controller mode": local(mode="controller", version="5.3.2", nameservers=3),
     "a local cluster with a fixed master": local(mode="master-slave", peers=3),
-    "hosts": ClusterSpec.stock(),
-    "hosts in Controller mode": ClusterSpec.stock(mode="controller", version="5.5.0"),
-    "hosts with settings": ClusterSpec.stock(version="4.9.8", config={"note": "100$ ${HOME}"}),
 }
 EVERY = pytest.mark.parametrize("spec", SPECS.values(), ids=SPECS)
 
@@ -109,17 +88,13 @@ def test_processes_run_without_root_and_privileges(spec: ClusterSpec) -> None:
 
 
 @EVERY
-def test_everything_is_labelled_except_the_volumes_of_a_deployment(spec: ClusterSpec) -> None:
+def test_everything_is_labelled(spec: ClusterSpec) -> None:
     tree = plain(spec)
-    things = [*tree["services"].values(), *tree.get("networks", {}).values()]
-    if spec.topology is Topology.HOST:
-        assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
-    else:
-        things += tree["volumes"].values()
+    things = [*tree["services"].values(), *tree["networks"].values(), *tree["volumes"].values()]
     assert things
     for thing in things:
         labels = {key: value.replace("$$", "$") for key, value in thing["labels"].items()}
-        assert spec.topology is Topology.HOST or LABELS.items() <= labels.items()
+        assert LABELS.items() <= labels.items()
         assert labels[layout.LABEL_VERSION] == spec.version
         assert labels[layout.LABEL_ROLE] in ("net", "nameserver", "broker", "proxy")
 
@@ -168,8 +143,6 @@ def test_brokers_of_a_local_cluster_have_no_restart_policy_or_health_check() -> 
 
 def test_brokers_start_after_the_nameservers() -> None:
     assert document(local(nameservers=2))["services"]["n0"]["depends_on"] == ["namesrv0", "namesrv1"]
-    stock = document(ClusterSpec.stock())["services"]["n0"]
-    assert stock["depends_on"] == {"namesrv0": {"condition": "service_started", "required": False}}
 
 
 def test_a_limited_store_is_on_the_disk_of_its_broker() -> None:
@@ -188,16 +161,6 @@ def test_brokers_only_have_their_own_clock_on_request() -> None:
     assert "RMQ_FAKETIME" not in local_compose_file(local(), labels={})
 
 
-def test_production_services_have_restart_policy_health_check_and_limits() -> None:
-    for service in document(ClusterSpec.stock())["services"].values():
-        assert service["restart"] == "unless-stopped"
-        assert service["network_mode"] == "host"
-        assert service["healthcheck"]["test"] == ["CMD", "rmq", "health"]
-        assert service["logging"]["options"]["max-size"]
-        assert service["ulimits"]["nofile"]
-        assert service["stop_grace_period"] == "30s"
-
-
 def test_a_test_cluster_uses_the_quick_compiler_by_default() -> None:
     def options(spec: ClusterSpec) -> set[str | None]:
         services = document(spec)["services"]
@@ -206,14 +169,3 @@ def test_a_test_cluster_uses_the_quick_compiler_by_default() -> None:
     assert options(local()) == {TEST_JAVA_OPTS}
     assert options(local().replace(java_opts="-Da=b$c -Xss1m")) == {"-Da=b$$c -Xss1m"}
     assert options(local().replace(java_opts="")) == {None}
-    assert options(ClusterSpec.stock()) == {""}
-
-
-def test_a_separate_raft_address_appears_in_the_peers_of_the_group() -> None:
-    base = ClusterSpec.stock()
-    first, *others = base.groups[0].peers
-    spec = base.replace(groups=(GroupSpec(peers=(replace(first, replication_host="127.0.0.9"), *others)),))
-    services = document(spec)["services"]
-    peers = "n0-127.0.0.9:40911;n1-127.0.0.1:40912;n2-127.0.0.1:40913"
-    assert {configuration(services[f"n{number}"])["dLegerPeers"] for number in range(3)} == {peers}
-    assert configuration(services["n0"])["brokerIP1"] == "127.0.0.1"

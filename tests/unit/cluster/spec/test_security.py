@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from rmqkit.cluster.spec.compose import compose_file, local_compose_file
+from rmqkit.cluster.spec.compose import local_compose_file
 from rmqkit.cluster.spec.security import AclFile
 from rmqkit.cluster.spec.spec import AclSpec, ClusterSpec, TlsSpec
 from rmqkit.errors import SpecError
@@ -25,11 +25,6 @@ MUTUAL = TlsSpec(
     client_key="/tls/me.key",
     nameserver_mode="enforcing",
 )
-
-
-def rendered(spec: ClusterSpec) -> dict[str, Any]:
-    data: dict[str, Any] = yaml.safe_load(compose_file(spec).text)
-    return data
 
 
 @pytest.mark.parametrize(
@@ -99,24 +94,6 @@ def test_the_compose_file_of_a_local_cluster_contains_no_path_of_a_secret() -> N
         assert "-Dtls.server.need.client.auth=require" in options
     assert {"-Dtls.enable=true", "-Dtls.client.authServer=true"} <= set(broker)
     assert "-Dtls.client.certPath=/etc/rocketmq/tls/server.pem" in nameserver  # for its controller
-
-
-def test_secret_files_are_mounted_read_only_and_never_created() -> None:
-    services = rendered(ClusterSpec.stock(acl=ACL, tls=TLS))["services"]
-
-    def mounted(service: str) -> dict[str, str]:
-        binds = [item for item in services[service]["volumes"] if isinstance(item, dict)]
-        assert all(item["read_only"] and item["bind"] == {"create_host_path": False} for item in binds)
-        return {item["target"]: item["source"].partition(":-")[2].rstrip("}") for item in binds}
-
-    certificates = {
-        "/etc/rocketmq/tls/server.pem": "/tls/server.pem",
-        "/etc/rocketmq/tls/server.key": "/tls/server.key",
-        "/etc/rocketmq/tls/ca.pem": "/tls/ca.pem",
-    }
-    assert mounted("namesrv0") == certificates
-    assert mounted("n1") == {**certificates, "/opt/rocketmq/conf/plain_acl.yml": ACL.file}
-    assert [item for item in rendered(ClusterSpec.stock())["services"]["n1"]["volumes"] if isinstance(item, dict)] == []
 
 
 # ---- plain_acl.yml

@@ -11,9 +11,9 @@ import pytest
 import yaml
 
 from rmqkit.cluster.build import BuildRequest
-from rmqkit.cluster.spec.broker_conf import proxy_config
-from rmqkit.cluster.spec.compose import compose_file, local_compose_file
-from rmqkit.cluster.spec.security import AclSpec, TlsSpec
+from rmqkit.cluster.spec.broker_conf import DATA_DIR, broker_config, nameserver_config, proxy_config
+from rmqkit.cluster.spec.compose import local_compose_file
+from rmqkit.cluster.spec.security import ACL_PATH, TlsSpec
 from rmqkit.cluster.spec.spec import ClusterSpec
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -61,27 +61,45 @@ def environment(tree: Mapping[str, Any], service: str) -> dict[str, str]:
 def test_without_variables_it_is_the_stock_specification(mode: str, version: str) -> None:
     tree = with_variables(FILE.with_name(f"docker-compose.{mode}.yml").read_text(encoding="utf-8"))
     spec = ClusterSpec.stock(mode=mode, version=version)
-    rendered: dict[str, Any] = with_variables(compose_file(spec).text)
-    for service in ("namesrv0", "n0", "n1", "n2"):
-        actual, expected = tree["services"][service], rendered["services"][service]
-        del expected["deploy"]  # in a deployment, the `.env` of each host turns its services on
-        del expected["depends_on" if service != "namesrv0" else "labels"]
-        actual["environment"].pop("RMQ_BROKER_CONFIG", None)  # a deployment has `brokers.config`
-        assert expected.items() <= actual.items()
-    assert rendered["volumes"].items() <= tree["volumes"].items()
+    (server,) = spec.nameservers
+    expected = {server.name: (server.uid, spec.nameserver_heap, nameserver_config(spec, server))}
+    for name, (group, peer) in spec.brokers().items():
+        expected[name] = (peer.uid, spec.broker_heap, broker_config(spec, group, peer))
+    for name, (uid, heap, config) in expected.items():
+        service = tree["services"][name]
+        assert (service["image"], service["user"]) == (spec.image_ref, str(uid))
+        assert service["volumes"] == [f"{name}-data:{DATA_DIR}"]
+        assert environment(tree, name)["RMQ_HEAP"] == heap
+        keys = {key: value for key, value in environment(tree, name).items() if key.startswith("RMQ_CONF_")}
+        assert keys == {f"RMQ_CONF_{key}": value for key, value in config.items()}
     assert not any(tree["volumes"].values()), "Compose recreates a volume whose definition has changed"
 
 
-def test_the_secure_file_adds_what_render_adds_for_accounts_and_tls() -> None:
+@pytest.mark.parametrize("file", [FILE, CONTROLLER_FILE], ids=lambda file: file.name)
+def test_services_use_the_hosts_network_and_have_no_privileges_but_limits(file: Path) -> None:
+    for service in yaml.safe_load(file.read_text(encoding="utf-8"))["services"].values():
+        assert service["network_mode"] == "host"
+    for service in with_variables(file.read_text(encoding="utf-8"))["services"].values():
+        assert (service["cap_drop"], service["security_opt"]) == (["ALL"], ["no-new-privileges:true"])
+        assert (service["restart"], service["stop_grace_period"]) == ("unless-stopped", "30s")
+        assert service["healthcheck"]["test"] == ["CMD", "rmq", "health"]
+        assert service["logging"]["options"]["max-size"]
+        assert service["ulimits"]["nofile"]
+
+
+def test_the_secure_file_has_the_tls_options_of_a_specification_and_mounts_its_files_read_only() -> None:
     files = {"RMQ_ACL_FILE": "/acl", "RMQ_TLS_CERTIFICATE": "/pem", "RMQ_TLS_KEY": "/key", "RMQ_TLS_CA": "/ca"}
     tls = TlsSpec(certificate="/pem", key="/key", ca="/ca", nameserver_mode="enforcing")
-    rendered = with_variables(compose_file(ClusterSpec.stock().replace(acl=AclSpec(file="/acl"), tls=tls)).text)
-    base, secure = with_variables(), with_variables(SECURE_FILE.read_text(encoding="utf-8"), **files)
-    assert secure["services"].keys() == base["services"].keys()
-    for name, expected in rendered["services"].items():
-        environment(base, name).pop("RMQ_BROKER_CONFIG", None)
-        assert environment(base, name) | environment(secure, name) == expected["environment"]
-        assert base["services"][name]["volumes"] + secure["services"][name]["volumes"] == expected["volumes"]
+    secure = with_variables(SECURE_FILE.read_text(encoding="utf-8"), **files)
+    assert secure["services"].keys() == with_variables()["services"].keys()
+    for name, service in secure["services"].items():
+        broker = not name.startswith("namesrv")
+        assert environment(secure, name)["RMQ_JAVA_OPTS"].strip() == tls.java_opts(broker=broker)
+        assert environment(secure, name).get("RMQ_CONF_aclEnable") == ("true" if broker else None)
+        mounts = service["volumes"]
+        accounts = {ACL_PATH: "/acl"} if broker else {}
+        assert {mount["target"]: mount["source"] for mount in mounts} == tls.files() | accounts
+        assert all(mount["read_only"] and mount["bind"] == {"create_host_path": False} for mount in mounts)
 
 
 def test_without_variables_it_is_the_cluster_of_the_tutorial() -> None:
@@ -140,9 +158,8 @@ def test_the_proxy_has_the_settings_of_the_proxies_on_kubernetes() -> None:
 
 
 def test_only_test_clusters_let_an_isolated_master_act_alone_sooner() -> None:
-    stock = ClusterSpec.stock(mode="controller", version="5.5.1")
     local = ClusterSpec.local(base_port=20000, mode="controller", version="5.5.1")
-    assert "haHousekeepingInterval" not in compose_file(stock).text
+    assert "haHousekeepingInterval" not in CONTROLLER_FILE.read_text(encoding="utf-8")
     assert "haHousekeepingInterval" in local_compose_file(local, labels={})
 
 

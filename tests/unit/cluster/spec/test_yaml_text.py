@@ -8,7 +8,7 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rmqkit.cluster.spec.yaml_text import Anchor, Merge, Node, yaml_text
+from rmqkit.cluster.spec.yaml_text import Node, yaml_text
 
 text = st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=20)
 scalars = (
@@ -37,12 +37,3 @@ trees: st.SearchStrategy[Any] = st.dictionaries(
 @settings(deadline=None)
 def test_a_yaml_library_reads_back_the_same_values(tree: dict[str, Node]) -> None:
     assert (yaml.safe_load(yaml_text(tree)) or {}) == tree
-
-
-def test_yaml_merge_keys_are_written_correctly() -> None:
-    tree: dict[str, Node] = {
-        "x-a": Anchor("a", {"one": "1", "two": "2"}),
-        "use": {"<<": Merge("a"), "two": "own"},
-    }
-    read = yaml.safe_load(yaml_text(tree))
-    assert read["use"] == {"one": "1", "two": "own"}

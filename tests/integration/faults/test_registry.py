@@ -95,7 +95,8 @@ def test_a_fault_cannot_take_the_name_of_another() -> None:
 
 
 def test_an_installed_package_can_bring_a_fault(tmp_path: Path) -> None:
-    (tmp_path / "ours.py").write_text("from rmqkit.services.message_faults import Busy\nclass Ours(Busy): kind = 'ours'\n")
+    source = "from rmqkit.services.message_faults import Busy\nclass Ours(Busy): kind = 'ours'\n"
+    (tmp_path / "ours.py").write_text(source)
     metadata = tmp_path / "ours-1.dist-info"
     metadata.mkdir()
     (metadata / "METADATA").write_text("Name: ours\nVersion: 1\n")

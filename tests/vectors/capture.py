@@ -248,7 +248,7 @@ def messages(pool: Recorder, leader: str, follower: str) -> None:
             TOPIC,
             f"body {number}: 你好".encode(),
             tags="TagA",
-            keys=(f"order-{number}",),
+            keys=(f"KIT{number:029d}", f"order-{number}"),
             properties={"colour": "blue"},
             message_id=f"KIT{number:029d}",
         )

@@ -246,7 +246,7 @@ def test_the_send_request_matches_a_captured_one(pool: ScriptedPool, version: st
         "VectorTopic",
         "body 0: 你好".encode(),
         tags="TagA",
-        keys=["order-0"],
+        keys=[f"KIT{0:029d}", "order-0"],
         properties={"colour": "blue"},
         message_id=f"KIT{0:029d}",
     )

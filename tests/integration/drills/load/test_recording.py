@@ -93,7 +93,7 @@ class Topic:
 @pytest.fixture
 def topic(monkeypatch: pytest.MonkeyPatch) -> Topic:
     records = Topic()
-    monkeypatch.setattr("rmqkit.drills.load.recording.ChannelPool", lambda **_: records.pool)
+    monkeypatch.setattr("rmqkit.cluster.samples.ChannelPool", lambda **_: records.pool)
     return records
 
 

@@ -61,7 +61,7 @@ def known_bugs_file() -> str:
 
 
 def program(name: str) -> str:
-    """Return the text of a program in ``programs/``, for example for ``sh -c`` or ``perl -e`` in a container."""
+    """Return the text of a program in ``cluster/programs/``, such as for ``sh -c`` or ``perl -e`` in a container."""
     return (_PACKAGE / "cluster" / "programs" / name).read_text(encoding="utf-8")
 
 

@@ -11,7 +11,7 @@ permissions:
 jobs:
   list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 5
+    timeout-minutes: 15
     outputs:
       stages: ${{ steps.list.outputs.stages }}
     steps:

@@ -279,7 +279,7 @@ class TrafficShaping(FirewallRules):
 class PacketDelay(FirewallRules):
     """Delay the flows by ``ms`` ± ``jitter_ms`` milliseconds.
 
-    The rules put the packets into a netfilter queue, where ``programs/delay.pl`` holds them. Many kernels lack netem.
+    The rules put the packets into a netfilter queue, where ``delay.pl`` holds them. Many kernels lack netem.
     """
 
     table: ClassVar[str] = "mangle"

@@ -1,4 +1,4 @@
-"""Pack a broker's store as ``programs/pack-store.sh`` does, on systems without GNU tar."""
+"""Pack a broker's store as ``cluster/programs/pack-store.sh`` does, on systems without GNU tar."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The rules for the clients that the interceptor recorded. ``rules.py`` describes the form of a rule.
 
 The wire does not show what a service did with a message. So whatever a correct service may also do is only a note.
-``serve`` drops old events. If a rule concludes something from the absence of an earlier event, see ``api/window.py``.
+``serve`` drops old events. If a rule relies on the absence of an earlier event, see ``services/api/window.py``.
 """
 
 from __future__ import annotations

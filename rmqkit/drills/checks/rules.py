@@ -1269,7 +1269,7 @@ RULES = (
         SELECT '' AS about, replica AS example FROM replicas WHERE several_groups() AND broker_group = ''
         """,
         text="the broker group of {count:replica} is unknown, so the replicas cannot be compared",
-        advice="give each replica its own name, as replica_addresses does, and record its address and its group",
+        advice="give each replica its own name, and record its address and its group",
         needs_rows_in="brokers WHERE several_groups()",
     ),
     Rule(

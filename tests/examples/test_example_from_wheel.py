@@ -260,7 +260,8 @@ def test_a_recipe_for_rmqkit_run_runs(repository: WheelInstall, system: str) -> 
     """The example's order desk takes the place of Maven, which is slow to start."""
     requirements = repository.example / "requirements.txt"
     requirements.write_text(requirements.read_text("utf-8").replace(".whl", ".whl[api,embedded]"), "utf-8")
-    place = 'import os, orders; orders.OrderDesk(os.environ["NAMESRV_ADDR"], "orders").place("order-1")'
+    place = 'import os, orders; desk = orders.OrderDesk(os.environ["NAMESRV_ADDR"], "orders")'
+    place += '; desk.place("order-1"); desk.close()'
     script = "\n".join(fault_commands(system)).replace("mvn -q test", f"python -c '{place}'")
     output = repository.run("sh", "-ec", script, path=repository.bin, FAULTS="busy", GITHUB_STEP_SUMMARY="summary.md")
     assert "PASSED: your tests pass under 1 fault" in output

@@ -9,6 +9,8 @@ from unittest.mock import patch
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode
 from rmqkit.client.request import send_request
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.cluster import kill_if_running
+from rmqkit.cluster.replication.mode import Peer
 from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
 from rmqkit.errors import RmqkitError
 from rmqkit.services.interceptor.connection import Frame
@@ -23,16 +25,19 @@ SKIPPING_GROUP = "skipping-group"
 
 @contextmanager
 def no_survivor(cluster: Cluster) -> Iterator[None]:
-    """Kill every broker that still runs, and start it again after the block."""
-    survivors = [peer for peer in cluster.peers if cluster.state(peer).running]
-    for peer in survivors:
-        cluster.kill(peer)
-    try:
-        yield
-    finally:
-        for peer in survivors:
+    """Kill every broker that still runs, and start it again after the block. A test may be killing one just now."""
+
+    def revive(peer: Peer) -> None:
+        if not cluster.state(peer).running:
             cluster.start_process(peer)
-            cluster.mark_recovering(peer.group)
+        cluster.mark_recovering(peer.group)
+
+    with ExitStack() as stack:
+        for peer in cluster.peers:
+            if cluster.state(peer).running:
+                stack.callback(revive, peer)
+                kill_if_running(cluster, peer)
+        yield
 
 
 def empty_the_leader(cluster: Cluster, topic: str) -> None:

@@ -84,6 +84,7 @@ HANDLERS: dict[str, Callable[[], object]] = {
     "memory2": lambda: charge_unless_remembered("2"),
     "timeout": lambda: execute(f"{CHARGE} AND EXISTS (SELECT 1 FROM orders WHERE status = 'new')"),
     "echo": send,
+    "postpones": lambda: send(delay_level=16),
     "calls_itself": lambda: urlopen(f"http://127.0.0.1:{PORT}/charge", data=b"").close(),
     "hang": hang,
     "hang_on_a_copy": hang_on_a_copy,
@@ -144,7 +145,7 @@ class Desk(BaseHTTPRequestHandler):
             execute(order, "INSERT INTO letters VALUES (1)")
         else:
             execute(order)
-            send(delay_level=16 if "timeout" in QUIRKS else 0)
+            send(delay_level=16 if {"timeout", "postpones"} & set(QUIRKS) else 0)
         self.send_response(204)
         self.end_headers()
 

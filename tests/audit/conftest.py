@@ -1,13 +1,19 @@
 """An empty database for each test, with an ordinary account. The servers start on first use."""
 
+import os
 import secrets
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from database_accounts import PASSWORD, USER, Account, start_server
+from official_clients import JAVA, command_of
 
 from rmqkit.cluster.ports import reserve_block
+from rmqkit.settings import SERVICE_VERSION
+
+DRIVER = "org.mariadb.jdbc:mariadb-java-client:3.3.3"
 
 
 @pytest.fixture(scope="session")
@@ -53,6 +59,18 @@ def sqlite(tmp_path: Path) -> Account:
 def redis_db() -> Iterator[Account]:
     with start_server("redis") as account:
         yield account
+
+
+@pytest.fixture(scope="session")
+def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The Java services of this folder, with the official client and a JDBC driver."""
+    folder = tmp_path_factory.mktemp("classes")
+    fetch = ["mvn", "-q", "-B", "dependency:copy", f"-Dartifact={DRIVER}", f"-DoutputDirectory={folder}"]
+    subprocess.run(fetch, cwd=folder, check=True)
+    _, _, client, _ = command_of(JAVA, SERVICE_VERSION)
+    sources = Path(__file__).parent.glob("*.java")
+    subprocess.run(["javac", "-proc:none", "-cp", client, "-d", folder, *sources], check=True)
+    return os.pathsep.join([str(folder), f"{folder}/*", client])
 
 
 @pytest.fixture

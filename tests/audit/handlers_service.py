@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import random
 import sqlite3
 import sys
 import threading
@@ -39,6 +40,7 @@ TABLES = (
     "consume_record (id VARCHAR(40) PRIMARY KEY, cost INT)",
     "caozuo_jilu (id VARCHAR(40) PRIMARY KEY, neirong TEXT, shijian TIMESTAMP NULL)",
     "player (id VARCHAR(40) PRIMARY KEY, city VARCHAR(9), rev INT, draw_attempts INT)",
+    "voucher (id VARCHAR(40) PRIMARY KEY, owner VARCHAR(40) UNIQUE, code VARCHAR(40))",
     "user_role (id VARCHAR(40) PRIMARY KEY, deleted INT)",
 )
 engine = sa.create_engine(
@@ -91,6 +93,8 @@ class Purchase:
 
     account: str
     message_id: str = ""
+    event: str = ""
+    retries: int = 0
 
     def is_marked(self) -> bool:
         return bool(sql("SELECT id FROM processed WHERE id = :id", id=self.account))
@@ -100,6 +104,9 @@ class Purchase:
 
     def set_status(self, status: str) -> None:
         sql("UPDATE account SET status = :status, version = version + 1 WHERE id = :id", id=self.account, status=status)
+
+    def status(self) -> str:
+        return str(sql("SELECT status FROM account WHERE id = :id FOR UPDATE", id=self.account).scalar())
 
     def charge(self) -> None:
         sql("UPDATE account SET balance = balance - 10, updated_at = :now WHERE id = :id", id=self.account)
@@ -172,6 +179,27 @@ class Purchase:
     def unlocks_at_start(self) -> None:
         self.try_lock()
 
+    def pays_if_new(self, skipped: tuple[str, ...] = ("paid", "shipped")) -> None:
+        with transaction():
+            if self.event == "paid" and self.status() not in skipped:
+                self.charge()
+                self.set_status("paid")
+            elif self.event == "shipped" and self.status() == "paid":
+                self.set_status("shipped")
+
+    def mirrors_forward(self) -> None:
+        sql("UPDATE account SET status = :new WHERE id = :id AND status < :new", id=self.account, new=self.event)
+
+    def issues_once(self) -> None:
+        with transaction():
+            sql("INSERT INTO voucher VALUES (:uuid, :owner, :uuid)", owner=self.account + self.event)
+
+    def lucky_draw(self) -> None:
+        with transaction():
+            self.mark()
+            prize = random.randint(2, 10**9)
+            sql("UPDATE account SET balance = balance + :prize WHERE id = :id", id=self.account, prize=prize)
+
     def invisible(self) -> None:
         pass
 
@@ -208,6 +236,20 @@ class Purchase:
         except sa.exc.OperationalError:
             self.set_status("cancelled")
 
+    def parks_at_last(self) -> None:
+        try:
+            self.atomic()
+        except sa.exc.OperationalError:
+            if self.retries < 3:
+                raise
+            sql("INSERT INTO receipts VALUES (:uuid, :id)", id=self.account)
+
+    def reissues(self) -> None:
+        sql("REPLACE INTO voucher VALUES (:uuid, :owner, :uuid)", owner=self.account + self.event)
+
+    def broadcast(self) -> None:
+        self.atomic()
+
     def lease_as_mark(self) -> None:
         key = f"dedup:{self.account}"
         if cache.set(key, "consuming", nx=True, ex=60):
@@ -223,6 +265,29 @@ class Purchase:
 
     def naive(self) -> None:
         self.charge()
+
+    def pays_unless_paid(self) -> None:
+        self.pays_if_new(skipped=("paid",))
+
+    def mirrors(self) -> None:
+        sql("UPDATE account SET status = :new WHERE id = :id", id=self.account, new=self.event)
+
+    def gives_up(self) -> None:
+        try:
+            self.atomic()
+        except sa.exc.OperationalError:
+            if self.retries < 16:
+                raise
+
+    def drops_third_retry(self) -> None:
+        if self.retries != 3:
+            self.atomic()
+
+    def takes_failed_read_for_none(self) -> None:
+        with suppress(sa.exc.OperationalError):
+            local.players = sql("SELECT id FROM player WHERE id = :id", id=self.account)
+        if vars(local).pop("players", None):
+            self.atomic()
 
     def points(self) -> None:
         self.set_status("paid")
@@ -506,13 +571,15 @@ def attempt(work: Callable[[], None]) -> int:
 
 def consume(group: str) -> object:
     def handle(message: Any) -> int:
-        return attempt(getattr(Purchase(group, message.id), group))
+        purchase = Purchase(group, message.id, message.tags.decode(), message.reconsume_times)
+        return attempt(getattr(purchase, group))
 
     with transaction():
         sql("INSERT INTO account VALUES (:id, 100, 'new', 0, :now)", id=group)
         sql("INSERT INTO player VALUES (:id, 'Xian', 1, 0)", id=group)
     cache.set(f"stock:{group}", 5, nx=True)
-    consumer = client.PushConsumer(group)
+    model = client.MessageModel.BROADCASTING if group == "broadcast" else client.MessageModel.CLUSTERING
+    consumer = client.PushConsumer(group, message_model=model)
     consumer.set_instance_name(group)
     consumer.set_thread_count(1 if group == "one_thread" else 2)
     consumer.subscribe("purchases", handle)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import shlex
 import signal
@@ -85,6 +86,13 @@ def test_a_timeout_is_also_tested_from_before_the_payment(shop: Shop) -> None:
     shop.audit("timeout", f"{shop.order} && {shop.pay}", only=("timeout-*",))
     assert Outcome.FAILED in shop.outcomes("timeout")
     assert not shop.outcomes("desk")
+
+
+def test_a_timeout_that_only_postpones_itself_is_not_followed(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "rmqkit.services.audit")
+    shop.audit("postpones", shop.order, only=("postpones-*",))
+    assert Path("service-1.log").read_text().count("rmqkit: recording") == 2  # also with the data of its send
+    assert re.search(r"(?s)shorten the service's timeout.*auditing 1 of", caplog.text)
 
 
 def test_a_service_that_does_not_start_gets_one_error_with_its_output(shop: Shop) -> None:

@@ -148,7 +148,7 @@ def test_a_batch_reaches_the_handler_in_one_call(gate: Gate, start: Start, name:
     client = start(language)
     client.consume("first-of-batch")
     wait_ready(gate)
-    first, second = gate.deliver_batch(name, Message(name, b"order"), [new_id(), new_id()])
+    first, second = gate.deliver_batch(name, [Message(name, b"order")] * 2, [new_id(), new_id()])
     assert end_of(first) is end_of(second) is CopyState.ACKED
     client.wait_handled("order")
     assert [call.message_id for call in client.handled] == [first.id]

@@ -105,7 +105,7 @@ def test_a_push_consumer_ends_each_copy_by_itself(gate: Gate, shop: Shop) -> Non
 def test_a_simple_consumer_may_extend_its_time(gate: Gate, shop: Shop) -> None:
     with shop.running("simple"):
         assert not wait_ready(gate).can_race
-        copies = gate.deliver_batch(shop.name, shop.order(b"extended-slow"), [new_id(), new_id()])
+        copies = gate.deliver_batch(shop.name, [shop.order(b"extended-slow")] * 2, [new_id(), new_id()])
         assert [end_of(copy) for copy in copies] == [CopyState.ACKED] * 2
         assert shop.count("handled extended-slow") == 2
         dropped = gate.deliver(shop.name, shop.order(b"\xff is no text, so the handler raises"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import sys
@@ -18,7 +19,7 @@ from rmqkit.cli.options_file import read_options_file
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.report.assessment import terminal_lines
 from rmqkit.services.accepted import ACCEPTED_FILE
-from rmqkit.services.assessment import Assessment
+from rmqkit.services.assessment import Assessment, DataRow
 from rmqkit.services.audit.plan import AuditPlan
 from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.sandbox import open_sandbox
@@ -107,7 +108,7 @@ def test_no_name_and_no_lucky_data_lets_a_wrong_handler_pass(check: Check, sqlit
     expected = {
         "spends": "FAILED redeliver",
         "points": "review redeliver",
-        "lottery": "review redeliver",
+        "lottery": "FAILED redeliver",
         "low_balance": "not tested",
         "retry_skips": "FAILED none",
     }
@@ -151,6 +152,44 @@ def test_no_wrong_handler_passes_under_other_names(audit: Audit, mysql: Account,
 def test_wrong_handlers_fail_and_a_correct_one_survives(check: Check, mysql: Account) -> None:
     expected = {"lease": "survived", "check_then_act": "FAILED deliver-concurrently", "try_lock": "FAILED crash"}
     check(mysql, expected, experiment=("redeliver", "deliver-concurrently", "failed-write", "crash"))
+
+
+def test_a_duplicate_after_a_later_message_must_change_nothing(audit: Audit, mysql: Account) -> None:
+    lines = [json.dumps({"topic": "purchases", "tag": tag, "body": tag}) for tag in ("paid", "shipped")]
+    Path("messages.jsonl").write_text("\n".join(lines))
+    expected = {
+        **dict.fromkeys(("pays_unless_paid", "mirrors"), "FAILED redeliver-late"),
+        "reissues": "review redeliver, review redeliver",
+        **dict.fromkeys(("pays_if_new", "mirrors_forward", "issues_once"), "survived"),
+    }
+    assessment = audit(mysql, expected, experiment=("redeliver", "redeliver-late"))
+    assert outcomes(assessment) == expected
+    assert DataRow("account[mirrors].status", "shipped", "shipped", "paid") in assessment.findings[0].data
+
+
+def test_a_handler_that_gives_up_loses_its_work(check: Check, mysql: Account) -> None:
+    expected = {
+        **dict.fromkeys(("gives_up", "drops_third_retry"), "FAILED lasting-error"),
+        "parks_at_last": "review lasting-error",
+        "atomic": "survived",
+        "takes_failed_read_for_none": "survived",  # the docs list this among the mistakes that can pass
+    }
+    check(mysql, expected, experiment=("lasting-error",), repair_time_s=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["postgresql", "sqlite"])
+def test_an_error_lasts_in_each_database(check: Check, request: pytest.FixtureRequest, kind: str) -> None:
+    expected = {"gives_up": "FAILED lasting-error", "atomic": "survived", "lua": "survived"}
+    check(request.getfixturevalue(kind), expected, experiment=("lasting-error",))
+
+
+def test_a_random_amount_and_a_broadcast_each_get_one_gap(audit: Audit, mysql: Account) -> None:
+    assessment = audit(mysql, ["lucky_draw", "broadcast"], experiment=("redeliver", "failed-write"))
+    gaps = ["audit:broadcast broadcast purchases (not tested)", "audit:random-amount account.balance (not tested)"]
+    assert assessment.answers == {ACCEPTED_FILE: gaps}
+    assert len(assessment.findings) == len(gaps)
+    assert "left out for broadcast ← purchases: failed-write" in assessment.notes
 
 
 @pytest.mark.long

@@ -217,12 +217,38 @@ def test_a_service_that_ignores_the_private_address_gets_no_experiment(stays_con
     assert balance(redis_db) <= (0 if stays_connected else 1)
 
 
+@pytest.mark.parametrize("kind", [*SERVERS, "sqlite"])
+def test_an_original_must_not_change_where_its_copy_does(kind, request):
+    original = request.getfixturevalue(kind)
+    fill(original)
+    with own(db=(original.url,), service=(original.url,)) as owned:
+        owned.open()
+        assert owned.check_originals() == []
+        credit(original)
+        assert "changed during the recording" in owned.check_originals()[0]
+        credit(Account(owned.environment()["AUDIT_DB1_URL"]))
+        with pytest.raises(DatabaseError, match=r"(?s)in (account|balance|shop.db), so.*if another client did"):
+            owned.check_originals()
+
+
+@pytest.mark.cluster
+def test_a_service_that_also_writes_to_the_original_gets_no_experiment(rmq_cluster, redis_db, monkeypatch):
+    monkeypatch.setattr(OwnedDatabases, "_inspect", lambda *_: None)  # it would see a short connection only by chance
+    Path("service.py").write_text(f"import sys; sys.argv.append({redis_db.url!r}){SERVICE}")
+    service = shlex.join([sys.executable, "service.py", redis_db.url])
+    plan = AuditPlan(service=(service,), db=(redis_db.url,), messages="messages.jsonl")
+    fill(redis_db)
+    with pytest.raises(DatabaseError, match="changed during the recording"):
+        Auditor(plan=plan, folder=Path()).run(open_sandbox(rmq_cluster))
+    assert balance(redis_db) == 1
+
+
 @pytest.mark.cluster
 @pytest.mark.parametrize(
     "ending", [signal.SIGKILL, *(pytest.param(each, marks=pytest.mark.long) for each in (signal.SIGINT, None))]
 )
 def test_a_client_of_the_originals_loses_nothing_and_no_server_is_left(ending, rmq_cluster, request):
-    """The client changes the very rows that the service changes, as a colleague behind a tunnel would."""
+    """After the recording, the client changes the rows that the service changes, as a colleague would."""
     originals = [request.getfixturevalue(kind) for kind in (*SERVERS, "sqlite")]
     urls = [db.url for db in originals]
     for db in originals:
@@ -239,8 +265,9 @@ def test_a_client_of_the_originals_loses_nothing_and_no_server_is_left(ending, r
     argv = [sys.executable, "-m", "pytest", "test_it.py", f"--rmq-cluster={rmq_cluster.name}"]
     with Path("output").open("w") as output, subprocess.Popen(argv, stdout=output) as audit:
         try:
-            until(lambda: write() or len(Path("deliveries").read_text()) > 1 or audit.poll() is not None)
+            until(lambda: len(Path("deliveries").read_text()) > 1 or audit.poll() is not None)
             assert audit.poll() is None, Path("output").read_text()
+            write()
             children = psutil.Process(audit.pid).children(recursive=True)
             guards = psutil.Process(audit.pid).children()
             folders = {Path(guard.cwd()) for guard in guards} - {Path.cwd()}

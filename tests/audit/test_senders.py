@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
-from official_clients import JAVA, QUICK_START, command_of
+from official_clients import QUICK_START
 from renaming import STYLES, renamer
 
 from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
@@ -17,11 +17,9 @@ from rmqkit.services.audit.plan import AuditPlan
 from rmqkit.services.audit.runner import Auditor
 from rmqkit.services.audit.waits import LONG_WAIT_S
 from rmqkit.services.sandbox import open_sandbox
-from rmqkit.settings import SERVICE_VERSION
 
 pytestmark = pytest.mark.cluster
 
-DRIVER = "org.mariadb.jdbc:mariadb-java-client:3.3.3"
 EXPECTED = {
     "swallows": ["FAILED busy"],
     "unread": ["FAILED busy"],
@@ -70,17 +68,6 @@ WRONG = {name: found[0].split()[1] for name, found in EXPECTED.items() if found 
 Audit = Callable[..., dict[str, list[str]]]
 
 
-@pytest.fixture(scope="module")
-def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
-    folder = tmp_path_factory.mktemp("senders")
-    fetch = ["mvn", "-q", "-B", "dependency:copy", f"-Dartifact={DRIVER}", f"-DoutputDirectory={folder}"]
-    subprocess.run(fetch, cwd=folder, check=True)
-    _, _, client, _ = command_of(JAVA, SERVICE_VERSION)
-    source = Path(__file__).with_name("Senders.java")
-    subprocess.run(["javac", "-proc:none", "-cp", client, "-d", folder, source], check=True)
-    return os.pathsep.join([str(folder), f"{folder}/*", client])
-
-
 @pytest.fixture
 def shown_code() -> dict[str, str]:
     """The code at the source lines of each group's findings, once ``audit`` has run."""
@@ -125,9 +112,9 @@ def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_
         found: dict[str, list[str]] = {row.party.group: [] for row in assessment.rows}
         for finding in assessment.findings:
             print(finding.title, *finding.evidence, *finding.data, finding.advice, sep="\n  ")
-            group = finding.parties[0].group if finding.parties else finding.title
-            found.setdefault(group, []).append(" ".join([finding.outcome, *finding.faults[:1]]))
-            shown_code[group] = shown_code.get(group, "") + code_at(finding.source)
+            for group in [party.group for party in finding.parties] or [finding.title]:
+                found.setdefault(group, []).append(" ".join([finding.outcome, *finding.faults[:1]]))
+                shown_code[group] = shown_code.get(group, "") + code_at(finding.source)
         print(*assessment.notes, sep="\n")
         return found
 

@@ -9,7 +9,6 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
-from decimal import Decimal
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -152,7 +151,7 @@ class SenderOutcome:
         self._outboxes = {edit.name for edit in interim.values() if edit.lifetime_s is None}
         """The tables that have a state during the send which a success clears."""
         self._altered = [d for d in self._own.differences if d.kind is not Kind.MISSING and d.edit.name in tables]
-        self._reactions = [each for each in self._altered if _state(each) not in interim and _step(each) >= 0]
+        self._reactions = [each for each in self._altered if _state(each) not in interim and each.step >= 0]
         """The states of its work that occur neither at the send nor at the end, such as that of a cancelled order."""
         if self.is_success:  # a row that a retry repeats is no compensation
             self._reactions = [each for each in self._reactions if each.column or each.kind is not Kind.DOUBLED]
@@ -288,7 +287,7 @@ class SenderOutcome:
         """Return whether all went well, except that a row has kept the state that it had during the send."""
         if self._run.lacks_ack or self._missing or self.compensates or not self.whole.differences:
             return False
-        return bool(self._unfinished) and all(_step(each) >= 0 for each in self._unfinished)
+        return bool(self._unfinished) and all(each.step >= 0 for each in self._unfinished)
 
     def _is_done_directly(self) -> bool:
         """Return whether the sender has done the work of the handlers itself."""
@@ -311,7 +310,7 @@ class SenderOutcome:
         """Return the work that stays. Of a cancelled row, only the amounts count."""
         cancelled = {each.edit for each in self._reactions}
         kept = [each for each in (*self._own.done, *self._altered) if each not in self._reactions]
-        kept = [each for each in kept if each.edit not in cancelled or _moves_amount(each)]
+        kept = [each for each in kept if each.edit not in cancelled or each.moves_amount]
         return [*kept, *self._handled.done]
 
     def _leftovers(self) -> list[Difference]:
@@ -320,8 +319,8 @@ class SenderOutcome:
         if self.unsent or self._unfinished or self.compensates:
             work = {edit.name for edit in self._baseline.whole.work}
             stored = [each for each in differences if each.kind is not Kind.MISSING]
-            differences = [each for each in stored if each.edit.name not in work or _moves_amount(each)]
-        return [each for each in differences if each.edit.name not in self._outboxes or _moves_amount(each)]
+            differences = [each for each in stored if each.edit.name not in work or each.moves_amount]
+        return [each for each in differences if each.edit.name not in self._outboxes or each.moves_amount]
 
     def _blame(self, flaw: Flaw, causes: Sequence[Difference], *, may_be_logs: bool) -> Ruling:
         """Return a ruling that is certain, unless each of its causes behaves like data that is not work.
@@ -330,7 +329,7 @@ class SenderOutcome:
         """
         places, declarations = set(), set()
         for each in causes:
-            if _moves_amount(each):
+            if each.moves_amount:
                 places.add(each.name)
             elif self._baseline.whole.likely_role(each.edit) is DataRole.CACHE:
                 declarations.add(Declaration(DataRole.CACHE, each.edit.container))
@@ -368,16 +367,3 @@ def _names(differences: Iterable[Difference]) -> set[str]:
 
 def _state(difference: Difference) -> tuple[Kind, str, str]:
     return difference.kind, difference.name, without_times(difference.edit.new.get(difference.column, ""))
-
-
-def _step(difference: Difference) -> Decimal | int:
-    """Return by how much an existing number moves in the baseline, or else in this run."""
-    for edit in (difference.original, difference.edit):
-        if edit and difference.column in edit.amounts():
-            return edit.increase(difference.column) or 0
-    return 0
-
-
-def _moves_amount(difference: Difference) -> bool:
-    """A step of one may also be that of a flag, a version or a generator of ids."""
-    return _step(difference) not in (0, 1)

@@ -156,6 +156,13 @@ def endless_writes(names: Iterable[str]) -> list[Result]:
     return [gap("never-quiet", reason, _END_SOONER, subject=name) for name in sorted(names)]
 
 
+def random_amounts(names: Iterable[str]) -> list[Result]:
+    """Return the gaps for numbers that no baseline can predict."""
+    reason = "it moves by another amount in each run, as a random amount does, so its value was not checked"
+    remedy = "Make the amount fixed during the audit. If it is not an amount, declare it with --ignore."
+    return [gap("random-amount", reason, remedy, subject=name) for name in sorted(names)]
+
+
 def idle_handlers(handlers: Iterable[Handler], reached: Iterable[Party | None]) -> list[Result]:
     """Return the gaps for the handlers that were not reached."""
     remedy = "Reach it with a request or --messages. If it subscribes late, use --ready, or pause before the traffic."

@@ -26,9 +26,10 @@ _NUMBER: Final = re.compile(r"-?\d{1,40}(\.\d+)?([eE][-+]?\d{1,2})?")
 _DATE_TIME: Final = re.compile(r"20\d\d([-/:, T年月日时]{1,2}\d\d?){4}([:.,分] ?\d+){0,2}")
 _EPOCH: Final = re.compile(r"\b[12]\d{9}(\d{3}){0,3}(\.\d+)?\b")
 _YEAR_S: Final = 366 * 86_400
-_ID: Final = re.compile(rf"{MESSAGE_ID}|[0-9a-fA-F-]{{32,}}|[A-Za-z0-9]{{24,}}|[A-Za-z0-9]*\d[A-Za-z0-9]*")
-_PLAIN_KEY: Final = re.compile(r"\d{1,20}|[\w -]{1,12}")
-"""A longer key may be a token, so a digest stands in for it."""
+_MAIL: Final = r"[\w.+-]{1,64}@[\w.-]+"
+_ID: Final = re.compile(rf"{MESSAGE_ID}|{_MAIL}|[0-9a-fA-F-]{{32,}}|[A-Za-z0-9]{{24,}}|[A-Za-z0-9]*\d[A-Za-z0-9]*")
+_PLAIN_KEY: Final = re.compile(r"[\w -]{1,12}")
+"""A longer key may be a token or a card number, so a digest stands in for it."""
 _NO_KEY: Final = "no key"
 
 Values = Mapping[str, str]
@@ -51,7 +52,7 @@ class Effect:
         """Return the net effect of this run and one that began where it ended."""
         rows: dict[object, Change] = {}
         for number, change in enumerate([*self.changes, *later.changes]):
-            row = number if change.table.startswith(SENDS) else (change.table, change.key)
+            row = number if change.table.startswith(SENDS) else change.row_id
             rows[row] = replace(rows.get(row, change), after=change.after)
         changes = [change for change in rows.values() if change.before != change.after]
         return replace(later, changes=changes, began_at=self.began_at)
@@ -151,7 +152,7 @@ def dotted(*names: str) -> str:
 
 
 def without_ids(text: str) -> str:
-    """Replace each word that has a digit, or is very long, with ``{id}``."""
+    """Replace each mail address, and each word that has a digit or is very long, with ``{id}``."""
     return _ID.sub("{id}", text)
 
 

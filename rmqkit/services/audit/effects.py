@@ -9,6 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from decimal import Decimal
 from enum import Enum, auto
 from functools import partial
 from itertools import chain, product
@@ -73,6 +74,19 @@ class Difference:
         """The pattern with which a role is declared for it."""
         return self.edit.pattern(self.column)
 
+    @property
+    def step(self) -> Decimal | int:
+        """By how much an existing number moves in the baseline, or else in this run."""
+        for edit in (self.original, self.edit):
+            if edit and self.column in edit.amounts():
+                return edit.increase(self.column) or 0
+        return 0
+
+    @property
+    def moves_amount(self) -> bool:
+        """A step of one may also be that of a flag, a version or a generator of ids."""
+        return self.step not in (0, 1)
+
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
@@ -119,7 +133,7 @@ class BaselineEffect:
         self.ignored: dict[str, str] = {}
         """The tables and columns that are left out of comparisons, with the reason."""
         self.unsteady: set[str] = set()
-        """The numbers that moved by another amount in each run. The service may keep them in memory."""
+        """The numbers that moved by another amount in each run. They are random, or the service has them in memory."""
         self.per_delivery: set[str] = set()
         """What a duplicate writes again, perhaps on purpose. The first experiments fill it in."""
         self.generated: set[str] = set()
@@ -258,17 +272,18 @@ class BaselineEffect:
         differing = _disagreements(expected, seen, effect)
         is_same_row = expected.key == seen.key
         # A duplicate goes on from the expected run, so it must leave even the generated values of that run.
-        is_overwritten = effect.has_duplicate and is_same_row and expected.lifetime_s is None
+        is_overwritten = effect.has_duplicate and expected.lifetime_s is None
         is_wrong_row = not is_same_row and expected.amounts() and (expected.name, expected.key) in self._fixed_rows
         for column in {**expected.new, **seen.new}:
             name = expected.pattern(column)
             is_set_in_both = NULL not in (expected.new.get(column, NULL), seen.new.get(column, NULL))
-            is_generated = name in self.generated and is_set_in_both and not is_overwritten
+            varies = is_set_in_both and (name in self.generated or name in self.unsteady)
+            is_generated = not is_overwritten and (varies or _is_new_key(expected, seen, column, pairs))
             if column not in seen.new and expected.action is Action.UPDATE:
                 kind = Kind.MISSING
             elif is_wrong_row:
                 kind = Kind.OTHER
-            elif column not in differing or is_generated or _is_new_key(expected, seen, column, pairs):
+            elif column not in differing or is_generated:
                 kind = Kind.SAME
             elif name not in self.unsteady and _is_multiple(expected, seen, column):
                 kind = Kind.DOUBLED
@@ -400,8 +415,10 @@ def _shown(column: str, expected: Edit, seen: Edit) -> DataRow:
     def after(edit: Edit) -> str:
         if column not in edit.new:
             return before or "unchanged"
+        if edit.new[column] == NULL:
+            return NULL
         if not is_safe:
-            return "set" if expected.new.get(column) in (None, edit.new[column]) else "set to another value"
+            return "set" if expected.new.get(column) in (None, NULL, edit.new[column]) else "set to another value"
         if before:
             return edit.new[column]
         return " -> ".join(row[column] for row in (edit.old, edit.new) if column in row)

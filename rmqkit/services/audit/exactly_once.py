@@ -99,7 +99,7 @@ def with_stale_cache(comparison: Comparison) -> Comparison:
 def _proposal(difference: Difference, baseline: BaselineEffect) -> Declaration | None:
     """Return the role that the behaviour of some data suggests."""
     edit = difference.edit
-    if edit.is_send or difference.reason:
+    if edit.is_send or difference.reason or (difference.kind is Kind.DOUBLED and difference.moves_amount):
         return None
     role = baseline.likely_role(edit)
     if role is DataRole.OUTBOX or (role and difference.kind is not Kind.DOUBLED):
@@ -115,12 +115,12 @@ def _proposal(difference: Difference, baseline: BaselineEffect) -> Declaration |
 
 
 def _fixed_places(baseline: BaselineEffect) -> set[str]:
-    """Return the tables of the work, and the columns to which each undisturbed run gives the same value."""
+    """Return the tables of the work, and its columns that are neither empty nor generated."""
     places: set[str] = set()
     for edit in baseline.work:
         columns = [column for column, value in edit.new.items() if edit.old or value not in (NULL, "", "0")]
         places.update(map(edit.pattern, ["", *columns]))
-    return places - baseline.generated - baseline.unsteady
+    return places - baseline.generated
 
 
 def _counts_up(difference: Difference) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from rmqkit.drills.checks import Party, VerdictStatus
-from rmqkit.errors import plural
+from rmqkit.errors import installed_paths, plural
 from rmqkit.services.assessment import Assessment, Cell, Outcome, Row, ServiceFinding
 from rmqkit.services.audit.results import Result
 
@@ -18,7 +18,12 @@ Accepted = Mapping[str, Collection[str]]
 """The accepted names for each experiment or kind of gap."""
 
 OUTSIDE_CALLS: Final = "outside calls, such as HTTP requests and mail, were not watched: they may be doubled or lost"
-_DOES_NOT_APPLY: Final = "there is no need, because the experiment does not apply to it"
+CHECK_STATUS: Final = "Count a message as sent only after SEND_OK: clients raise no error for the other statuses."
+_SCOPE: Final = (
+    "PASSED covers only these experiments on this traffic. "
+    "Mistakes that can pass: docs/audit-method.md#mistakes-that-can-pass"
+)
+_DOES_NOT_APPLY: Final = "the experiment does not apply to it"
 _OTHER_WAY: Final = "If you cannot change that, test this case in another way, and accept the gap."
 
 
@@ -28,8 +33,12 @@ def assess(
     accepted: Accepted | None = None,
     repeat: Repeat | None = None,
     notes: Sequence[str] = (),
+    unfinished: str = "",
 ) -> Assessment:
-    """Judge an audit. It passes only if it tested something, and all its findings and gaps are accepted."""
+    """Judge an audit. It passes only if it tested something, and all its findings and gaps are accepted.
+
+    ``unfinished`` says why it ended early. It cannot pass then, but a failure that it has seen stays one.
+    """
     remaining = unaccepted(results, accepted or {})
     findings = [*_findings(remaining, repeat), *_gaps(open_gaps(remaining))]
     findings.sort(key=lambda finding: (finding.outcome.rank, finding.parties))
@@ -46,9 +55,17 @@ def assess(
         *_ignored_notes(results),
         *notes,
     ]
+    status = _status(findings, rows)
+    reason = _reason(findings, rows, has_accepted=any(each.outcome is not Outcome.SURVIVED for each in results))
+    if unfinished and status is VerdictStatus.FAILED:
+        reason = f"{reason}; {unfinished}"
+    elif unfinished:
+        status, reason = VerdictStatus.INCONCLUSIVE, unfinished
+    elif status is VerdictStatus.PASSED:
+        all_notes.append(installed_paths(_SCOPE))
     return Assessment(
-        status=_status(findings, rows),
-        reason=_reason(findings, rows, has_accepted=any(each.outcome is not Outcome.SURVIVED for each in results)),
+        status=status,
+        reason=reason,
         findings=findings,
         rows=rows,
         notes=list(dict.fromkeys(all_notes)),
@@ -109,31 +126,55 @@ def _label(result: Result) -> str:
 
 
 def _findings(results: Sequence[Result], repeat: Repeat | None) -> Iterator[ServiceFinding]:
-    """Yield one finding for each fix that a kind of request or message needs. Its first result describes it."""
-    fixes: dict[tuple[Party, Hashable], list[Result]] = defaultdict(list)
+    """Yield one finding for each fix. Its first result describes it."""
+    lines: dict[Hashable, list[Result]] = defaultdict(list)
+    for key, sightings in sorted(_by_fix(results).items(), key=lambda item: item[1][0].outcome.rank):
+        lines[_faulty_line(sightings) or key] += sightings
+    for sightings in lines.values():
+        first = sightings[0]
+        party, *others = dict.fromkeys(each.party for each in sightings if each.party)
+        yield ServiceFinding(
+            outcome=first.outcome,
+            title=f"{party.group or 'a producer'} {first.text}",
+            parties=[party, *others],
+            faults=list(dict.fromkeys(each.experiment for each in sightings)),
+            failures=list(dict.fromkeys(map(accepted_name, sightings))),
+            triggers=list(dict.fromkeys(each.trigger for each in sightings if each.trigger)),
+            source=_source(sightings),
+            evidence=[*first.evidence, *(f"the same line also affects {each}" for each in others)],
+            data=first.data,
+            errors=first.errors,
+            advice=f"{first.advice} {first.hint}".strip(),
+            repeat=repeat(party, first.experiment) if repeat and first.column else "",
+        )
+
+
+def _by_fix(results: Sequence[Result]) -> dict[Hashable, list[Result]]:
+    """Group the findings by the fix that a kind of request or message needs."""
+    fixes: dict[Hashable, list[Result]] = defaultdict(list)
     failures = {(_label(each), each.kind_number, each.text) for each in results if each.outcome is Outcome.FAILED}
     for each in results:
         is_question = each.outcome is Outcome.REVIEW
         is_settled = is_question and (_label(each), each.kind_number, each.text) in failures
         if each.is_finding and each.party and not is_settled:
             fix = frozenset(each.declarations) if is_question and each.declarations else each.advice
-            fixes[each.party, (each.subject, each.kind_number, each.outcome, fix)].append(each)
-    for (party, _), sightings in fixes.items():
-        first = sightings[0]
-        yield ServiceFinding(
-            outcome=first.outcome,
-            title=f"{party.group or 'a producer'} {first.text}",
-            parties=[party],
-            faults=list(dict.fromkeys(each.experiment for each in sightings)),
-            failures=[accepted_name(first)],
-            triggers=list(dict.fromkeys(each.trigger for each in sightings if each.trigger)),
-            source=next((each.source for each in sightings if each.source), ()),
-            evidence=first.evidence,
-            data=first.data,
-            errors=first.errors,
-            advice=f"{first.advice} {first.hint}".strip(),
-            repeat=repeat(party, first.experiment) if repeat and first.column else "",
-        )
+            fixes[each.party, each.subject, each.kind_number, each.outcome, fix].append(each)
+    return fixes
+
+
+def _source(sightings: Sequence[Result]) -> Sequence[str]:
+    return next((each.source for each in sightings if each.source), ())
+
+
+def _faulty_line(sightings: Sequence[Result]) -> Hashable:
+    """Return what the findings share that one change to the code would fix. None if there is no source line."""
+    first = sightings[0]
+    frames = tuple(line.partition(" at ")[2] for line in _source(sightings))
+    if not frames or (first.declarations and first.outcome is Outcome.REVIEW):
+        return None
+    if first.advice.startswith(CHECK_STATUS):  # any other mistake may be in a caller
+        return frames[0].partition(",")[0], CHECK_STATUS
+    return frames, first.advice.partition(". ")[0]
 
 
 def _gaps(gaps: Sequence[Result]) -> Iterator[ServiceFinding]:

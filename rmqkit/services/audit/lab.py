@@ -81,6 +81,8 @@ class Lab:
         """When a wait for quiet last saw a change, on the monotonic clock."""
         self.restless: set[str] = set()
         """The tables, keys and topics whose work was still changing when a wait for quiet gave up."""
+        self.unsteady: set[str] = set()
+        """The numbers that move by another amount in each undisturbed run. Comparisons cannot check them."""
         self._answers: list[Future[Answer]] = []
         self._restored = State()
         """The data after the last restore. Its deadlines in Redis are later than those of the checkpoint."""
@@ -215,7 +217,7 @@ class Lab:
         """Restart the services with all work done, and note whether their start resets that work."""
         self.restart(self.final_state)
         changes = self.effect(self._restored).changes
-        self._resets_data = any((change.table, change.key) in self.written_rows for change in changes)
+        self._resets_data = any(change.row_id in self.written_rows for change in changes)
 
     def restart_from_crash(self, crashed: State) -> None:
         """Restart the services with half-done data. If their start resets the data, restore it again."""

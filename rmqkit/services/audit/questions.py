@@ -38,7 +38,7 @@ def _propose_role(place: str) -> DataRole | None:
 def with_question(result: Result) -> Result:
     """Turn a failure into a question if the names of all its places suggest a role, and say what can be declared."""
     proposed = [Declaration(role, place) for place in result.places if (role := _propose_role(place))]
-    if len(proposed) < len(result.places):
+    if len(proposed) < len(result.places) or (result.is_doubled and result.is_essential):
         places = _array([*result.places, *(each.place for each in result.declarations)])
         hint = f"Only if this data is not work, declare it in rmqkit.toml: ignore = {places}"
         return replace(result, hint="" if result.is_essential else hint, declarations=())

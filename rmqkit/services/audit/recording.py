@@ -66,6 +66,7 @@ def record(lab: Lab, messages: Sequence[Message], *, check: Callable[[Recorder],
             break
         again.verify()
         recorder = again
+    lab.final_state = recorder.final_state
     recorder.record_early_timeouts()
     return recorder
 
@@ -88,8 +89,8 @@ def watch_idle(lab: Lab, least_s: float) -> bool:
         places.update(places_of(changes))
         for change in changes:
             if change.before is None:
-                inserted.add((change.table, change.key))
-            elif (change.table, change.key) in inserted:  # an upsert, whose first run made the row
+                inserted.add(change.row_id)
+            elif change.row_id in inserted:  # an upsert, whose first run made the row
                 places.update(places_of([change]))
         sent = lab.sent()[seen:]
         seen += len(sent)
@@ -120,6 +121,7 @@ class Recorder:
         self.steps: list[AnyStep] = []
         self.timeline: list[AnyStep] = []
         """The steps in their order, with the requests that changed nothing."""
+        self.final_state = State()
         self.gaps: list[Result] = []
         self.unexplained: set[str] = set()
         """The tables, keys and topics with changes that belong to no step."""
@@ -166,7 +168,7 @@ class Recorder:
             lab.until(lambda: False, max(self._quiet_since + waits.JOB_S - time.monotonic(), 0))
             self._account()
             self._deliver_all()
-        lab.final_state = lab.state()
+        self.final_state = lab.state()
 
     # ---- requests ----------------------------------------------------------------------------------------------------
 
@@ -317,6 +319,8 @@ class Recorder:
             self._accounted = None
             return None
         self._complete(step, began, (*held.chain, link))
+        if step.only_postpones:  # it would go on until the deadline
+            self._delayed = deque(each for each in self._delayed if each.message not in step.sent)
         step.errors = lab.services.errors()
         return step
 
@@ -354,8 +358,8 @@ class Recorder:
         self._quiet_since = ended_at + step.late_s
 
         late = lab.effect(answered, step.after)
-        own_rows = {(change.table, change.key) for change in prompt.changes}
-        served = {change.table for change in late.changes if (change.table, change.key) in own_rows}
+        own_rows = {change.row_id for change in prompt.changes}
+        served = {change.table for change in late.changes if change.row_id in own_rows}
         if step.sent:
             self._outboxes |= served
         if not late.changes:

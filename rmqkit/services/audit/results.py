@@ -47,7 +47,7 @@ class Result:
     places: Sequence[str] = ()
     """The data on which a failure rests, if declaring all of it would end the failure."""
     is_essential: bool = False
-    """Whether the places are its messages or all of its work, so that no hint offers to ignore them."""
+    """Whether the places are an amount, its messages or all of its work, so that no hint offers to ignore them."""
     is_doubled: bool = False
     """Whether it shows work that was done twice."""
     declarations: Sequence[Declaration] = ()

@@ -9,18 +9,18 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from rmqkit.cluster.spec.layout import LOOPBACK
-from rmqkit.drills.checks import Party, VerdictStatus
+from rmqkit.drills.checks import Party, Role
 from rmqkit.drills.runs.recorder import unfinished
-from rmqkit.errors import RmqkitError, ServiceError, UsageError
+from rmqkit.errors import ServiceError, UsageError
 from rmqkit.services.accepted import ACCEPTED_FILE, add_accepted, read_accepted
 from rmqkit.services.assessment import Outcome
 from rmqkit.services.audit import waits
-from rmqkit.services.audit.coverage import Coverage, endless_writes, idle_handlers, unexplained_writes
+from rmqkit.services.audit.coverage import Coverage, endless_writes, idle_handlers, random_amounts, unexplained_writes
 from rmqkit.services.audit.databases import OwnedDatabases
 from rmqkit.services.audit.edits import SENDS
 from rmqkit.services.audit.experiments.experiment import RESTART, Experiment
@@ -71,8 +71,8 @@ class Auditor:
         self.results: list[Result] = []
         self.notes: list[str] = []
         self._earlier: dict[tuple[Step, Party], list[Result]] = defaultdict(list)
-        self._sites: dict[int, Sequence[Site]] = {}
-        """The sites of each finding, by its index in ``results``."""
+        self._source_lines: dict[Site, list[str]] = {}
+        self._announced: set[str] = set()
         self._passwords = Passwords(
             urls=self.plan.databases, commands=[*self.plan.service, *self.argv], environ=os.environ
         )
@@ -110,19 +110,28 @@ class Auditor:
         return bool(self.results) or not self._unfinished
 
     def summary(self) -> AuditSummary:
-        """Return the result so far. An unfinished audit cannot pass, but a failure that it has seen stays one."""
-        notes = [*self.notes, f"build: {self._build}"]
+        """Return the result so far."""
+        notes = [*self._left_out(), *self.notes, f"build: {self._build}"]
         if self.plan.only or self.plan.experiment:
             notes.insert(0, f"this audit was limited to {', '.join([*self.plan.only, *self.plan.experiment])}")
-        assessment = assess(self.results, accepted=self._accepted, repeat=self._repeat, notes=notes)
-        if not self._unfinished:
-            assessment = replace(assessment, answers=answers(unaccepted(self.results, self._accepted), self.plan))
-        elif assessment.status is VerdictStatus.FAILED:
-            assessment = replace(assessment, reason=f"{assessment.reason}; {self._unfinished}")
-        else:
-            assessment = replace(assessment, status=VerdictStatus.INCONCLUSIVE, reason=self._unfinished)
+        assessment = assess(
+            self.results, accepted=self._accepted, repeat=self._repeat, notes=notes, unfinished=self._unfinished
+        )
+        remaining = [
+            each for each in unaccepted(self.results, self._accepted) if each.is_finding or not self._unfinished
+        ]
+        assessment = replace(assessment, answers=answers(remaining, self.plan))
         logs = sorted(log.name for log in self.folder.glob("*.log"))
         return AuditSummary(build=self._build, assessment=assessment, logs=logs)
+
+    def _left_out(self) -> list[str]:
+        """Return notes that name the experiments which a handler did not get."""
+        chosen = dict.fromkeys(kind.name for kind in HANDLER_EXPERIMENTS if self.plan.includes(kind.name))
+        tried = {(each.party, each.experiment) for each in self.results if each.party and each.column}
+        handlers = defaultdict(list)
+        for party in sorted({party for party, _ in tried if party.role is Role.HANDLER}):
+            handlers[", ".join(name for name in chosen if (party, name) not in tried)].append(str(party))
+        return [f"left out for {', '.join(parties)}: {names}" for names, parties in handlers.items() if names]
 
     def _repeat(self, party: Party, experiment: str) -> str:
         if self.test:
@@ -183,13 +192,8 @@ class Auditor:
                 seen = {party for step in recorder.steps for party in step.parties}
                 seen.update(each.party for each in recorder.gaps if each.party)
                 self._report([*recorder.gaps, *unexplained_writes(recorder.unexplained), *endless_writes(lab.restless)])
-                self._report(idle_handlers(gate.handlers(), seen))
+                self._report([*random_amounts(lab.unsteady), *idle_handlers(gate.handlers(), seen)])
             seen.update(map(party_of, gate.handlers()))
-            if self._sites and gate.has_seen_java_consumer():
-                try:
-                    self._add_source_lines(lab)
-                except RmqkitError as error:  # the findings stand without them
-                    self.notes.append(f"stopped looking for source lines: {error.what}")
         if recorder.failure:
             raise recorder.failure
         if seen and not any(map(plan.selects, seen)):
@@ -203,7 +207,7 @@ class Auditor:
         if recorder.failure and recorder.steps:
             logger.warning("%s; auditing what it did until then", recorder.failure.what)
         for step in sorted(recorder.steps, key=lambda step: step.late_s):
-            lab.written_rows.update((change.table, change.key) for change in step.effect.changes)
+            lab.written_rows.update(change.row_id for change in step.effect.changes)
             if isinstance(step, DeliveryStep):
                 lab.slowest_deliveries[step.handler] = step
         for topic in sorted({message.topic for message in self._messages if not lab.gate.handlers_of(message)}):
@@ -220,6 +224,7 @@ class Auditor:
             self._owned.check_used()
         except UsageError as error:
             raise recorder.failure or error from None
+        self.notes += self._owned.check_originals()
         steps = recorder.steps
         has_failed = any(isinstance(step, DeliveryStep) and step.failed for step in steps)
         if recorder.failure or recorder.unexplained or has_failed:
@@ -238,6 +243,7 @@ class Auditor:
         for step in steps:
             if step.is_lookalike and any(map(self.plan.selects, step.parties)):
                 self.notes.append(f"{step} came again with other numbers or ids; only the first got all experiments")
+        self._announce()
         return [step for step in coverage.chosen if any(map(self.plan.selects, step.parties))]
 
     def _examine(self, lab: Lab, steps: Sequence[AnyStep]) -> None:
@@ -247,7 +253,7 @@ class Auditor:
         try:
             for number, step in enumerate(steps, 1):
                 logger.info("auditing %d of %d: %s", number, len(steps), step)
-                pending += self._plan(lab, step)
+                pending += self._plan(lab, step, steps)
                 unplanned.popleft()
                 self._conduct(lab, pending, lambda column: column not in _LAST_COLUMNS)
             if any(each.column == RESTART and not self._why_skipped(lab, each) for each in pending):
@@ -266,13 +272,13 @@ class Auditor:
             logger.info("auditing pair %d of %d: %s and %s", number, len(pairs), *pair.steps)
             self._conduct(lab, [*plan_pair(lab, pair)])
 
-    def _plan(self, lab: Lab, step: AnyStep) -> list[Experiment]:
+    def _plan(self, lab: Lab, step: AnyStep, steps: Sequence[AnyStep]) -> list[Experiment]:
         """Return the experiments for a step, or report why there are none."""
         lab.services.mark(f"baseline: {step}")
         experiments: list[Experiment] = []
         try:
             if isinstance(step, DeliveryStep):
-                experiments += plan_handler(lab, step)
+                experiments += plan_handler(lab, step, steps)
             if not step.is_lookalike:
                 experiments += plan_sender(lab, step)
         except (UntestableError, ServiceError) as error:
@@ -280,6 +286,8 @@ class Auditor:
             if isinstance(error, ServiceError):
                 lab.kill()
         self._report(step.results)
+        self.notes += step.notes
+        self._announce()
         return experiments
 
     def _conduct(self, lab: Lab, pending: list[Experiment], is_due: Callable[[str], bool] = lambda _: True) -> None:
@@ -287,25 +295,40 @@ class Auditor:
         for experiment in [each for each in pending if is_due(each.column)]:
             earlier = self._earlier[experiment.step, experiment.party]
             failed = {(each.experiment, each.column) for each in earlier if each.outcome is Outcome.FAILED}
+            result = None
             if (experiment.name, experiment.column) not in failed:  # another variant would repeat the finding
                 if reason := self._why_skipped(lab, experiment):
                     result = experiment.result(Outcome.NOT_TESTED, reason)
                 else:
                     result = with_question(experiment.conduct(lab))
                 logger.debug("%s: %s: %s %s", experiment.step, experiment.name, result.outcome, result.text)
-                if result.is_finding:
-                    self._sites[len(self.results)] = experiment.sites
                 earlier.append(result)
                 self.results.append(result)
             pending[:] = [each for each in pending if each is not experiment]
+            if result and result.is_finding:
+                self.results[-1] = replace(result, source=self._locate(lab, experiment.sites))
+                self._announce()
 
-    def _add_source_lines(self, lab: Lab) -> None:
-        """This comes last, so that it cannot disturb an experiment."""
-        logger.info("looking for the source lines of the findings")
-        lines_of = cache(partial(locate, lab))
-        for index, sites in self._sites.items():
-            lines = dict.fromkeys(line for site in sites for line in lines_of(site))
-            self.results[index] = replace(self.results[index], source=tuple(lines))
+    def _locate(self, lab: Lab, sites: Sequence[Site]) -> tuple[str, ...]:
+        if not lab.gate.has_seen_java_consumer():
+            return ()
+        for site in sites:
+            try:
+                if site not in self._source_lines:
+                    self._source_lines[site] = locate(lab, site)
+            except (ServiceError, UntestableError) as error:  # the finding stands without them
+                self._source_lines[site] = []
+                self.notes.append(f"found no source line for {site.step}: {error.what}")
+                lab.kill()
+        return tuple(dict.fromkeys(line for site in sites for line in self._source_lines[site]))
+
+    def _announce(self) -> None:
+        """Print the new findings and gaps, so that nobody has to wait for the end."""
+        for finding in assess(self.results, accepted=self._accepted).findings:
+            if finding.title not in self._announced:
+                self._announced.add(finding.title)
+                details = [finding.advice] if finding.outcome is Outcome.NOT_TESTED else finding.source
+                logger.warning("%s: %s", finding.outcome, "\n   ".join([finding.title, *details]))
 
     def _why_skipped(self, lab: Lab, experiment: Experiment) -> str:
         if experiment.column == RESTART and lab.services.kill_problem:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -40,6 +40,16 @@ class State:
         """Return a copy in which these tables are added or replaced."""
         return State({**self.tables, **tables}, self.taken_at)
 
+    def without(self, changes: Sequence[Change]) -> State:
+        """Return a copy in which each row is as before the first of these changes to it."""
+        tables = {name: dict(self.tables[name]) for name in {change.table for change in changes}}
+        for change in reversed(changes):
+            if change.before is None:
+                tables[change.table].pop(change.key, None)
+            else:
+                tables[change.table][change.key] = change.before
+        return self.with_tables(tables)
+
 
 @dataclass(frozen=True, slots=True)
 class Change:
@@ -49,6 +59,10 @@ class Change:
     key: Key
     before: Row | None
     after: Row | None
+
+    @property
+    def row_id(self) -> tuple[str, Key]:
+        return self.table, self.key
 
 
 def has_expired(row: Row | None, at: float) -> bool:

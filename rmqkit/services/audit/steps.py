@@ -11,13 +11,13 @@ from typing import Final, NamedTuple, TypeAlias
 from rmqkit.drills.checks import Party, Role
 from rmqkit.drills.checks.activity import stable_name
 from rmqkit.services.audit import waits
-from rmqkit.services.audit.edits import Action, Effect, edits_of, flattened, without_ids
+from rmqkit.services.audit.edits import SENDS, Action, Effect, edits_of, flattened, without_ids
 from rmqkit.services.audit.effects import BaselineEffect
 from rmqkit.services.audit.plan import party_name
 from rmqkit.services.audit.requests import Answer, Request
 from rmqkit.services.audit.results import Result, gap
 from rmqkit.services.audit.roles import Roles
-from rmqkit.services.audit.state import State
+from rmqkit.services.audit.state import Key, State
 from rmqkit.services.interceptor.gate import Handler, Message
 
 _TYPE_FIELD: Final = re.compile(r"[a-z_]*(type|kind|status)|event|action|op|operation", re.IGNORECASE)
@@ -32,7 +32,7 @@ def party_of(handler: Handler) -> Party:
     return Party(Role.HANDLER, party_name(handler.group), party_name(handler.topic))
 
 
-def form_of(message: Message) -> Hashable:
+def form_of(message: Message) -> tuple[Party, str, str]:
     """Return what stays the same when one line of code sends again: all but the ids and numbers."""
     return sender_of(message), without_ids(message.tag), without_ids(message.body.decode(errors="replace"))
 
@@ -63,6 +63,8 @@ class Step(ABC):
     """Whether the service must be restarted to repeat it, because it keeps state in memory."""
     results: list[Result] = field(default_factory=list)
     """The gaps and findings that its undisturbed repetitions have shown."""
+    notes: list[str] = field(default_factory=list)
+    """What the result must say about it."""
     unrepaired: list[object] = field(default_factory=list, init=False)
     """The leftovers of its experiments that no job touched within ``--repair-time``."""
 
@@ -102,6 +104,11 @@ class Step(ABC):
     def name(self) -> str:
         """Its request, or its topic and tag."""
         return self.subject
+
+    @property
+    def row_ids(self) -> set[tuple[str, Key]]:
+        """The rows and Redis keys that it changed."""
+        return {change.row_id for change in self.effect.changes if not change.table.startswith(SENDS)}
 
     @property
     def arrival_s(self) -> float:
@@ -183,6 +190,19 @@ class DeliveryStep(Step):
     def is_twin_of(self, other: Step) -> bool:
         """Return whether the same handler got the same content."""
         return (self.parties, self.subject, self.content) == (other.parties, other.subject, other.content)
+
+    def is_independent_of(self, other: DeliveryStep) -> bool:
+        """Return whether both have rows of their own. Only steps of one kind may also share some, as a balance."""
+        if self.is_twin_of(other):
+            return False
+        own, others = self.row_ids, other.row_ids
+        return own.isdisjoint(others) or (self.kind == other.kind and bool(own - others) and bool(others - own))
+
+    @property
+    def only_postpones(self) -> bool:
+        """Whether it only sent its delayed message again, as a handler does to wait for a deadline."""
+        forms = {(each.topic, *form_of(each)[1:]) for each in (self.message, *self.sent)}
+        return self.message.is_delayed and bool(self.sent) and len(forms) == 1 and not self.row_ids
 
     def may_be_too_early(self, roles: Roles) -> bool:
         """Return whether a delayed message changed no existing work. A new row may be only a dedup record or a log."""

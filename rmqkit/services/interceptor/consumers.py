@@ -37,7 +37,7 @@ _HELD_S: Final = 1.0
 """A broker that holds a pull for this long seems to have no messages for it."""
 HAS_COMMIT: Final = 1  # PullSysFlag
 _HAS_SUBSCRIPTION: Final = 4
-_BATCH_SIZE: Final = re.compile(rb'"consumeMessageBatchMaxSize":"(\d{1,9})"')
+BATCH_SIZE: Final = re.compile(rb'"consumeMessageBatchMaxSize":"(\d{1,9})"')
 _INVENTED_MEMBERS: Final = [f"!rebalance-{number:03}" for number in range(256)]
 """They sort before all real members, and so get all queues."""
 
@@ -255,7 +255,7 @@ class Pull(Delivery, _QueueExchange):
 
     def _ask_about_batches(self) -> None:
         def on_answer(answer: Frame) -> None:
-            size = _BATCH_SIZE.search(answer.command.body)
+            size = BATCH_SIZE.search(answer.command.body)
             self.group.takes_batches = size is not None and int(size[1]) > 1
 
         self.group.takes_batches = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pkgutil
 import re
 from abc import abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import ClassVar, Final, NamedTuple, Self
 
@@ -62,6 +62,10 @@ class Database(Closing):
     @abstractmethod
     def read(self, *, thorough: bool) -> dict[str, Table]:
         """Return all tables, unchanged ones as the same objects. ``thorough`` also looks for new columns."""
+
+    @abstractmethod
+    def digests(self) -> dict[str, Hashable]:
+        """Return a value that changes with each table, Redis key or SQLite file. An ordinary account is enough."""
 
     @abstractmethod
     def restore(self, checkpoint: State) -> dict[str, Table]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import socket
@@ -11,7 +12,7 @@ import sys
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -24,7 +25,7 @@ from rmqkit.clock import unix_s
 from rmqkit.cluster.locks import try_lock
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.layout import LOOPBACK
-from rmqkit.errors import DatabaseError, RmqkitError
+from rmqkit.errors import DatabaseError, RmqkitError, first_few
 from rmqkit.resources import Closing
 from rmqkit.services.audit import waits
 from rmqkit.services.audit.databases.address import (
@@ -40,10 +41,13 @@ from rmqkit.services.audit.databases.address import (
 from rmqkit.services.audit.databases.database import Database, ServerDatabase, connect, database_at
 from rmqkit.services.audit.databases.facade import Databases
 from rmqkit.services.audit.databases.servers import SERVERS, Server
+from rmqkit.services.audit.edits import without_ids
 from rmqkit.services.audit.plan import AuditPlan
 from rmqkit.services.audit.state import State
 from rmqkit.system.processes import GuardedProcess, guarded_folder
 from rmqkit.system.signals import signals_deferred
+
+logger = logging.getLogger(__name__)
 
 DISPOSABLE: Final = "rmqkit_disposable"
 """The table or key with which a user marks a database."""
@@ -74,6 +78,8 @@ class OwnedDatabases(Closing):
         """The paths and the socket addresses of the originals."""
         self._removers: list[GuardedProcess] = []
         self._databases = Databases([])
+        self._digests: dict[Address, dict[str, Hashable]] = {}
+        """Those of the copies and their originals, before the services start."""
         self._stop = threading.Event()
         self._undo = ExitStack()
         with ExitStack() as on_error:
@@ -101,6 +107,8 @@ class OwnedDatabases(Closing):
     def open(self) -> Databases:
         """Wait until all databases are filled, and connect to them."""
         self.notes += self._starts
+        for address in filter(self._is_copied, self._owned):
+            self._digests |= {each: _digests(each) for each in (address, self._owned[address])}
         self._databases = self._undo.enter_context(Databases(list(self._owned.values())))
         return self._databases
 
@@ -264,6 +272,27 @@ class OwnedDatabases(Closing):
                 if address.kind is REDIS:  # any number can be used without having been created
                     self._check_neighbours(address, database)
 
+    def check_originals(self) -> list[str]:
+        """Raise DatabaseError if an original has changed where its copy has. Return notes about its other changes."""
+        notes = []
+        for address in filter(self._is_copied, self._owned):
+            changed = self._changes_in(address)
+            if changed and (shared := changed & self._changes_in(self._owned[address])):
+                what = f"the original {address} changed during the recording, in {first_few(sorted(shared))}"
+                hint = (
+                    f"if your service or traffic wrote there, {self._advice(address)}; "
+                    "if another client did, stop it, or give a dump to --db-init, which leaves the original unwatched"
+                )
+                raise DatabaseError(f"{what}, so the experiments could write to it, too", hint=hint)
+            if changed:
+                notes.append(f"the original {address} changed during the recording, in {first_few(sorted(changed))}")
+                logger.warning("%s. If your service wrote there, press Ctrl-C now.", notes[-1])
+        return notes
+
+    def _changes_in(self, address: Address) -> set[str]:
+        names = {name for name, _ in _digests(address).items() - self._digests[address].items()}
+        return set(map(without_ids, names)) if address.kind is REDIS else names
+
     def _check_neighbours(self, address: Address, database: Database) -> None:
         own = self._owned[address]
         named = {each.name for each in self._owned.values() if (each.host, each.port) == (own.host, own.port)}
@@ -356,6 +385,12 @@ def _assign_files(options: Sequence[str], addresses: Sequence[Address]) -> Mappi
             raise DatabaseError(f"--db-init: there is no file {file}")
         files[targets[0]].append(Path(file))
     return files
+
+
+def _digests(address: Address) -> dict[str, Hashable]:
+    with database_at(address) as database, database.explained("read"):
+        database.connect()
+        return database.digests()
 
 
 def _load_into_file(source: Path, path: Path) -> None:

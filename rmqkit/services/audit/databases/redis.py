@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final, cast
@@ -77,6 +77,10 @@ class Redis(ServerDatabase):
             self._rows = self._fetch(list(set(self._client.scan_iter(count=5000))))
             self._stamp = stamp
         return {_TABLE: self._rows}
+
+    def digests(self) -> dict[str, Hashable]:
+        self.read(thorough=True)
+        return {row["key"]: row.dump for row in self._rows.values()}
 
     def _fetch(self, names: list[bytes]) -> dict[Key, RedisRow]:
         rows: dict[Key, RedisRow] = {}

@@ -195,6 +195,9 @@ class SqlDatabase(Database):
         except sa.exc.DBAPIError:  # a table may have been dropped or altered
             return self._read(thorough=True)
 
+    def digests(self) -> dict[str, Hashable]:
+        return {name: self.checksum(layout) for name, layout in self.describe().items()}
+
     def _read(self, *, thorough: bool) -> dict[str, Table]:
         stamps = self.stamps()
         if thorough or stamps.keys() != self.layouts.keys():

@@ -33,6 +33,11 @@ class Sqlite(SqlDatabase):
     def use_count(self) -> int:
         return hash(tuple(map(self.checksum, self.layouts.values())))
 
+    def digests(self) -> dict[str, Hashable]:
+        """A session could change the files, because the last one to close empties the write-ahead log."""
+        files = [each.stat() for each in (self._path, Path(f"{self._path}-wal")) if each.exists()]
+        return {self._path.name: tuple(each.st_mtime_ns for each in files if each.st_size)}
+
     def commit_count(self) -> int:
         """Read the change counter in the header of the WAL index, or else of the database (sqlite.org/walformat)."""
         index = Path(f"{self._path}-shm")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
 from typing import ClassVar, Final, Self, cast
 
 from rmqkit.errors import LockBusyError, ServiceError
@@ -14,7 +15,7 @@ from rmqkit.services.audit.coverage import doubled_at_first, fails_without_fault
 from rmqkit.services.audit.databases import Database
 from rmqkit.services.audit.databases.database import LOCK_TIMEOUT_S
 from rmqkit.services.audit.edits import SENDS, Action, Effect, edits_of
-from rmqkit.services.audit.effects import BaselineEffect, Comparison, IgnoreReason, Kind, rows_of
+from rmqkit.services.audit.effects import BaselineEffect, Comparison, Difference, IgnoreReason, Kind, rows_of
 from rmqkit.services.audit.exactly_once import (
     HandlerOutcome,
     WorkState,
@@ -35,15 +36,17 @@ from rmqkit.services.audit.experiments.writes import NO_WRITE, Write, find_write
 from rmqkit.services.audit.lab import Lab
 from rmqkit.services.audit.results import Result, UntestableError
 from rmqkit.services.audit.roles import DataRole
-from rmqkit.services.audit.state import Change, State, diff, has_expired
-from rmqkit.services.audit.steps import DeliveryStep, Site
+from rmqkit.services.audit.state import Change, Key, State, diff, has_expired
+from rmqkit.services.audit.steps import AnyStep, DeliveryStep, Site
 from rmqkit.services.findings import listed
 from rmqkit.services.interceptor.gate import Copy, CopyState, Fate, Send, new_id
+from rmqkit.services.interceptor.retries import DEFAULT_MAX_RETRIES
 from rmqkit.waiting import Deadline
 
 logger = logging.getLogger(__name__)
 
 _MAX_SITES: Final = 2
+_BATCH_SIZE: Final = 3
 _MIN_DEDUP_LIFETIME_S: Final = 3500
 """A dedup record that expires sooner may be gone when a duplicate comes. One that is set for an hour passes."""
 
@@ -67,6 +70,12 @@ _TWO_STORES: Final = (
     "No transaction covers both SQL and Redis. Make the change in Redis idempotent, repeat it for a duplicate, "
     "and ask for a retry if it fails."
 )
+_GAVE_UP: Final = (
+    "It gave up, and acknowledged the message. Keep asking for a retry, so that the message becomes a dead letter, "
+    "or store it elsewhere. If a line in a log is enough for you, accept this finding."
+)
+_MORE_MESSAGES: Final = "Let the traffic send it three messages about different rows, such as three orders."
+_IF_BATCHES: Final = f"If it takes batches: {_MORE_MESSAGES}"
 _NOT_REPEATABLE: Final = "it does not repeat its work when the data is restored, even after a restart"
 
 
@@ -81,10 +90,14 @@ class HandlerExperiment(Experiment):
     """The advice for doubled work. The next two are for missing work, and for any other difference."""
     if_lost: ClassVar[str] = "A duplicate must leave the result of the first delivery as it is."
     if_different: ClassVar[str] = if_lost
+    if_acked: ClassVar[str] = _ACKED_EARLY
+    """The advice for missing work if ``was_acked``."""
     causes_error: ClassVar[bool] = False
     """Whether the handler gets an error, which it may note or compensate."""
 
     step: DeliveryStep
+    others: Sequence[DeliveryStep] = field(default=(), kw_only=True)
+    """The recorded deliveries to its handler, in their order."""
     was_acked: bool = False
     """Whether the handler acknowledged the delivery whose write was disturbed."""
 
@@ -126,9 +139,10 @@ class HandlerExperiment(Experiment):
             outcome=Outcome.FAILED if outcome.is_failure else Outcome.REVIEW,
             text=f"{text} if {self.condition.format(write=self.write)}",
             evidence=[f"left behind: {listed([row.place for row in stored])}"] if stored else [],
-            data=[*comparison.rows(), *stored],
+            data=list(dict.fromkeys([*comparison.rows(), *stored])),
             advice=advice,
             places=outcome.places,
+            is_essential=any(each.moves_amount for each in outcome.causes),
             is_doubled=outcome.state is WorkState.DOUBLED,
             declarations=outcome.declarations,
         )
@@ -170,7 +184,7 @@ class HandlerExperiment(Experiment):
         if has_sql_work and all(each.edit.is_redis for each in comparison.of(Kind.MISSING)):
             advice = _TWO_STORES
         elif self.was_acked:
-            advice = _SWALLOWED if self.causes_error else _ACKED_EARLY
+            advice = self.if_acked
         return text, f"{advice} {IF_REPAIRED}"
 
 
@@ -237,7 +251,7 @@ class LateCopy(SameId):
         return bool(self._evicted())
 
     def reset(self, lab: Lab) -> None:
-        lab.restore(without_keys(self.step.after, self._evicted()))
+        lab.restore(self.step.after.without(self._evicted()))
 
     def _evicted(self) -> list[Change]:
         effect = self.step.effect
@@ -247,6 +261,48 @@ class LateCopy(SameId):
             if change.before is None and DataRole.CACHE in roles:
                 evicted.append(change)
         return evicted
+
+
+@dataclass
+class StaleCopy(SameId):
+    """Deliver a duplicate on the data as the whole traffic has left it."""
+
+    name = LateCopy.name
+    condition = "a duplicate arrives after later messages or requests"
+    if_doubled = (
+        "A later step has changed what the handler checks or writes. Keep a dedup record, "
+        "or change a row only if its state or version is older than that of the message."
+    )
+    if_lost = if_different = if_doubled
+
+    superseded: frozenset[tuple[str, Key]] = frozenset()
+    """The rows that later steps have changed."""
+
+    def variants(self, lab: Lab) -> list[Self]:
+        later = lab.effect(self.step.after, lab.final_state).changes
+        rows = frozenset(change.row_id for change in later if not change.table.startswith(SENDS))
+        return [replace(self, superseded=rows)] if rows and not self.step.is_rewound else []
+
+    def reset(self, lab: Lab) -> None:
+        lab.restore(lab.final_state)
+
+    def compare(self, effects: Sequence[Effect]) -> Comparison:
+        """The work is doubled if the duplicate writes to a superseded row what the first delivery wrote."""
+        first = self.step.effect
+        lasting = replace(first, changes=[each for each in first.changes if each.row_id not in self.superseded])
+        comparison = self.baseline.compare_duplicate(lasting, *effects)
+        overwritten = [
+            replace(effect, changes=[each for each in effect.changes if each.row_id in self.superseded])
+            for effect in effects
+        ]
+        again = {(each.edit.key, each.name) for each in self.baseline.compare(*overwritten).done}
+
+        def is_doubled(each: Difference) -> bool:
+            may_have_role = each.step == 1 or self.baseline.likely_role(each.edit) is DataRole.CACHE
+            return (each.edit.key, each.name) in again and not may_have_role
+
+        found = [replace(each, kind=Kind.DOUBLED) if is_doubled(each) else each for each in comparison.differences]
+        return replace(comparison, differences=found)
 
 
 class AfterRestart(SameId):
@@ -264,13 +320,6 @@ def short_lived(effect: Effect) -> list[Change]:
     return [change for change in effect.changes if change.before is None and has_expired(change.after, later)]
 
 
-def without_keys(state: State, records: Sequence[Change]) -> State:
-    for record in records:
-        rows = {key: row for key, row in state.tables[record.table].items() if key != record.key}
-        state = state.with_tables({record.table: rows})
-    return state
-
-
 # ---- a disturbed first delivery --------------------------------------------------------------------------------------
 
 
@@ -283,10 +332,13 @@ class Disturbance(HandlerExperiment):
     """Whether rmqkit has removed an abandoned lease so that a retry could go on."""
 
     def reset(self, lab: Lab) -> None:
+        self.check_repeatable()
+        self.start = lab.rewind(self.step)
+
+    def check_repeatable(self) -> None:
         if not self.baseline.is_repeatable:
             remedy = "Check that --db names all its databases, and that its message does not expire."
             raise UntestableError(_NOT_REPEATABLE, hint=remedy)
-        self.start = lab.rewind(self.step)
 
     def observe(self, lab: Lab, *copies: Copy, missed: str = "") -> Observation:
         """Retry the copies as a broker would, and wait for the end of their work."""
@@ -331,7 +383,7 @@ class Disturbance(HandlerExperiment):
         if not leases or not any(trace.edit.lifetime_s for trace in self.baseline.compare(effect).traces):
             return False
         self.has_ended_lease = True
-        lab.restore(without_keys(state, leases))
+        lab.restore(state.without(leases))
         return lab.finish(lab.deliver(self.step, message_id))
 
     def judge(self, observations: Sequence[Observation]) -> Result:
@@ -342,9 +394,11 @@ class Disturbance(HandlerExperiment):
 
     def _still_works(self, lab: Lab, message_id: str) -> bool:
         """Return whether an undisturbed delivery still does the work. The message may be known or too old by now."""
+        return not self.baseline.compare(self.undisturbed(lab, message_id)).of(Kind.MISSING)
+
+    def undisturbed(self, lab: Lab, message_id: str) -> Effect:
         # The imitated crash let the first delivery end, so a store that rmqkit does not watch may know its id.
-        effect = _undisturbed(lab, self.step, message_id if isinstance(self, Crash) else None)
-        return not self.baseline.compare(effect).of(Kind.MISSING)
+        return _undisturbed(lab, self.step, message_id if isinstance(self, Crash) else None)
 
 
 class WriteDisturbance(Disturbance):
@@ -382,14 +436,91 @@ class Batch(Race):
     """Deliver a message twice in one pull. A handler may check all its messages first, or run them in parallel."""
 
     name = "batch"
+    column = "batch"
     condition = "a message is delivered twice in one batch"
     begins_together = True
 
     def fits(self) -> bool:
-        return self.write == self.writes[0]
+        return self.write == self.writes[0] and self.step.handler.takes_batches is not False
 
     def begin(self, lab: Lab) -> Iterator[Copy]:
-        yield from lab.gate.deliver_batch(self.step.handler.group, self.step.message, [new_id()] * 2)
+        yield from lab.gate.deliver_batch(self.step.handler.group, [self.step.message] * 2, [new_id()] * 2)
+
+
+class MixedBatch(Disturbance):
+    """Deliver a message, its duplicate and up to two other messages in one pull."""
+
+    name = Batch.name
+    column = Batch.column
+    condition = "it gets several messages in one batch"
+    if_doubled = _ATOMIC
+    if_lost = if_different = "Handle every message of the list, also after a duplicate, before you return."
+
+    def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
+        takes_batches = self.step.handler.takes_batches
+        if takes_batches is None and not self.members[1:]:
+            self.step.notes.append(f"{self.step.party} got no batch of different messages. {_IF_BATCHES}")
+            return []
+        return [] if takes_batches is False else [self]
+
+    @cached_property
+    def members(self) -> list[DeliveryStep]:
+        """The steps of the batch. Each has work of its own, which does not depend on their order."""
+        members = [self.step]
+        for step in self.others:
+            if not step.is_rewound and all(step.is_independent_of(each) for each in members):
+                members.append(step)
+        return members[:_BATCH_SIZE]
+
+    def conduct(self, lab: Lab) -> Result:
+        if not self.members[1:]:
+            reason = "it takes batches, but the traffic has no other message for one"
+            return self.result(Outcome.NOT_TESTED, reason, advice=_MORE_MESSAGES)
+        return super().conduct(lab)
+
+    def reset(self, lab: Lab) -> None:
+        """The baseline becomes that of all members, one after the other."""
+        if not self.start.tables:
+            per_delivery = self.baseline.per_delivery
+            self.baseline = BaselineEffect([self.undisturbed(lab, ""), self.undisturbed(lab, "")], lab.roles)
+            self.baseline.per_delivery = per_delivery
+        self.check_repeatable()
+        self.start = self._rewind(lab)
+
+    def _rewind(self, lab: Lab) -> State:
+        """Go back to a backlog: all its messages are sent, and none is handled."""
+        *earlier, last = sorted(self.members, key=self.others.index)
+        checkpoint = last.before.without([change for step in earlier for change in step.effect.changes])
+        return lab.rewind(replace(self.step, before=checkpoint))
+
+    def undisturbed(self, lab: Lab, message_id: str) -> Effect:  # noqa: ARG002
+        start = state = self._rewind(lab)
+        for step in self.members:
+            before = state
+            lab.finish(lab.deliver(step))
+            state = lab.settle(step, partial(_has_work_since, lab, before))
+            if not _has_work_since(lab, before, state):
+                reason = "its messages depend on each other, so they cannot form a batch"
+                raise UntestableError(reason, hint=_MORE_MESSAGES)
+        return lab.effect(start, state)
+
+    def run(self, lab: Lab) -> Observation:
+        return self.observe(lab, *self.deliver(lab, [self.step, *self.members]))
+
+    def deliver(self, lab: Lab, steps: Sequence[DeliveryStep]) -> list[Copy]:
+        ids = {step: new_id() for step in steps}
+        messages = [step.message for step in steps]
+        return lab.gate.deliver_batch(self.step.handler.group, messages, [ids[step] for step in steps])
+
+    def compare(self, effects: Sequence[Effect]) -> Comparison:
+        """Other values alone may come from another order, which the experiments on pairs judge."""
+        comparison = super().compare(effects)
+        has_only_values = all(each.kind is Kind.OTHER and each.column for each in comparison.differences)
+        return replace(comparison, differences=[]) if has_only_values else comparison
+
+
+def _has_work_since(lab: Lab, before: State, state: State) -> bool:
+    return bool(lab.work_in(lab.effect(before, state)))
 
 
 class EarlyUnlock(Disturbance):
@@ -470,6 +601,7 @@ class FailedWrite(WriteDisturbance):
     causes_error = True
     if_different = _FINISH
     if_lost = _MARKED_EARLY
+    if_acked = _SWALLOWED
 
     may_have_timed_out: bool = False
     """Whether the handler asked for a retry so late that a timeout may have come before the error."""
@@ -491,6 +623,91 @@ class FailedWrite(WriteDisturbance):
         self.was_acked = copy.is_acked
         self.may_have_timed_out = block.can_fail and prompt.passed and not copy.is_acked
         return self.observe(lab, copy, missed=missed)
+
+
+class LastingError(WriteDisturbance):
+    """Fail the writes to one table in each delivery, until the message becomes a dead letter or is acknowledged."""
+
+    name = "lasting-error"
+    column = FailedWrite.column
+    follows = FailedWrite.name
+    condition = "{write} keeps failing"
+    causes_error = True
+    if_different = _FINISH
+    if_acked = _GAVE_UP
+
+    def fits(self) -> bool:
+        return self.write.number == 0
+
+    def run(self, lab: Lab) -> Observation:
+        """Where a retry takes seconds, only the last one is delivered."""
+        handler = self.step.handler
+        failures = 0
+
+        def fail() -> bool:
+            nonlocal failures
+            failures += block.fail()
+            return copy.has_ended
+
+        with lab.databases.block(self.write.table) as block:
+            has_quick_retries = block.can_fail and handler.is_push and not handler.is_orderly
+            first = 0 if has_quick_retries else DEFAULT_MAX_RETRIES
+            message_id = new_id()
+            for attempt in range(first, DEFAULT_MAX_RETRIES + 1):
+                copy = lab.gate.deliver(handler.group, self.step.message, id=message_id, attempt=attempt)
+                # A handler or its client may also try again by itself, for ever.
+                has_ended = lab.until(fail, self.step.arrival_s if block.can_fail else waits.GIVE_UP_S)
+                if copy.state is not CopyState.RETRY:
+                    break
+        lab.wait_for(copy)
+        self.was_acked = copy.is_acked
+        if not copy.is_acked:
+            return Observation(effect=lab.effect(self.start, lab.settle(self.step)), is_unfinished=True)
+        return self.observe(lab, copy, missed=NO_WRITE if block.can_fail and not has_ended and not failures else "")
+
+    def judge(self, observations: Sequence[Observation]) -> Result:
+        if any(each.is_unfinished for each in observations):  # the broker keeps the message
+            return self.result(Outcome.SURVIVED)
+        return super().judge(observations)
+
+
+class FailedBatch(MixedBatch):
+    """Fail a write in the middle of a batch."""
+
+    follows = FailedWrite.name
+    condition = "a write fails in the middle of a batch"
+    causes_error = True
+    if_lost = if_different = "After a failure, ask for a retry of that message and of all that you have not handled."
+
+    @property
+    def _failing(self) -> DeliveryStep:
+        """Of two messages, the first one fails, so that there is a rest."""
+        return self.members[-2]
+
+    def variants(self, lab: Lab) -> list[Self]:
+        if not self.members[1:] or not super().variants(lab):
+            return []
+        failing = self._failing
+        tables = sorted({table for table, _ in failing.row_ids if lab.databases.of(table).can_fail})
+        if not tables and failing.row_ids:
+            self.step.notes.append(f"{self.step.party} got no failure inside a batch, because SQLite cannot fail one")
+        passing = [] if failing is self.step else [write.table for write in self.writes]
+        return [replace(self, write=Write(table, passing.count(table))) for table in tables[:1]]
+
+    def run(self, lab: Lab) -> Observation:
+        def has_ended() -> bool:  # the handler may write the whole batch at once
+            return all(copy.has_ended for copy in copies)
+
+        with lab.databases.block(self.write.table) as block:
+            copies = self.deliver(lab, self.members)
+            for _ in range(self.write.number):
+                lab.until(lambda: block.waiters() or has_ended(), self.step.arrival_s)
+                block.advance()
+            has_failed = lab.until(lambda: block.fail() or has_ended(), self.step.arrival_s)
+        return self.observe(lab, *copies, missed="" if has_failed else NO_WRITE)
+
+    def _sites(self, tables: Sequence[str]) -> list[Site]:  # noqa: ARG002
+        return [Site(self._failing, self.write.table)]
 
 
 class Crash(WriteDisturbance):
@@ -554,11 +771,15 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
     SameId,
     NewId,
     LateCopy,
+    StaleCopy,
     Race,
     Batch,
+    MixedBatch,
     EarlyUnlock,
     Overtake,
     FailedWrite,
+    LastingError,
+    FailedBatch,
     Crash,
     CrashAfterWrite,
     AfterRestart,
@@ -569,23 +790,28 @@ HANDLER_EXPERIMENTS: Final[Sequence[type[HandlerExperiment]]] = (
 # ---- all experiments on one step -------------------------------------------------------------------------------------
 
 
-def plan_handler(lab: Lab, step: DeliveryStep) -> list[HandlerExperiment]:
-    """Find the baseline of a delivery, and return the chosen experiments that fit it."""
-    # A broadcast is neither acknowledged nor retried, but its sender may send it twice.
-    kinds = (SameId, NewId) if step.handler.is_broadcast or step.is_lookalike else HANDLER_EXPERIMENTS
-    kinds = [kind for kind in kinds if lab.plan.includes(kind.name)]
+def plan_handler(lab: Lab, step: DeliveryStep, steps: Sequence[AnyStep]) -> list[HandlerExperiment]:
+    """Find the baseline of one of the recorded ``steps``, and return the chosen experiments that fit it."""
+    kinds = [kind for kind in HANDLER_EXPERIMENTS if lab.plan.includes(kind.name)]
+    if step.handler.is_broadcast and any(issubclass(kind, Disturbance) for kind in kinds):
+        reason = "RocketMQ never retries a broadcast, so a failed write, a crash or a restart can lose its work"
+        step.results += step.gaps("broadcast", reason, "Consume in clustering mode, or accept this gap for a cache.")
+    if step.handler.is_broadcast or step.is_lookalike:  # even a broadcast may be sent twice
+        kinds = [kind for kind in kinds if kind in (SameId, NewId, StaleCopy)]
     if not kinds:
         return []
     baseline = _baseline_of(lab, step)
+    lab.unsteady |= baseline.unsteady
     if step.needs_retry:
         step.results.append(fails_without_fault(step))
     if SameId not in kinds:
         SameId(step, baseline).conduct(lab)  # the others need to know what a plain redelivery repeats
     tables = [table for table in baseline.tables if not table.startswith(SENDS)]
     writes = [Write(table) for table in tables]
-    if baseline.is_repeatable and any(issubclass(kind, WriteDisturbance) for kind in kinds):
+    if baseline.is_repeatable and any(issubclass(kind, (WriteDisturbance, FailedBatch)) for kind in kinds):
         writes = find_writes(lab, step, baseline, tables)
-    return [variant for kind in kinds for variant in kind(step, baseline, writes=writes).variants(lab)]
+    others = [each for each in steps if isinstance(each, DeliveryStep) and each.handler == step.handler]
+    return [variant for kind in kinds for variant in kind(step, baseline, writes=writes, others=others).variants(lab)]
 
 
 def _undisturbed(lab: Lab, step: DeliveryStep, message_id: str | None = None) -> Effect:

@@ -49,6 +49,7 @@ class SerialRuns:
             runs = [self.run(order, follow=follow), self.run(order, follow=follow)]
             self._baselines[order, follow] = BaselineEffect(runs, self._lab.roles)
         baseline = self._baselines[order, follow]
+        self._lab.unsteady |= baseline.unsteady
         if not baseline.is_repeatable:
             raise UntestableError("the two do different work in each run, even one after the other")
         return baseline
@@ -270,12 +271,13 @@ class PairRace(PairExperiment, Racing):
         if wrong and not is_open:
             places = sorted({each.name for each in wrong})
             works = [BaselineEffect([step.effect], self.baseline.roles) for step in self.order]
+            has_amount = any(each.moves_amount for each in wrong)
             return replace(
                 result,
                 outcome=Outcome.FAILED,
                 advice=f"{_GUARD} {IF_REPAIRED}",
                 places=places,
-                is_essential=not all(leaves_work(work, places) for work in works),
+                is_essential=has_amount or not all(leaves_work(work, places) for work in works),
             )
         proposals = list(map(self._proposal, nearest.differences))
         return replace(result, declarations=list(filter(None, proposals)) if all(proposals) else ())
@@ -312,9 +314,7 @@ class PairRace(PairExperiment, Racing):
         counts_writes = all(each.increase(column) == 1 and len(each.new) > 1 for each in alone)
         is_version = counts_writes and (edit.increase(column) or 0) > (difference.original.increase(column) or 1)
         is_time = not difference.original.new and edit.time_of(edit.new[column]) is not None
-        varies = any(
-            difference.name in each.generated | each.unsteady for each in map(self.serial.baseline, self.allowed)
-        )
+        varies = any(difference.name in each.generated for each in map(self.serial.baseline, self.allowed))
         return Declaration(DataRole.IGNORE, difference.name) if is_version or is_time or varies else None
 
 

@@ -34,8 +34,9 @@ from rmqkit.services.audit.experiments.experiment import (
     Experiment,
     Observation,
 )
-from rmqkit.services.audit.experiments.handlers import short_lived, without_keys
+from rmqkit.services.audit.experiments.handlers import short_lived
 from rmqkit.services.audit.experiments.writes import find_writes
+from rmqkit.services.audit.judgement import CHECK_STATUS
 from rmqkit.services.audit.lab import Lab, Running, has_ended
 from rmqkit.services.audit.requests import Answer
 from rmqkit.services.audit.results import Result, UntestableError, gap
@@ -62,7 +63,6 @@ _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use
 _CHECKER: Final = (
     "Answer a check-back from the database: commit only if this transaction's change is there, else roll back."
 )
-_ONLY_SEND_OK: Final = "Count a message as sent only after SEND_OK: clients raise no error for the other statuses."
 _UNKNOWN_COMMIT: Final = "If a commit fails, leave the decision to the check-back. If you do so already, accept this."
 _ROLLED_BACK: Final = (
     "A transactional send also returns normally after a rollback. Report a success only if it returns SEND_OK, "
@@ -308,6 +308,8 @@ class SenderExperiment(Experiment):
         if outcome.unsent and route not in outcome.unsent:
             route = min(outcome.unsent)
         title = f"{ruling.flaw.value} {self.condition}".strip()
+        has_amount = any(each.moves_amount for each in outcome.whole.differences if each.name in ruling.places)
+        lacks_message = outcome.is_success and bool(outcome.unsent)
         return self.result(
             Outcome.FAILED if ruling.is_certain and not needs_time else Outcome.REVIEW,
             title.format(topic=route.topic, write=self.write),
@@ -316,8 +318,7 @@ class SenderExperiment(Experiment):
             advice=self._advice(ruling, outcome),
             ignored=ignored,
             places=ruling.places,
-            is_essential=(outcome.is_success and bool(outcome.unsent))
-            or not leaves_work(self.sender.own, ruling.places),
+            is_essential=has_amount or lacks_message or not leaves_work(self.sender.own, ruling.places),
             is_doubled=ruling.flaw is Flaw.DOUBLED,
             declarations=ruling.declarations,
             repair_time_s=waits.SLOW_RETRY_S if needs_time else None,
@@ -346,7 +347,7 @@ class SenderExperiment(Experiment):
             keep = "Store the message in an outbox with the work, or ask for a retry and send it for a duplicate, too."
         elif self.sender.own.work and all(edit.is_redis for edit in self.sender.own.work):
             keep = "Store the message in the same Redis script as the change, and let a job send it."
-        return _ADVICE.get(flaw, f"{keep} {_ONLY_SEND_OK}")
+        return _ADVICE.get(flaw, f"{keep} {CHECK_STATUS}")
 
     def sends_early(self) -> bool:
         """Return whether even an undisturbed run sends before it commits."""
@@ -401,7 +402,7 @@ class LostSend(RefusedSend):
         is_like_refusal = refused is not None and refused.is_success and refused.ruling() == outcome.ruling()
         was_rolled_back = self.target.message.is_transactional and flaw is Flaw.FALSE_SUCCESS
         if outcome.is_success and not is_like_refusal and not was_rolled_back and flaw is not Flaw.PENDING:
-            return _ONLY_SEND_OK
+            return CHECK_STATUS
         return super().fix(flaw, outcome)
 
 
@@ -520,7 +521,7 @@ class Crash(SenderExperiment):
             return Observation(effect=self.step.effect, missed="its work went on during its send" if cut else NO_SEND)
         is_redelivered = isinstance(self.step, DeliveryStep) and not cut.run.answer.status
         # A broker retries for hours, so the handler's leases expire.
-        crashed = without_keys(cut.state, short_lived(cut.run.own)) if is_redelivered else cut.state
+        crashed = cut.state.without(short_lived(cut.run.own)) if is_redelivered else cut.state
         was_restarted = self.resume_from(lab, crashed)
         self.repetition.sent_before_crash = cut.run.sent
         answer = cut.run.answer
@@ -660,6 +661,7 @@ def plan_sender(lab: Lab, step: AnyStep) -> list[Experiment]:
             "its request goes to another machine, and is never repeated", hint="Send it to a loopback address."
         )
     baseline = _baseline_of(lab, step)
+    lab.unsteady |= baseline.own.unsteady
     targets = _choose_targets(lab, step, baseline)
     unrelayed = {edit.name for edit in possible_messages(baseline.own)} - _revised(baseline.last_run.handled)
     for target in targets:

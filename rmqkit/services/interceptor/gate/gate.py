@@ -96,9 +96,9 @@ class Gate:
         self._call(lambda: self._deliver([copy]))
         return copy
 
-    def deliver_batch(self, group: str, message: Message, ids: Sequence[str]) -> list[Copy]:
-        """Give a group one copy for each id, all in the answer to one pull."""
-        copies = [Copy(group, message, message_id) for message_id in ids]
+    def deliver_batch(self, group: str, messages: Sequence[Message], ids: Sequence[str]) -> list[Copy]:
+        """Give a group a copy of each message under these ids, all in the answer to one pull."""
+        copies = [Copy(group, message, message_id) for message, message_id in zip(messages, ids, strict=True)]
         self._call(lambda: self._deliver(copies))
         return copies
 

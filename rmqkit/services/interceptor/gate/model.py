@@ -105,6 +105,8 @@ class Handler:
     """Otherwise the service polls. It may commit seconds after its work, and not at all after a failure."""
     can_race: bool = field(default=True, compare=False)
     """Whether copies in the lanes 0 and 1 can run at the same time, and end independently."""
+    takes_batches: bool | None = field(default=None, compare=False)
+    """Whether its code can get several messages at once. Of push consumers, only Java's say so."""
     members: int = field(default=1, compare=False)
     is_broadcast: bool = field(default=False, compare=False)
     obstacle: str = field(default="", compare=False)

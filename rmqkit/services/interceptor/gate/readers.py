@@ -17,7 +17,7 @@ from rmqkit.client.protocol.frames import Command
 from rmqkit.clock import unix_ns
 from rmqkit.errors import WireError
 from rmqkit.services.interceptor.connection import Connection, Frame
-from rmqkit.services.interceptor.consumers import HAS_COMMIT, unhandled_messages
+from rmqkit.services.interceptor.consumers import BATCH_SIZE, HAS_COMMIT, unhandled_messages
 from rmqkit.services.interceptor.exchange import Exchange, Queue, Shared
 from rmqkit.services.interceptor.gate.model import Copy, CopyState, Handler
 from rmqkit.services.interceptor.gate.records import Records
@@ -83,6 +83,8 @@ class Reader(ABC):
         self.topic = topic
         self.subscription = Subscription(topic)
         self.answers_requests = False
+        self.batch_size: int | None = None
+        """The most messages that the client passes on at once, if it says so."""
         self.loans: list[Loan] = []
         self.ends: Counter[Queue] = Counter()
         """The next offset of each queue."""
@@ -103,6 +105,7 @@ class Reader(ABC):
             is_orderly=self.group.is_orderly,
             is_push=self.group.is_push,
             can_race=not self.group.is_orderly and self._has_two_lanes(),
+            takes_batches=None if self.batch_size is None else self.batch_size > 1,
             members=len(self.group.client_ids),
             is_broadcast=self.group.is_broadcast,
             obstacle=obstacle,
@@ -223,7 +226,9 @@ class PullReader(Reader):
             self._members.add(exchange.connection)
             self._first_pull_at = self._now()
             if self.group.is_push and exchange.request.language in ("JAVA", "CPP"):
-                exchange.connection.ask_client(info_request(self.group.name, exchange.connection), self._read_threads)
+                exchange.connection.ask_client(info_request(self.group.name, exchange.connection), self._read_settings)
+        if not self.group.is_push:
+            self.batch_size = int(exchange.ext["maxMsgNums"])
         self._pulls[exchange.connection, pull.queue] = pull
         if int(exchange.ext["sysFlag"]) & HAS_COMMIT and not self.group.is_broadcast:
             self.on_commit(pull.queue, int(exchange.ext["commitOffset"]))
@@ -281,7 +286,9 @@ class PullReader(Reader):
         elif pull.exchange.request.language == "JAVA":
             connection.ask_client(request, read_commit)
 
-    def _read_threads(self, answer: Frame) -> None:
+    def _read_settings(self, answer: Frame) -> None:
+        if size := BATCH_SIZE.search(answer.command.body):
+            self.batch_size = int(size[1])
         with suppress(WireError):
             self._has_one_thread = parse_has_one_thread(answer.command.body)
 
@@ -347,6 +354,8 @@ class PopReader(Reader):
 
     def on_pop(self, pop: Exchange) -> None:
         self.group.is_orderly = pop.ext.get("order") == "true"
+        if not self.group.is_push:
+            self.batch_size = int(pop.ext["maxMsgNums"])
         self._has_asked = True
         self._pops.append(pop)
         self._serve()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from rmqkit.drills.checks import Party, Role, VerdictStatus
 from rmqkit.services.assessment import Cell, Outcome
-from rmqkit.services.audit.judgement import assess
+from rmqkit.services.audit.judgement import CHECK_STATUS, assess
 from rmqkit.services.audit.results import Result, gap
 
 BILLING = Party(Role.HANDLER, "billing", "orders")
@@ -36,6 +37,28 @@ def test_one_mistake_is_one_finding_for_each_tag() -> None:
     )
     assert assessment.rows[1].cells["deliver-concurrently"] == Cell(Outcome.NOT_TESTED, "it changed nothing")
     assert assessment.findings[-1].title == "mailer ← orders: it changed nothing"
+
+
+def test_one_faulty_line_is_one_finding() -> None:
+    def sighting(group: str, advice: str, outcome: Outcome = Outcome.FAILED, *, caller: str = "") -> Result:
+        source = [f"sends to {group} at Publisher.java:54, from {caller or group}.java:9"]
+        return replace(billing("busy", outcome, advice=advice, source=source), party=replace(BILLING, group=group))
+
+    results = [
+        sighting("mail", f"{CHECK_STATUS} If a job does it, accept this finding.", Outcome.REVIEW),
+        sighting("billing", CHECK_STATUS),
+        sighting("stock", "Use an outbox.", caller="Shop"),
+        sighting("points", "Use an outbox.", caller="Shop"),
+        sighting("refunds", "Use an outbox."),
+    ]
+    findings = [(each.outcome, [party.group for party in each.parties]) for each in assess(results).findings]
+    assert findings == [("FAILED", ["billing", "mail"]), ("FAILED", ["refunds"]), ("FAILED", ["stock", "points"])]
+
+
+def test_only_a_finished_audit_passes_and_then_says_what_that_covers() -> None:
+    results = [billing("redeliver", Outcome.SURVIVED)]
+    assert assess(results).notes[-1].startswith("PASSED covers only these experiments on this traffic")
+    assert "PASSED" not in str(assess(results, unfinished="interrupted"))
 
 
 def test_an_audit_that_tested_nothing_does_not_pass() -> None:

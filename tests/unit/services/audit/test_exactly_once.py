@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -18,7 +20,15 @@ from rmqkit.services.audit.edits import Effect
 from rmqkit.services.audit.effects import BaselineEffect
 from rmqkit.services.audit.exactly_once import exhausted_amounts
 from rmqkit.services.audit.experiments.experiment import Observation
-from rmqkit.services.audit.experiments.handlers import Crash, FailedWrite, HandlerExperiment, LateCopy, Race, SameId
+from rmqkit.services.audit.experiments.handlers import (
+    Crash,
+    FailedWrite,
+    HandlerExperiment,
+    LateCopy,
+    Race,
+    SameId,
+    StaleCopy,
+)
 from rmqkit.services.audit.experiments.writes import Write
 from rmqkit.services.audit.plan import AuditPlan
 from rmqkit.services.audit.questions import toml_answers, with_question
@@ -72,7 +82,7 @@ def effect(changes: Changes, after_s: float = 0) -> Effect:
 
 
 def judge(
-    kind: type[HandlerExperiment],
+    kind: Callable[..., HandlerExperiment],
     once: Changes,
     *runs: Changes,
     again: Changes = (),
@@ -133,7 +143,7 @@ COPIES = {
     "second row with a generated key": ([ORDER], [insert("orders", item=7)], FAILED),
     "running total": ([insert("ledger", amount=10, rest=90)], [insert("ledger", amount=10, rest=80)], FAILED),
     "row that notes the duplicate": ([insert("payment", status="ok")], [insert("payment", status="dup")], REVIEW),
-    "replaced row": ([ORDER], [Change("orders", ORDER.key, ORDER.after, None), insert("orders", item=7)], SURVIVED),
+    "replaced row": ([ORDER], [Change("orders", ORDER.key, ORDER.after, None), insert("orders", item=7)], REVIEW),
     "next free coupon": ([update("coupon", 1, owner=(None, "a"))], [update("coupon", 2, owner=(None, "a"))], FAILED),
     "success turns into failure": ([ORDER, SUCCESS], [key("result:1", "SUCCESS", "FAILED", DAY)], REVIEW),
     "version": ([PAID, update("user", version=(0, 1))], [update("user", version=(1, 2))], REVIEW),
@@ -208,17 +218,37 @@ def replaced(number: int, column: str, old: object, new: object) -> Changes:
         ("expires", (clock(0), clock(DAY), clock(DAY + 200)), SURVIVED),
     ],
 )
-def test_a_copy_replaces_a_row(column: str, values: tuple, outcome: Outcome) -> None:
+def test_a_copy_replaces_a_row_whose_key_does_not_matter(column: str, values: tuple, outcome: Outcome) -> None:
     once = replaced(1, column, *values[:2])
-    result = judge(SameId, once, replaced(2, column, *values[1:]))
-    assert result.outcome is outcome
+    copy = replaced(2, column, *values[1:])
+    assert judge(SameId, once, copy).outcome is REVIEW
+    assert judge(SameId, once, copy, roles=Roles(ignore=("account.pk",))).outcome is outcome
 
 
 def test_a_table_may_be_filled_again_in_any_order() -> None:
     once = [insert("offer", price=price) for price in range(120)]
     deleted = [Change(each.table, each.key, each.after, None) for each in once]
     refilled = [insert("offer", price=price) for price in reversed(range(120))]
-    assert judge(SameId, once, [*deleted, *refilled]).outcome is SURVIVED
+    assert judge(SameId, once, [*deleted, *refilled], roles=Roles(ignore=("offer.id",))).outcome is SURVIVED
+
+
+STALE_COPIES = {
+    "state goes back": ([PAID], [update("orders", status=("shipped", "paid"))], FAILED),
+    "numbered state goes back": ([update("orders", state=(0, 1))], [update("orders", state=(2, 1))], FAILED),
+    "charged again after a deposit": ([CHARGE], [update("account", balance=(125, 115))], FAILED),
+    "deleted row comes back": ([ORDER], [ORDER], FAILED),
+    "total is computed again": ([update("orders", total=(0, 30))], [update("orders", total=(30, 45))], REVIEW),
+    "version": ([PAID, update("user", rev=(0, 1))], [update("user", rev=(2, 3))], REVIEW),
+    "old value in a cache": ([PAID, SUCCESS], [key("result:1", "GONE", "SUCCESS", DAY)], REVIEW),
+    "same message again": ([PAID, send(orderId=1)], [send(orderId=1)], SURVIVED),
+    "nothing": ([PAID], [], SURVIVED),
+}
+
+
+@pytest.mark.parametrize(("once", "copy", "outcome"), STALE_COPIES.values(), ids=STALE_COPIES)
+def test_what_a_copy_changes_after_later_steps(once: Changes, copy: Changes, outcome: Outcome) -> None:
+    superseded = frozenset(change.row_id for change in once if not change.table.startswith("send:"))
+    assert judge(partial(StaleCopy, superseded=superseded), once, copy).outcome is outcome
 
 
 FAILURES = {
@@ -414,9 +444,20 @@ def test_the_answers_settle_their_questions() -> None:
 def test_the_answers_keep_what_is_declared_and_leave_out_failures() -> None:
     question = replace(judge(SameId, *COPIES["log"][:2]), repair_time_s=120)
     failure = judge(SameId, *COPIES["goods.number"][:2])
-    assert failure.hint.endswith('ignore = ["goods.number"]')
     lines = toml_answers([question, failure], AuditPlan(ignore=("日志",)))
     assert lines == ['ignore = ["audit_log", "日志"]', 'repair-time = "120s"']
+
+
+@pytest.mark.parametrize("table", ["goods", "audit_log"])
+@pytest.mark.parametrize("step", [-1, 30])
+def test_nothing_proposes_to_ignore_a_doubled_amount(table: str, step: int) -> None:
+    first, second = (update(table, number=(start, start + step)) for start in (50, 50 + step))
+    result = judge(SameId, [PAID, first], [second])
+    assert (result.outcome, result.hint, toml_answers([result], AuditPlan())) == (FAILED, "", [])
+
+
+def test_a_doubled_row_may_be_a_log() -> None:
+    assert judge(SameId, *COPIES["ledger outside the check"][:2]).hint.endswith('ignore = ["liushui"]')
 
 
 def test_a_question_begins_with_the_mistake_and_its_fix() -> None:
@@ -431,9 +472,19 @@ def test_no_outbox_or_cache_excuses_a_missing_message(roles: Roles) -> None:
     assert judge(FailedWrite, *FAILURES["message still in the outbox"][:2], roles=roles).is_finding
 
 
-def test_an_amount_that_differs_in_each_run_is_not_a_generated_value() -> None:
-    assert judge(SameId, [CHARGE], [update("account", balance=(90, 70))], again=[TWO_CHARGES]).is_finding
-    assert judge(Race, [CHARGE], [update("account", balance=(100, 60))], again=[TWO_CHARGES]).is_finding
+def test_a_random_amount_must_still_move_once() -> None:
+    doubled = judge(SameId, [CHARGE], [update("account", balance=(90, 70))], again=[TWO_CHARGES])
+    assert doubled.is_finding
+    assert not doubled.declarations
+    assert judge(FailedWrite, [CHARGE], [], again=[TWO_CHARGES]).outcome is FAILED
+
+
+def test_a_finding_shows_null_and_hides_card_numbers_and_mail_addresses() -> None:
+    card = update("card", 6222021234567890123, balance=(100, 90))
+    visits = key("visits:ann@example.com", "5", "7")
+    shown = str(judge(FailedWrite, [card, visits, update("request", seat=("Ann Lee", None))], []).data)
+    assert "expected='NULL'" in shown
+    assert not re.search("622202|ann|example", shown)
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,6 @@ from rmqkit.services.audit.experiments.handlers import (
     Overtake,
     Race,
     SameId,
-    plan_handler,
 )
 from rmqkit.services.audit.experiments.writes import Write
 from rmqkit.services.audit.judgement import assess
@@ -128,7 +127,7 @@ def test_an_interrupted_audit_keeps_its_findings_and_names_what_it_did_not_finis
     ]
     kinds = (SameId, FailedWrite, AfterRestart)
     monkeypatch.setattr(
-        "rmqkit.services.audit.runner.plan_handler", lambda _lab, step: [kind(step, Mock()) for kind in kinds]
+        "rmqkit.services.audit.runner.plan_handler", lambda _lab, step, _steps: [kind(step, Mock()) for kind in kinds]
     )
     monkeypatch.setattr(SameId, "conduct", lambda self, _lab: self.result(Outcome.FAILED, "charges twice"))
     monkeypatch.setattr(FailedWrite, "conduct", Mock(side_effect=KeyboardInterrupt))
@@ -175,12 +174,3 @@ def test_a_crash_follows_each_write_to_two_redis_databases() -> None:
     databases = {write.table: Mock(has_tables=False) for write in writes}
     lab = Mock(databases=Mock(all=list(databases.values()), of=databases.get))
     assert [each.write for each in CrashAfterWrite(Mock(), Mock(), writes=writes).variants(lab)] == writes
-
-
-def test_a_broadcast_gets_only_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "rmqkit.services.audit.experiments.handlers._baseline_of", Mock(return_value=Mock(tables=["account"]))
-    )
-    handler = Handler("billing", "orders", is_broadcast=True)
-    step = DeliveryStep(before=State(), handler=handler, message=Message("orders", b""))
-    assert {each.column for each in plan_handler(Mock(plan=AuditPlan()), step)} == {"duplicate"}

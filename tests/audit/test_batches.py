@@ -1,0 +1,66 @@
+"""Audits of listeners that take several messages at once (Batches.java), with the official Java client."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import pytest
+from official_clients import QUICK_START
+
+from rmqkit.drills.checks import VerdictStatus
+from rmqkit.report.assessment import terminal_lines
+from rmqkit.services.accepted import ACCEPTED_FILE
+from rmqkit.services.assessment import Assessment
+from rmqkit.services.audit.plan import AuditPlan
+from rmqkit.services.audit.runner import Auditor
+from rmqkit.services.sandbox import open_sandbox
+
+pytestmark = pytest.mark.cluster
+
+Audit = Callable[..., Assessment]
+
+
+@pytest.fixture
+def audit(rmq_cluster, class_path: str, mysql, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Audit:
+    monkeypatch.chdir(tmp_path)
+    jdbc = f"jdbc:mariadb://127.0.0.1:{mysql.port}/{mysql.name}?user={mysql.user}&password={mysql.password}"
+    java = ["java", *QUICK_START, f"-Duser.home={tmp_path}", "-cp", class_path, "Batches", jdbc]
+
+    def run(names: Iterable[str], *, orders: int) -> Assessment:
+        lines = [json.dumps({"topic": "orders", "keys": str(n), "body": {"order": n}}) for n in range(orders)]
+        Path("messages.jsonl").write_text("\n".join(lines))
+        plan = AuditPlan(
+            service=(shlex.join([*java, *names]),),
+            disposable_db=(mysql.admin_url,),
+            messages="messages.jsonl",
+            experiment=("batch",),
+            repair_time_s=1,
+        )
+        auditor = Auditor(plan=plan, folder=tmp_path)
+        auditor.run(open_sandbox(rmq_cluster))
+        print(*terminal_lines(auditor.summary().assessment, width=None), sep="\n")
+        return auditor.summary().assessment
+
+    return run
+
+
+def test_a_listener_that_drops_the_rest_of_a_batch_fails_and_is_reported_at_once(audit: Audit, caplog) -> None:
+    caplog.set_level("INFO", "rmqkit.services.audit")
+    assessment = audit(["returns-in-loop", "stops-at-duplicate", "stops-at-failure", "each", "together"], orders=3)
+    assert [each.title for each in assessment.findings] == [
+        "returns-in-loop loses part of its work if it gets several messages in one batch",
+        "stops-at-duplicate loses part of its work if it gets several messages in one batch",
+        "stops-at-failure loses part of its work if a write fails in the middle of a batch",
+    ]
+    assert all(row.was_tested for row in assessment.rows)
+    assert re.search(r"(?s)FAILED: returns-in-loop [^\n]*\n +writes to points at Batches.java.*auditing", caplog.text)
+
+
+def test_one_message_is_a_gap_only_for_a_listener_that_takes_batches(audit: Audit) -> None:
+    assessment = audit(["returns-in-loop", "one-at-a-time"], orders=1)
+    assert assessment.status is VerdictStatus.INCONCLUSIVE
+    assert assessment.answers == {ACCEPTED_FILE: ["audit:batch returns-in-loop orders (not tested)"]}

@@ -57,6 +57,7 @@ def test_a_listener_that_drops_the_rest_of_a_batch_fails_and_is_reported_at_once
         "stops-at-failure loses part of its work if a write fails in the middle of a batch",
     ]
     assert all(row.was_tested for row in assessment.rows)
+    assert [note.split()[1] for note in assessment.notes if "nothing failed" in note] == ["together"]
     assert re.search(r"(?s)FAILED: returns-in-loop [^\n]*\n +writes to points at Batches.java.*auditing", caplog.text)
 
 

@@ -278,14 +278,15 @@ class BaselineEffect:
             name = expected.pattern(column)
             is_set_in_both = NULL not in (expected.new.get(column, NULL), seen.new.get(column, NULL))
             varies = is_set_in_both and (name in self.generated or name in self.unsteady)
-            is_generated = not is_overwritten and (varies or _is_new_key(expected, seen, column, pairs))
+            is_key = _is_new_key(expected, seen, column, pairs)
+            is_generated = (varies or is_key) and not is_overwritten
             if column not in seen.new and expected.action is Action.UPDATE:
                 kind = Kind.MISSING
             elif is_wrong_row:
                 kind = Kind.OTHER
             elif column not in differing or is_generated:
                 kind = Kind.SAME
-            elif name not in self.unsteady and _is_multiple(expected, seen, column):
+            elif not is_key and name not in self.unsteady and _is_multiple(expected, seen, column):
                 kind = Kind.DOUBLED
             else:
                 kind = Kind.OTHER

@@ -192,7 +192,7 @@ class DeliveryStep(Step):
         return (self.parties, self.subject, self.content) == (other.parties, other.subject, other.content)
 
     def is_independent_of(self, other: DeliveryStep) -> bool:
-        """Return whether both have rows of their own. Only steps of one kind may also share some, as a balance."""
+        """Return whether they share no row. Steps of one kind may share a balance, if each also has its own row."""
         if self.is_twin_of(other):
             return False
         own, others = self.row_ids, other.row_ids

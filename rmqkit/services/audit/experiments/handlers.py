@@ -297,11 +297,13 @@ class StaleCopy(SameId):
         ]
         again = {(each.edit.key, each.name) for each in self.baseline.compare(*overwritten).done}
 
-        def is_doubled(each: Difference) -> bool:
+        def kind_of(each: Difference) -> Kind:
+            if each.edit.is_send:  # another number in it may be the present state, and not a new id
+                return each.kind if each.name in self.baseline.generated else Kind.OTHER
             may_have_role = each.step == 1 or self.baseline.likely_role(each.edit) is DataRole.CACHE
-            return (each.edit.key, each.name) in again and not may_have_role
+            return Kind.DOUBLED if (each.edit.key, each.name) in again and not may_have_role else each.kind
 
-        found = [replace(each, kind=Kind.DOUBLED) if is_doubled(each) else each for each in comparison.differences]
+        found = [replace(each, kind=kind_of(each)) for each in comparison.differences]
         return replace(comparison, differences=found)
 
 
@@ -447,6 +449,7 @@ class Batch(Race):
         yield from lab.gate.deliver_batch(self.step.handler.group, [self.step.message] * 2, [new_id()] * 2)
 
 
+@dataclass
 class MixedBatch(Disturbance):
     """Deliver a message, its duplicate and up to two other messages in one pull."""
 
@@ -455,6 +458,9 @@ class MixedBatch(Disturbance):
     condition = "it gets several messages in one batch"
     if_doubled = _ATOMIC
     if_lost = if_different = "Handle every message of the list, also after a duplicate, before you return."
+
+    has_serial_baseline: bool = False
+    """Whether ``baseline`` is already that of all members, one after the other."""
 
     def variants(self, lab: Lab) -> list[Self]:  # noqa: ARG002
         takes_batches = self.step.handler.takes_batches
@@ -468,7 +474,7 @@ class MixedBatch(Disturbance):
         """The steps of the batch. Each has work of its own, which does not depend on their order."""
         members = [self.step]
         for step in self.others:
-            if not step.is_rewound and all(step.is_independent_of(each) for each in members):
+            if step.is_rewound == self.step.is_rewound and all(step.is_independent_of(each) for each in members):
                 members.append(step)
         return members[:_BATCH_SIZE]
 
@@ -479,8 +485,8 @@ class MixedBatch(Disturbance):
         return super().conduct(lab)
 
     def reset(self, lab: Lab) -> None:
-        """The baseline becomes that of all members, one after the other."""
-        if not self.start.tables:
+        if not self.has_serial_baseline:
+            self.has_serial_baseline = True
             per_delivery = self.baseline.per_delivery
             self.baseline = BaselineEffect([self.undisturbed(lab, ""), self.undisturbed(lab, "")], lab.roles)
             self.baseline.per_delivery = per_delivery
@@ -490,7 +496,8 @@ class MixedBatch(Disturbance):
     def _rewind(self, lab: Lab) -> State:
         """Go back to a backlog: all its messages are sent, and none is handled."""
         *earlier, last = sorted(self.members, key=self.others.index)
-        checkpoint = last.before.without([change for step in earlier for change in step.effect.changes])
+        changes = [change for step in earlier for change in step.effect.changes]
+        checkpoint = last.before.without([change for change in changes if not change.table.startswith(SENDS)])
         return lab.rewind(replace(self.step, before=checkpoint))
 
     def undisturbed(self, lab: Lab, message_id: str) -> Effect:  # noqa: ARG002
@@ -513,10 +520,11 @@ class MixedBatch(Disturbance):
         return lab.gate.deliver_batch(self.step.handler.group, messages, [ids[step] for step in steps])
 
     def compare(self, effects: Sequence[Effect]) -> Comparison:
-        """Other values alone may come from another order, which the experiments on pairs judge."""
+        """Another order can explain other values, except in an amount. The experiments on pairs judge that."""
         comparison = super().compare(effects)
-        has_only_values = all(each.kind is Kind.OTHER and each.column for each in comparison.differences)
-        return replace(comparison, differences=[]) if has_only_values else comparison
+        if all(each.kind is Kind.OTHER and each.column and not each.moves_amount for each in comparison.differences):
+            return replace(comparison, differences=[])
+        return comparison
 
 
 def _has_work_since(lab: Lab, before: State, state: State) -> bool:
@@ -671,6 +679,7 @@ class LastingError(WriteDisturbance):
         return super().judge(observations)
 
 
+@dataclass
 class FailedBatch(MixedBatch):
     """Fail a write in the middle of a batch."""
 
@@ -678,6 +687,8 @@ class FailedBatch(MixedBatch):
     condition = "a write fails in the middle of a batch"
     causes_error = True
     if_lost = if_different = "After a failure, ask for a retry of that message and of all that you have not handled."
+
+    has_failed: bool = False
 
     @property
     def _failing(self) -> DeliveryStep:
@@ -703,8 +714,15 @@ class FailedBatch(MixedBatch):
             for _ in range(self.write.number):
                 lab.until(lambda: block.waiters() or has_ended(), self.step.arrival_s)
                 block.advance()
-            has_failed = lab.until(lambda: block.fail() or has_ended(), self.step.arrival_s)
-        return self.observe(lab, *copies, missed="" if has_failed else NO_WRITE)
+            was_reached = lab.until(lambda: block.waiters() or has_ended(), self.step.arrival_s)
+            self.has_failed = bool(block.fail())
+        return self.observe(lab, *copies, missed="" if was_reached else NO_WRITE)
+
+    def judge(self, observations: Sequence[Observation]) -> Result:
+        result = super().judge(observations)
+        if self.has_failed:
+            return result
+        return replace(result, notes=[*result.notes, "writes a whole batch at once, so nothing failed in its middle"])
 
     def _sites(self, tables: Sequence[str]) -> list[Site]:  # noqa: ARG002
         return [Site(self._failing, self.write.table)]

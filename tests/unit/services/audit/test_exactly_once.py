@@ -25,6 +25,7 @@ from rmqkit.services.audit.experiments.handlers import (
     FailedWrite,
     HandlerExperiment,
     LateCopy,
+    MixedBatch,
     Race,
     SameId,
     StaleCopy,
@@ -225,6 +226,16 @@ def test_a_copy_replaces_a_row_whose_key_does_not_matter(column: str, values: tu
     assert judge(SameId, once, copy, roles=Roles(ignore=("account.pk",))).outcome is outcome
 
 
+def test_the_second_key_of_a_table_is_no_doubled_number() -> None:
+    first = Change("account", (1,), None, {"pk": 1, "code": "a"})
+    assert judge(SameId, [first], replaced(1, "code", "a", "a")).outcome is REVIEW
+
+
+def test_a_batch_may_end_with_other_states_but_not_with_another_amount() -> None:
+    assert judge(MixedBatch, [DEDUP, PAID], [DEDUP, update("orders", status=("new", "sent"))]).outcome is SURVIVED
+    assert judge(MixedBatch, [DEDUP, CHARGE], [DEDUP, update("account", balance=(100, 97))]).outcome is REVIEW
+
+
 def test_a_table_may_be_filled_again_in_any_order() -> None:
     once = [insert("offer", price=price) for price in range(120)]
     deleted = [Change(each.table, each.key, each.after, None) for each in once]
@@ -241,6 +252,7 @@ STALE_COPIES = {
     "version": ([PAID, update("user", rev=(0, 1))], [update("user", rev=(2, 3))], REVIEW),
     "old value in a cache": ([PAID, SUCCESS], [key("result:1", "GONE", "SUCCESS", DAY)], REVIEW),
     "same message again": ([PAID, send(orderId=1)], [send(orderId=1)], SURVIVED),
+    "message with the present state": ([PAID, send(state=1)], [send(state=2)], REVIEW),
     "nothing": ([PAID], [], SURVIVED),
 }
 

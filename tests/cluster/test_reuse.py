@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from rmqkit.cli import main
 from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.cluster.ownership import OwnedCluster
@@ -147,6 +148,14 @@ def test_a_damaged_or_outdated_cluster_is_replaced(borrow, keepers, rmq_backend,
     with borrow() as upgraded:
         assert len({first.name, repaired.name, upgraded.name}) == 3
         assert [cluster.name for cluster in keepers()] == [upgraded.name]
+
+
+@pytest.mark.long
+def test_a_cluster_that_is_removed_during_its_check_gets_no_successor(borrow) -> None:
+    with borrow() as cluster:
+        (keeper,) = [each for each in psutil.Process().children() if "-P" in each.cmdline()]
+        assert main(["down", cluster.name]) == 0
+    wait_until(lambda: not keeper.is_running() or Pending("it runs"), label="the keeper has ended", timeout_s=90)
 
 
 def test_a_cluster_that_does_not_start_is_reported_with_its_log(borrow, spec) -> None:

@@ -165,6 +165,9 @@ def random_amounts(names: Iterable[str]) -> list[Result]:
 
 def idle_handlers(handlers: Iterable[Handler], reached: Iterable[Party | None]) -> list[Result]:
     """Return the gaps for the handlers that were not reached."""
-    remedy = "Reach it with a request or --messages. If it subscribes late, use --ready, or pause before the traffic."
+    remedy = (
+        "Reach it with a request or --messages. If a request should have done so, look for an error or a rollback in "
+        "the sender's log, beside the report. If it subscribes late, use --ready, or pause before the traffic."
+    )
     parties = set(map(party_of, handlers)).difference(reached)
     return [gap("no-message", "it got no message, or missed one", remedy, party=party) for party in sorted(parties)]

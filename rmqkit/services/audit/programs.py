@@ -398,7 +398,7 @@ class TrafficSource:
             hint = "let it make a few requests and exit, or raise --time-limit"
         elif code:
             what = f"the command exited with code {code}"
-            hint = "check that it works without rmqkit, and allow each request a minute: it waits while handlers run"
+            hint = "see the service's log, and allow each request a minute: it waits while handlers run"
         else:
             return None
         return UsageError(what, hint=hint, details=self.log.tail())

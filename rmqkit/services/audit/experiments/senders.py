@@ -63,7 +63,7 @@ _OUTBOX: Final = "Store the message in an outbox in the same transaction, or use
 _CHECKER: Final = (
     "Answer a check-back from the database: commit only if this transaction's change is there, else roll back."
 )
-_UNKNOWN_COMMIT: Final = "If a commit fails, leave the decision to the check-back. If you do so already, accept this."
+_UNKNOWN_COMMIT: Final = "If a commit fails, return UNKNOW, so that the check-back decides. If you do so, accept this."
 _ROLLED_BACK: Final = (
     "A transactional send also returns normally after a rollback. Report a success only if it returns SEND_OK, "
     "and getLocalTransactionState() is COMMIT_MESSAGE."

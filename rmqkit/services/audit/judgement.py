@@ -167,14 +167,16 @@ def _source(sightings: Sequence[Result]) -> Sequence[str]:
 
 
 def _faulty_line(sightings: Sequence[Result]) -> Hashable:
-    """Return what the findings share that one change to the code would fix. None if there is no source line."""
+    """Return what the findings share that one change to the code would fix. None if that is not known."""
     first = sightings[0]
     frames = tuple(line.partition(" at ")[2] for line in _source(sightings))
     if not frames or (first.declarations and first.outcome is Outcome.REVIEW):
         return None
+    if first.column in ("check-back", "restart"):  # these mistakes are not near the write or the send
+        return None
     if first.advice.startswith(CHECK_STATUS):  # any other mistake may be in a caller
         return frames[0].partition(",")[0], CHECK_STATUS
-    return frames, first.advice.partition(". ")[0]
+    return frames, first.experiment, first.advice.partition(". ")[0]
 
 
 def _gaps(gaps: Sequence[Result]) -> Iterator[ServiceFinding]:

@@ -1,4 +1,4 @@
-"""The replication modes. Each is a subclass of :class:`Replication` in a module of its own, listed in ``MODES``."""
+"""The replication modes. Each is a subclass of :class:`Replication`, listed in ``MODES``."""
 
 from __future__ import annotations
 

@@ -264,7 +264,8 @@ def _save_artifacts(
         for name, text in (("traceback.txt", traceback), (STATUS, samples)):
             if text:
                 (collector.folder / name).write_text(text, encoding="utf-8", errors="backslashreplace")
-        save_logs(cluster, collector)
+        if not cluster.pool.is_closed:
+            save_logs(cluster, collector)
         with collect_warnings(problems):
             saved = save_run(
                 folder_name(summary["test"]),
@@ -368,7 +369,9 @@ def cluster_section(
     with _note_errors(problems, "no artifacts could be kept"):
         root = artifacts_root(item.config, keep_in)
     with _stopping_on_signal(item, problems):
-        if INTERRUPTED not in item.stash:
+        if cluster.pool.is_closed:  # pytest reports a failed teardown only after all of the test's fixtures have ended
+            problems.append("the cluster was not examined, because its fixture had already ended")
+        elif INTERRUPTED not in item.stash:
             with _note_errors(problems, "the logs could not be read"):
                 log = log_lines(cluster, since=_wall_clock(since_ns), until=_first_fault(history))
             with _note_errors(problems, "the status could not be read"):

@@ -60,7 +60,7 @@ class ChannelPool(Closing):
         self._lock = threading.Lock()
         self._channels: dict[str, Channel] = {}
         self._opening: dict[str, threading.Lock] = {}
-        self._closed = False
+        self.is_closed = False
 
     def request(self, address: str, command: Request, *, timeout_s: float) -> Command:
         """Send ``command`` to ``address`` and return the answer. ``timeout_s`` includes the time to connect.
@@ -88,7 +88,7 @@ class ChannelPool(Closing):
     def close(self) -> None:
         """Close all channels. Requests in flight raise :class:`ConnectionLostError`."""
         with self._lock:
-            self._closed = True
+            self.is_closed = True
             channels = list(self._channels.values())
             self._channels.clear()
         for channel in channels:
@@ -141,7 +141,7 @@ class ChannelPool(Closing):
             channel = self._usable_channel(address)
             if channel is not None:
                 return channel
-            if self._closed:
+            if self.is_closed:
                 raise UsageError("the channel pool is closed", hint="use it inside its `with` block")
             timeout_s = min(self._connect_timeout_s, deadline.left_s)
             channel = Channel(
@@ -152,7 +152,7 @@ class ChannelPool(Closing):
                 tunnel=self.security.tunnel or self._dial,
             )
             with self._lock:
-                if not self._closed:
+                if not self.is_closed:
                     self._channels[address] = channel
                     return channel
             channel.close()

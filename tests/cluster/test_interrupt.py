@@ -212,6 +212,31 @@ def test_an_interrupted_drill_keeps_its_evidence(number: int, phase: str, versio
     assert (folder / "logs" / "n0" / "console.log").stat().st_size
 
 
+INTERRUPTS_THE_REMOVAL = """
+import signal, sys
+from rmqkit import start_cluster
+from rmqkit.cluster.backends import docker
+
+def interrupt(original=docker.signals_deferred):
+    docker.signals_deferred = original
+    signal.raise_signal(signal.SIGINT)
+
+with start_cluster(version=sys.argv[1], backend="docker", mode="single", timeout_s=180):
+    docker.signals_deferred = interrupt
+"""
+
+
+def test_an_interrupt_just_before_the_removal_leaves_nothing_behind(version: str, tmp_path: Path) -> None:
+    """The signal arrives after the block has ended, but before the clean-up defers signals."""
+    (tmp_path / "script.py").write_text(INTERRUPTS_THE_REMOVAL, encoding="utf-8")
+    run = Command(version, module="script", folder=tmp_path)
+    try:
+        assert run.process.wait(timeout=240) == -signal.SIGINT, run.read_output()
+        assert resources_of(run.pid) == set(), run.read_output()
+    finally:
+        run.close()
+
+
 HOLDS_A_CLUSTER = """
 import time
 

@@ -5,6 +5,7 @@ Importing docker-py takes 0.25 s, so ``choice.docker_backend`` imports this modu
 
 from __future__ import annotations
 
+import atexit
 import io
 import json
 import os
@@ -17,6 +18,7 @@ import socket
 import sys
 import tarfile
 import tempfile
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -379,9 +381,10 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         networks = [entry["Id"] for entry in api.networks(filters=filters)]
         volumes = [entry["Name"] for entry in api.volumes(filters=filters)["Volumes"] or ()]
         with ThreadPoolExecutor(max_workers=8, thread_name_prefix="rmqkit-remove") as workers:
-            list(workers.map(partial(try_remove, partial(api.remove_container, force=True, v=True)), containers))
-            list(workers.map(partial(try_remove, api.remove_network), networks))
-            list(workers.map(partial(try_remove, partial(api.remove_volume, force=True)), volumes))
+            for_each = workers.map if threading.main_thread().is_alive() else map  # at exit, no thread can start
+            list(for_each(partial(try_remove, partial(api.remove_container, force=True, v=True)), containers))
+            list(for_each(partial(try_remove, api.remove_network), networks))
+            list(for_each(partial(try_remove, partial(api.remove_volume, force=True)), volumes))
         return [*containers, *networks, *volumes], errors
 
     # ---- clusters ------------------------------------------------------------------------------------------
@@ -498,6 +501,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             compose_up(spec.name, text, fill=fill, only=only)
 
         with self.lifeline(spec.image_ref):
+            # A signal that arrives between the end of the block and signals_deferred() skips the removal below.
+            remove_at_exit = atexit.register(partial(self.remove_cluster, cluster_name))
             try:
                 self.publish(up, undo=partial(self.remove_cluster, cluster_name))
                 started = True
@@ -505,6 +510,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
                 kept = keep
             finally:
                 with signals_deferred():
+                    atexit.unregister(remove_at_exit)
                     if not started:
                         self.remove_cluster(cluster_name, interrupted=True)
                     elif not kept:

@@ -264,8 +264,7 @@ def _save_artifacts(
         for name, text in (("traceback.txt", traceback), (STATUS, samples)):
             if text:
                 (collector.folder / name).write_text(text, encoding="utf-8", errors="backslashreplace")
-        if not cluster.pool.is_closed:
-            save_logs(cluster, collector)
+        save_logs(cluster, collector)
         with collect_warnings(problems):
             saved = save_run(
                 folder_name(summary["test"]),

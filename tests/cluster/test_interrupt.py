@@ -213,7 +213,7 @@ def test_an_interrupted_drill_keeps_its_evidence(number: int, phase: str, versio
 
 
 INTERRUPTS_THE_REMOVAL = """
-import signal, sys
+import atexit, os, signal, sys
 from rmqkit import start_cluster
 from rmqkit.cluster.backends import docker
 
@@ -221,7 +221,12 @@ def interrupt(original=docker.signals_deferred):
     docker.signals_deferred = original
     signal.raise_signal(signal.SIGINT)
 
-with start_cluster(version=sys.argv[1], backend="docker", mode="single", timeout_s=180):
+with start_cluster(version=sys.argv[1], backend="docker", mode="single", timeout_s=180) as cluster:
+    if os.fork() == 0:
+        atexit._run_exitfuncs()
+        os._exit(0)
+    os.wait()
+    assert cluster.state(cluster.peers[0]).running, "a forked child removed the cluster"
     docker.signals_deferred = interrupt
 """
 

@@ -381,7 +381,8 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         networks = [entry["Id"] for entry in api.networks(filters=filters)]
         volumes = [entry["Name"] for entry in api.volumes(filters=filters)["Volumes"] or ()]
         with ThreadPoolExecutor(max_workers=8, thread_name_prefix="rmqkit-remove") as workers:
-            for_each = workers.map if threading.main_thread().is_alive() else map  # at exit, no thread can start
+            # In an atexit handler, the main thread counts as ended, and executors refuse work.
+            for_each = workers.map if threading.main_thread().is_alive() else map
             list(for_each(partial(try_remove, partial(api.remove_container, force=True, v=True)), containers))
             list(for_each(partial(try_remove, api.remove_network), networks))
             list(for_each(partial(try_remove, partial(api.remove_volume, force=True)), volumes))
@@ -490,6 +491,7 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
         labels = {**Owner.current().labels(cluster_name, kept=keep), LABEL_SPEC: spec.to_json()}
         started = False
         kept = False
+        owner_pid = os.getpid()
         fill = partial(self._put_files, cluster_name, files) if files else None
         # The proxy exits if no master is registered yet.
         only = [NET_SERVICE, *(server.name for server in spec.nameservers), *spec.brokers()] if spec.proxy_port else []
@@ -500,9 +502,14 @@ class DockerBackend(Launcher, Containers, ComposeProjects):
             text = local_compose_file(spec, labels=labels, publish=publish, disks=disks)
             compose_up(spec.name, text, fill=fill, only=only)
 
+        def remove_at_exit() -> None:
+            """A signal between the end of the caller's ``with`` block and ``signals_deferred`` skips the removal."""
+            if not keep and os.getpid() == owner_pid:  # a forked child inherits the handler
+                with signals_deferred():
+                    self.remove_cluster(cluster_name)
+
         with self.lifeline(spec.image_ref):
-            # A signal that arrives between the end of the block and signals_deferred() skips the removal below.
-            remove_at_exit = atexit.register(partial(self.remove_cluster, cluster_name))
+            atexit.register(remove_at_exit)
             try:
                 self.publish(up, undo=partial(self.remove_cluster, cluster_name))
                 started = True

@@ -187,25 +187,6 @@ def test_an_attached_cluster_reports_its_timing_profile(healthy_cluster: Cluster
         assert attached.timing == healthy_cluster.timing
 
 
-@pytest.mark.docker
-def test_status_agrees_with_mqadmin(healthy_cluster: Cluster) -> None:
-    """Compare the cluster, name, id, address and version of every broker with `mqadmin clusterList`."""
-    leader = healthy_cluster.leader()
-    assert healthy_cluster.backend is not None
-    container = healthy_cluster.process_id_of(leader)
-    command = ["docker", "exec", container, "rmq", "mqadmin", "clusterList", "-n", healthy_cluster.namesrv_addr]
-    theirs = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
-    rows = {tuple(line.split()[:5]) for line in theirs.splitlines() if line.startswith("RaftCluster")}
-    assert len(rows) == 3, theirs
-    ours = json.loads(rmqkit("status", "--cluster", healthy_cluster.name, "--json").stdout)
-    assert ours["build"] == str(healthy_cluster.build_info())
-    (group,) = ours["groups"]
-    assert {
-        (group["broker_cluster_name"], group["name"], str(peer["broker_id"]), peer["address"], peer["version"])
-        for peer in group["peers"]
-    } == rows
-
-
 def test_a_topic_is_created_and_gets_more_queues(healthy_cluster: Cluster, rmq_topic: str) -> None:
     name = f"{rmq_topic}-2"
     try:

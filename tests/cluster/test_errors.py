@@ -214,16 +214,6 @@ def test_clusters_of_one_spec_get_distinct_names_from_their_runs(
     assert container.labels["com.docker.compose.project"] == rmq_cluster.name
 
 
-def test_an_attached_clusters_status_names_cluster_group_and_leader(rmq_cluster: Cluster) -> None:
-    leader = agreed_leader(rmq_cluster)
-    done = rmqkit("status", "--namesrv", rmq_cluster.namesrv_addr, "--wide")
-    assert done.returncode == 0, done.stdout + done.stderr
-    rows = [line.split() for line in done.stdout.splitlines() if line.split()[:1] == ["RaftNode00"]]
-    assert [row[1] for row in rows if "RaftCluster" in row] == [peer.id for peer in rmq_cluster.peers]
-    assert [row[1] for row in rows if row[2] == "0"] == [leader.id]
-    assert f"RaftNode00: all agree, {leader.id} leads" in done.stdout
-
-
 def test_an_attached_cluster_cannot_be_killed(rmq_cluster: Cluster) -> None:
     leader = agreed_leader(rmq_cluster)
     with Cluster.attach(rmq_cluster.namesrv_addr) as attached:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -17,11 +18,14 @@ from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster import Cluster
+from rmqkit.cluster.backends.backend import Launcher
 from rmqkit.cluster.peers import discover
+from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.start import start_cluster
-from rmqkit.cluster.topics import create_topic
+from rmqkit.cluster.topics import create_topic, delete_topic, wait_deleted
 from rmqkit.errors import ClusterError
-from rmqkit.faults import DiskFull, Isolate, inject
+from rmqkit.faults import DiskFull, Isolate, inject, kill_leader
+from rmqkit.fixtures import clusters
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.settings import Settings
 from rmqkit.waiting import Pending, wait_until
@@ -71,12 +75,39 @@ def setting(cluster: Cluster, key: str, value: str) -> Iterator[None]:
         update_config(broker, {key: before})
 
 
-def test_a_healthy_cluster_has_no_problem(rmq_cluster: Cluster, status: Status) -> None:
-    rmq_cluster.wait_ready()
-    rmq_cluster.wait_caught_up()
-    found = status(rmq_cluster, "--wait")
-    assert found["healthy"], found
-    assert not [text for text in found["not_checked"] if re.search("permissions? (of|at)|did not report|closed", text)]
+def undo_a_deletion(cluster: Cluster) -> tuple[str, str]:
+    """Delete a topic and kill the leader before the followers copy that. Return the topic and the former leader."""
+    for attempt in range(5):
+        topic = f"Deleted{attempt}"
+        create_topic(cluster, topic, queues=1)
+        with RmqProducer(cluster.nameservers) as producer:
+            producer.send_acked(topic, b"order")
+        cluster.wait_ready()  # sends a later message, so that a starting broker does not rebuild the topic's queue
+        cluster.wait_caught_up()
+        former = cluster.leader()
+        delete_topic(cluster, topic)
+        with kill_leader(cluster):
+            pass
+        if topic in cluster.broker(cluster.leader()).topic_configs():
+            return topic, former.id
+    pytest.fail("the followers copied each deletion before the kill")
+
+
+@pytest.mark.long
+@pytest.mark.one_version
+@pytest.mark.dledger
+@pytest.mark.kills_broker
+def test_a_topic_that_a_failover_brings_back_is_named_until_it_is_deleted_again(
+    rmq_settings: Settings, status: Status
+) -> None:
+    # These followers copy topics only every 10 s.
+    with start_cluster(settings=rmq_settings, timing="stock", fixes=False) as cluster:
+        topic, former = undo_a_deletion(cluster)
+        (problem,) = (each for each in status(cluster)["problems"] if each["kind"] == "queues-differ")
+        assert problem["subject"] == former
+        assert f"{topic}/0 (ends at 0, not 1)" in problem["cause"]
+        wait_deleted(cluster, [topic])
+        assert status(cluster, "--wait")["healthy"]
 
 
 def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Status) -> None:
@@ -186,3 +217,56 @@ def test_a_synchronous_master_without_its_slave_is_named(rmq_settings: Settings,
         assert status(cluster, "--wait")["healthy"]
         cluster.kill(slave)
         assert blocking(status(cluster))["too-few-replicas"] == ["send"]
+
+
+# ---- a healthy cluster; these tests come last, so that it does not run beside the clusters above
+
+
+@pytest.fixture(scope="module")
+def rmq_cluster(
+    pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
+) -> Iterator[Cluster]:
+    """A cluster for this file. On the shared one, failovers bring back deleted topics, whose queues then differ."""
+    with clusters.start(pytestconfig, rmq_spec, rmq_backend, rmq_settings, notes=[], fresh=True) as cluster:
+        yield cluster
+
+
+def test_a_healthy_cluster_has_no_problem(rmq_cluster: Cluster, status: Status) -> None:
+    rmq_cluster.wait_ready()
+    rmq_cluster.wait_caught_up()
+    found = status(rmq_cluster, "--wait")
+    assert found["healthy"], found
+    assert not [text for text in found["not_checked"] if re.search("permissions? (of|at)|did not report|closed", text)]
+
+
+@pytest.mark.one_version
+@pytest.mark.scenario
+def test_the_table_names_cluster_group_and_leader(healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    leader = healthy_cluster.leader()
+    code = main(["status", "--namesrv", healthy_cluster.namesrv_addr, "--wide"])
+    text = capsys.readouterr().out
+    assert code == 0, text
+    rows = [line.split() for line in text.splitlines() if line.split()[:1] == ["RaftNode00"]]
+    assert [row[1] for row in rows if "RaftCluster" in row] == [peer.id for peer in healthy_cluster.peers]
+    assert [row[1] for row in rows if row[2] == "0"] == [leader.id]
+    assert f"RaftNode00: all agree, {leader.id} leads" in text
+
+
+@pytest.mark.one_version
+@pytest.mark.docker
+def test_status_agrees_with_mqadmin(healthy_cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    """Compare the cluster, name, id, address and version of every broker with `mqadmin clusterList`."""
+    container = healthy_cluster.process_id_of(healthy_cluster.leader())
+    command = ["docker", "exec", container, "rmq", "mqadmin", "clusterList", "-n", healthy_cluster.namesrv_addr]
+    theirs = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
+    rows = {tuple(line.split()[:5]) for line in theirs.splitlines() if line.startswith("RaftCluster")}
+    assert len(rows) == 3, theirs
+    code = main(["status", "--cluster", healthy_cluster.name, "--json"])
+    ours = json.loads(capsys.readouterr().out)
+    assert code == 0, ours
+    assert ours["build"] == str(healthy_cluster.build_info())
+    (group,) = ours["groups"]
+    assert {
+        (group["broker_cluster_name"], group["name"], str(peer["broker_id"]), peer["address"], peer["version"])
+        for peer in group["peers"]
+    } == rows

@@ -42,6 +42,7 @@ from rmqkit.faults import (
     inject,
 )
 from rmqkit.faults.fault import PeerFault, Revert, hosts_of
+from rmqkit.history.history import ELECTED
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -167,12 +168,14 @@ def pod_ids(namespace: str) -> set[str]:
     return {pod["metadata"]["uid"] for pod in kube.get("-n", namespace, "pods", "-l", "!job-name")["items"]}
 
 
-def assert_survives(user: User, fault: Fault, *, failover: bool = True) -> None:
+def assert_survives(user: User, fault: Fault, *, failover: bool = True, planned: bool = False) -> None:
+    """Check that the fault moves the leadership and loses nothing. A ``planned`` stop need not cause an outage."""
     schedule = Schedule((Step(fault, gap_s=1, hold_s=3, failover=failover),))
     result = run_plan(RunPlan(rate=50), schedule, cluster=user.attach())
     print(f"measured: {result.injections[0]}; outage {result.longest_outage_s:.1f} s; {result.verdict}")
     assert result.verdict.status is VerdictStatus.PASSED
-    assert result.longest_outage_s > 1, "the clients did not notice the fault"
+    assert ELECTED in {event.step for event in result.injections[0].events}, "the fault caused no election"
+    assert planned or result.longest_outage_s > 1, "the clients did not notice the fault"
     assert user.leftovers() == []
 
 
@@ -231,20 +234,29 @@ class TestOwnManifests:
         assert user.leftovers() == []
 
     @pytest.mark.long
-    @pytest.mark.parametrize("fault", [Kill(), Stop(), Pause(), NodePowerCut()], ids=lambda fault: fault.kind)
+    @pytest.mark.parametrize("fault", [Kill(), Pause(), NodePowerCut()], ids=lambda fault: fault.kind)
     def test_a_failover_loses_nothing(self, user: User, fault: Fault) -> None:
         assert_survives(user, fault)
 
     @pytest.mark.long
+    def test_a_stopped_leader_loses_nothing(self, user: User) -> None:
+        assert_survives(user, Stop(), planned=True)
+
+    @pytest.mark.long
+    def test_a_stop_that_misses_the_leader_proves_nothing(self, user: User) -> None:
+        with pytest.raises(AssertionError, match="the fault caused no election"):
+            assert_survives(user, Stop("follower"), failover=False, planned=True)
+
+    @pytest.mark.long
     def test_a_deleted_pod_loses_nothing(self, user: User) -> None:
         before = pod_ids(user.namespace)
-        assert_survives(user, DeletePod(), failover=False)  # the new pod may win the election
+        assert_survives(user, DeletePod(), failover=False, planned=True)  # the new pod may win the election
         assert len(before - pod_ids(user.namespace)) == 1
 
     @pytest.mark.long
     def test_a_drained_node_loses_nothing(self, drainer: User) -> None:
         before = pod_ids(drainer.namespace)
-        assert_survives(drainer, Drain())
+        assert_survives(drainer, Drain(), planned=True)
         assert len(before - pod_ids(drainer.namespace)) == 2, "a broker and a NameServer"
 
     @pytest.mark.long
@@ -260,7 +272,7 @@ class TestOwnManifests:
 
     @pytest.mark.long
     def test_restarting_all_pods_with_kubectl_loses_nothing(self, user: User) -> None:
-        assert_survives(user, RestartWithKubectl("all"), failover=False)
+        assert_survives(user, RestartWithKubectl("all"), failover=False, planned=True)
 
     @pytest.mark.long
     def test_the_commands_that_inject_faults(self, user: User) -> None:

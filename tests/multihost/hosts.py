@@ -101,7 +101,9 @@ class Host:
         if not self._disk.exists():
             volumes.mkdir(parents=True)
             options = ("-q", "-m", "0", "-E", "lazy_itable_init,lazy_journal_init")
-            subprocess.run(["mkfs.ext4", *options, self._disk, "20G"], check=True, timeout=60)
+            subprocess.run(
+                ["mkfs.ext4", *options, self._disk, "20G"], stdout=subprocess.DEVNULL, check=True, timeout=60
+            )
         # Unless its folder is a mount point, the daemon makes it one, and thereby hides the disk.
         mount_disk = (
             f"mount --bind {volumes.parent} {volumes.parent} && "

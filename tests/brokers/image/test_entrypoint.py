@@ -38,6 +38,12 @@ def health(container: str) -> tuple[int, str]:
     return done.returncode, done.stdout.strip()
 
 
+def has_statistics(container: str) -> bool:
+    """In its first second, a broker answers a request for its statistics with an exception."""
+    done = docker("exec", container, "mqadmin", "clusterList", "-n", "127.0.0.1:9876", check=False)
+    return "NoSuchElementException" not in done.stdout + done.stderr
+
+
 @pytest.fixture(scope="module")
 def broker(git_image: str) -> Iterator[str]:
     """A container with a single DLedger broker and its NameServer, in another time zone and with an unknown uid."""
@@ -65,6 +71,7 @@ def broker(git_image: str) -> Iterator[str]:
         wait_until(lambda: health(node)[0] == 0, timeout_s=90, what="the broker listens")
         wait_until(lambda: "Finish to change to master" in logs(node), timeout_s=60, what="the broker leads")
         wait_until(lambda: "new broker registered" in logs(namesrv), timeout_s=60, what="the broker registers")
+        wait_until(lambda: has_statistics(node), timeout_s=60, what="the broker has statistics")
         yield node
     finally:
         for process_id in reversed(started):

@@ -133,7 +133,7 @@ def test_these_tests_fail_without_the_fixes(
         scenario(stock)
 
 
-def test_a_fix_without_its_target_stops_the_start(machine: ProcessBackend, tmp_path: Path) -> None:
+def test_a_changed_class_stops_the_start_and_a_missing_method_the_build(machine: ProcessBackend, tmp_path: Path) -> None:
     distribution = find_distribution(machine.cache, VERSION)
     java, lib = machine.java_for(distribution), distribution.home / "lib"
     agent = compile_fixes(distribution, cache=machine.cache, java=java)
@@ -145,5 +145,10 @@ def test_a_fix_without_its_target_stops_the_start(machine: ProcessBackend, tmp_p
     target.write_bytes(target.read_bytes().replace(b"unregisterBrokerAll", b"unregisterBrokerNow"))
     refused = subprocess.run(command, capture_output=True, text=True, check=False)
     assert refused.returncode == 64
-    assert "NoHandover needs exactly one method" in refused.stderr
+    assert "BrokerController has changed" in refused.stderr
     assert "RMQ_FIXES=false" in refused.stderr
+
+    weave = [str(java.executable), "-cp", f"{tmp_path}:{agent}:{lib}/*", "rmqkit.fixes.Weaver", str(tmp_path)]
+    refused = subprocess.run(weave, capture_output=True, text=True, check=False)
+    assert refused.returncode == 1
+    assert "NoHandover needs exactly one method" in refused.stderr

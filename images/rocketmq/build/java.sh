@@ -22,6 +22,7 @@ compile() { # NAME
     # -source 8: the runtime image may have an older Java than this one.
     if javac -XDignore.symbol.file -source 8 -target 8 -nowarn -Xlint:none -proc:none -encoding UTF-8 \
         -cp "$ROOT/out/rocketmq/lib/*:$OUT/*" -d "$OUT"/classes @"$OUT"/sources >"$OUT"/javac.log 2>&1; then
+        [ "$1" != fixes ] || weave
         jar cf "$OUT/$1.jar" -C "$OUT"/classes .
         chmod 0644 "$OUT/$1.jar"
         note "$1" yes
@@ -31,6 +32,11 @@ compile() { # NAME
         note "$1" "no: $(grep -m 1 -o 'error: .*' "$OUT"/javac.log || echo 'javac failed')"
     fi
     rm -rf "$OUT"/classes "$OUT"/sources "$OUT"/javac.log
+}
+
+weave() {
+    java -cp "$OUT/classes:$ROOT/out/rocketmq/lib/*:$OUT/*" rmqkit.fixes.Weaver "$OUT"/classes ||
+        die "the fixes do not fit this RocketMQ" "use an unmodified release"
 }
 
 # The releases are FIXED_RELEASES of rmqkit/cluster/spec/versions.py.

@@ -751,6 +751,9 @@ def compile_program(name: str, distribution: Distribution, *, cache: Cache, java
     if not jar.is_file():
         libraries = os.pathsep.join(map(str, sorted(distribution.home.absolute().glob("lib/*.jar"))))
         with _compiled(name, files, "-cp", libraries, cache=cache, java=java, hint=hint) as classes:
+            if (classes / "rmqkit/fixes/Weaver.class").is_file():
+                weave = [str(java.executable), "-cp", f".{os.pathsep}{libraries}", "rmqkit.fixes.Weaver", "."]
+                _run_build_step(weave, name, classes, java=java, hint=hint)
             packed = Path(shutil.make_archive(str(classes), "zip", classes))
             with suppress(FileExistsError):  # another process was faster
                 packed.rename(jar)
@@ -776,15 +779,14 @@ def _compiled(
         for path, content in files.items():
             (classes / path).parent.mkdir(parents=True, exist_ok=True)
             (classes / path).write_bytes(content)
-        result = subprocess.run(
-            [*compiler, *options, *(path for path in files if path.endswith(".java"))],
-            cwd=classes,
-            env=os.environ | jvm_locale(folder, java.home),
-            capture_output=True,
-            errors="replace",
-            check=False,
-        )
-        if result.returncode != 0:
-            lines = (result.stdout + result.stderr).splitlines()
-            raise DistributionError(f"{java} cannot compile rmqkit's {name}", details=lines[:10], hint=hint)
+        sources = [path for path in files if path.endswith(".java")]
+        _run_build_step([*compiler, *options, *sources], name, classes, java=java, hint=hint)
         yield classes
+
+
+def _run_build_step(command: Sequence[str], name: str, classes: Path, *, java: Java, hint: str) -> None:
+    environment = os.environ | jvm_locale(str(classes.parent), java.home)
+    result = subprocess.run(command, cwd=classes, env=environment, capture_output=True, errors="replace", check=False)
+    if result.returncode != 0:
+        lines = (result.stdout + result.stderr).splitlines()
+        raise DistributionError(f"{java} cannot compile rmqkit's {name}", details=lines[:10], hint=hint)

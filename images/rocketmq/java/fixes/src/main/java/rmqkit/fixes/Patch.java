@@ -3,7 +3,7 @@ package rmqkit.fixes;
 import java.lang.annotation.Retention;
 import java.lang.annotation.RetentionPolicy;
 
-/** Names the methods that get the advice of the annotated class. If one is missing, the broker does not start. */
+/** Names the methods that get the advice of the annotated class. If one is missing, the build fails. */
 @Retention(RetentionPolicy.RUNTIME)
 @interface Patch {
     String DLEDGER = "io.openmessaging.storage.dledger.";

@@ -1,8 +1,9 @@
 """Does a cluster with the fixes lose a message under power cuts, emptied stores and other faults?
 
-    python benchmarks/soak.py SEED MINUTES [OPTIONS OF rmqkit chaos...]
+    python benchmarks/soak.py SEED MINUTES [--no-expiry] [OPTIONS OF rmqkit chaos...]
 
 Random faults of ``rmqkit chaos`` never take the majority down, so this writes a schedule that does. It needs Docker.
+The verdict cannot read expired messages back, so only a run with --no-expiry can end with PASSED.
 """
 
 import json
@@ -26,10 +27,10 @@ FAULTS = [
     ),
     {"fault": "restart", "target": "leader"},
     {"fault": EmptyStore.kind, "target": "followers", "allow_quorum_loss": True},
-    {"fault": ExpireFiles.kind, "target": "all"},
     REUSE,
 ]
-SECONDS_PER_STEP = 20
+EXPIRY = {"fault": ExpireFiles.kind, "target": "all"}
+SECONDS_PER_STEP = 25
 """A gap, a fault and the recovery, on average."""
 SMALL_FILES = f"mappedFileSizeCommitLog={5 << 20}"
 ANY_HOUR = "deleteWhen=" + ";".join(f"{hour:02}" for hour in range(24))
@@ -38,9 +39,11 @@ ANY_HOUR = "deleteWhen=" + ";".join(f"{hour:02}" for hour in range(24))
 def main(seed: str, minutes: str, *options: str) -> int:
     random = Random(seed)
     count = int(minutes) * 60 // SECONDS_PER_STEP
+    kinds = FAULTS if "--no-expiry" in options else [*FAULTS, EXPIRY]
+    options = tuple(option for option in options if option != "--no-expiry")
     faults = []
     while len(faults) < count:  # each fault has its turn in each round
-        faults += random.sample(FAULTS, len(FAULTS))
+        faults += random.sample(kinds, len(kinds))
     steps = [
         {**fault, "seed": random.randrange(1000), "gap_s": random.randint(1, 5), "hold_s": random.randint(7, 12)}
         for fault in (REUSE, *faults[:count], REUSE)

@@ -597,10 +597,11 @@ def check_quorum(cluster: Cluster, targets: Sequence[Peer], *, allow_quorum_loss
     # If a link is cut, either end may be out of service. Assume the choice that leaves more peers.
     remaining = max(len(running.difference(*excluded)) for excluded in product(*cluster.excluded_by_faults))
     if remaining < cluster.peer_set.replication.acknowledged_copies(len(group)):
+        hint = "if that is intended, set allow_quorum_loss"
         raise FaultError(
             f"no majority without {', '.join(map(str, targets))}: {remaining} of {len(group)} peers of "
             f"{group[0].group} would be in service",
-            hint="start the others first, or pass allow_quorum_loss=True if that is intended",
+            hint=f"bring the other peers back first; or, {hint}" if remaining + len(targets) < len(group) else hint,
         )
 
 

@@ -261,6 +261,16 @@ def test_a_fault_that_would_break_the_quorum_is_refused(cluster: Cluster, engine
     assert (engine.down, engine.frozen) == (set(), set())
 
 
+@pytest.mark.parametrize(("down", "target"), [(set(), "all"), ({"n2"}, "n1")])
+def test_a_refusal_mentions_other_peers_only_if_some_are_down(
+    cluster: Cluster, engine: FakeEngine, down: set[str], target: str
+) -> None:
+    engine.down = down
+    with pytest.raises(FaultError, match="allow_quorum_loss") as caught, inject(cluster, Kill(target)):
+        pytest.fail("entered")
+    assert ("other peers" in caught.value.hint) is bool(down)
+
+
 def test_stopped_peers_count_for_the_quorum(cluster: Cluster, engine: FakeEngine) -> None:
     engine.down = {"n2"}
     for fault in (Kill("n1"), RollingRestart()):

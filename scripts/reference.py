@@ -30,7 +30,7 @@ from rmqkit.cli.output import EXIT_CODES
 from rmqkit.drills.checks.client_rules import CLIENT_RULES, EVIDENCE_RULES
 from rmqkit.drills.checks.rules import RULES, Rule
 from rmqkit.drills.checks.workload_rules import WORKLOAD_RULES
-from rmqkit.faults.registry import registered_faults
+from rmqkit.faults.registry import ALIASES, registered_faults
 from rmqkit.fixtures import plugin
 from rmqkit.services.api.routes import router
 from rmqkit.services.audit.experiments.handlers import HANDLER_EXPERIMENTS
@@ -221,9 +221,11 @@ def _fault(fault: Any) -> Iterator[str]:
     if issubclass(fault, MessageFault):
         needs = [fault.needs]
     facts = {
+        "Other name": code(*(alias for alias, kind in ALIASES.items() if kind == fault.kind)),
         "Options and defaults": code(*options),
         "Needs": markdown("; ".join(dict.fromkeys(needs))),
         "Part of `all` when testing": ", ".join(f"a {each.name.lower()}" for each in fault.in_all),
+        "Left out of `all` in favour of": fault.covered_by and f"{code(fault.covered_by)}, if that fits the traffic",
     }
     yield "\n".join(f"- {name}: {value}" for name, value in facts.items() if value)
 

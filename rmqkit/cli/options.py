@@ -107,7 +107,9 @@ class OutputOptions:
 
     context: typer.Context
     history: Annotated[Path | None, typer.Option(help="write the history to this new folder (Parquet files)")] = None
-    report: ReportFolder = None
+    report: Annotated[
+        Path | None, typer.Option(help="write an HTML report and all data to this new folder; needs the extra report")
+    ] = None
     as_json: AsJson = False
 
     def __post_init__(self) -> None:

@@ -23,8 +23,8 @@ FaultClass = TypeVar("FaultClass", bound=type[Fault])
 
 ALL_FAULTS: Final = "all"
 ENTRY_POINT_GROUP: Final = "rmqkit.faults"
-_ALIASES: Final = {"partition": network.Isolate.kind}
-_RESERVED: Final = (ALL_FAULTS, "none", *_ALIASES)
+ALIASES: Final = {"partition": network.Isolate.kind}
+_RESERVED: Final = (ALL_FAULTS, "none", *ALIASES)
 _EXAMPLE: Final = "for example busy:times=5:topic=orders"
 
 
@@ -84,9 +84,9 @@ def all_faults(under_test: UnderTest) -> dict[str, type[Fault]]:
 
 def parse_kind(name: str) -> type[Fault]:
     """Return the class of a fault. Raises UsageError, which suggests the most similar name."""
-    names = sorted([*registered_faults(), *_ALIASES])
+    names = sorted([*registered_faults(), *ALIASES])
     if name in names:
-        return _registry()[_ALIASES.get(name, name)]
+        return _registry()[ALIASES.get(name, name)]
     matches = get_close_matches(name, names, n=1, cutoff=0.8)
     suggestion = f"did you mean {matches[0]}? " if matches else ""
     raise UsageError(f"there is no fault {name!r}", hint=f"{suggestion}faults: {', '.join(names)}")

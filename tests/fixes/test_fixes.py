@@ -133,7 +133,9 @@ def test_these_tests_fail_without_the_fixes(
         scenario(stock)
 
 
-def test_a_changed_class_stops_the_start_and_a_missing_method_the_build(machine: ProcessBackend, tmp_path: Path) -> None:
+def test_a_changed_class_stops_the_start_and_a_missing_method_the_build(
+    machine: ProcessBackend, tmp_path: Path
+) -> None:
     distribution = find_distribution(machine.cache, VERSION)
     java, lib = machine.java_for(distribution), distribution.home / "lib"
     agent = compile_fixes(distribution, cache=machine.cache, java=java)

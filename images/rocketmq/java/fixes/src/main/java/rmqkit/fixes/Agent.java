@@ -24,7 +24,7 @@ public final class Agent implements ClassFileTransformer {
         "UnsyncedFiles", "QueueGaps", "IgnoredSyncFlush", "TornEntry", "NoHandover",
         "StaleMetadata", "LateAnswers", "IsolatedFollower", "OpenTransaction",
         "EmptyVoter", "UnsafeTruncation", "OldTermCommit", "SlowCatchUp", "OversizedMessage", "StaleRoute",
-        "SlowReplication", "StrayFiller",
+        "SlowReplication", "StrayFiller", "MissedArrival",
     };
     /** Their number, and then for each its name, the checksum of the original, its length and its bytes. */
     static final String PATCHED_CLASSES = "rmqkit/fixes/patched.bin";

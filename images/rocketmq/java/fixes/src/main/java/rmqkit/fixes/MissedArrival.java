@@ -1,0 +1,36 @@
+package rmqkit.fixes;
+
+import java.util.Map;
+import net.bytebuddy.asm.Advice;
+import org.apache.rocketmq.broker.longpolling.ManyPullRequest;
+import org.apache.rocketmq.broker.longpolling.PullRequest;
+import org.apache.rocketmq.broker.longpolling.PullRequestHoldService;
+
+/**
+ * A pull finds its queue empty, and then begins to wait. A message that arrives in between wakes nobody, and stays for up to
+ * five seconds. With this fix, a pull looks again once it waits.
+ */
+public final class MissedArrival {
+    @Patch(type = Patch.ROCKETMQ + "broker.longpolling.PullRequestHoldService", method = "suspendPullRequest")
+    static class LookAgain {
+        @Advice.OnMethodExit
+        static void exit(
+                @Advice.This PullRequestHoldService service,
+                @Advice.FieldValue("pullRequestTable") Map<String, ManyPullRequest> waiting,
+                @Advice.Argument(0) String topic,
+                @Advice.Argument(1) int queue,
+                @Advice.Argument(2) PullRequest pull) {
+            long end = Broker.store.getMaxOffsetInQueue(topic, queue);
+            if (end > pull.getPullFromThisOffset()) {
+                wake(service, waiting.get(topic + "@" + queue), topic, queue, end);
+            }
+        }
+    }
+
+    /** RocketMQ takes all pulls out of their list for a moment. The lock keeps the next message from missing them. */
+    public static void wake(PullRequestHoldService service, ManyPullRequest pulls, String topic, int queue, long end) {
+        synchronized (pulls) {
+            service.notifyMessageArriving(topic, queue, end);
+        }
+    }
+}

@@ -40,7 +40,7 @@ def disk_unsupported_reason(cluster: Cluster) -> str:
     store = spec_of(cluster).store
     if store_limit(store):
         return ""
-    return f"the stores ({store}) are on the machine's own disk; start a cluster with spec_overrides={OWN_DISKS}"
+    return f"the stores ({store}) are on the machine's own disk; start a cluster with store={OWN_DISKS['store']!r}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,9 +193,8 @@ HOST_CGROUPS: Final = "/sys/fs/cgroup"
 class SlowDisk(StoreFault):
     """Limit the peers' writes to their store's disk to ``kib_per_s`` KiB/s, using their control groups.
 
-    This slows the flush of DLedger's files, but acknowledgements need only the page cache of a majority. With control
-    groups of version 1, the kernel's own write-back is not slowed. A broker that is restarted during the fault has a
-    fast disk.
+    Acknowledgements slow down only if they wait for the disk, as with the fixes. With control groups of version 1, the
+    kernel's own write-back is not slowed. A broker that is restarted during the fault has a fast disk.
     """
 
     kind: ClassVar[str] = "slow-disk"
@@ -291,7 +290,7 @@ class ClockSkew(StoreFault):
         if reason := PeerFault.unsupported_reason(self, cluster):
             return reason
         if cluster.spec is not None and not cluster.spec.own_clocks:
-            return f"the brokers share the machine's clock; start a cluster with spec_overrides={self.spec_overrides}"
+            return "the brokers share the machine's clock; start a cluster with own_clocks=True"
         return ""
 
     def min_duration_s(self, cluster: Cluster) -> float:  # noqa: ARG002

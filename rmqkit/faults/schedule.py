@@ -67,7 +67,8 @@ class Step:
 
     def in_group(self, group: str) -> Step:
         """Return this step for ``group``, unless it says what it hits."""
-        is_placed = getattr(self.fault, "group", None) or getattr(self.fault, "target", "").startswith(HOST)
+        target = getattr(self.fault, "target", "")
+        is_placed = getattr(self.fault, "group", None) or target.startswith(HOST) or "/" in target
         return self if is_placed else replace(self, fault=_with_group(self.fault, group))
 
     def unsupported_reason(self, cluster: Cluster) -> str:

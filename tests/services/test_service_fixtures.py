@@ -19,7 +19,7 @@ from rmqkit.cluster.build import image_name
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.drills.checks import judge, traces
 from rmqkit.drills.failed_tests import read_after_failure
-from rmqkit.errors import ClusterError, RmqkitError, UsageError, WaitTimeoutError
+from rmqkit.errors import ClusterError, FaultError, RmqkitError, UsageError, WaitTimeoutError
 from rmqkit.resources import start_time
 from rmqkit.services.message_faults import Busy
 from rmqkit.services.sandbox import SandboxPlan
@@ -63,6 +63,13 @@ def test_a_fault_hits_during_its_block(rmq_inject, rmq_producer, rmq_topic, rmq_
         assert fault.hits == 2
     rmq_producer.send_acked(rmq_topic, b"later")
     assert [event.fault for event in rmq_history.client_events() if event.kind == "send"] == ["busy", "busy", ""]
+
+
+def test_the_only_broker_is_paused_only_on_request(rmq_inject) -> None:
+    with pytest.raises(FaultError, match="allow_quorum_loss"), rmq_inject("pause"):
+        pass
+    with rmq_inject("pause", allow_quorum_loss=True) as fault:
+        assert fault.targets
 
 
 def test_a_refusal_spares_the_test_so_its_block_has_no_hit(rmq_inject, rmq_producer, rmq_topic) -> None:

@@ -183,7 +183,7 @@ def check_since_5(version: str, feature: str) -> None:
     if version == DLEDGER_BRANCH or (release(version) or (5,)) < (5,):
         raise SpecError(
             f"RocketMQ {version} has no {feature}; 5.0.0 is the first release with it",
-            hint="choose a later version (--version 5.3.2)",
+            hint="choose a later version (--version 5.5.1)",
         )
 
 

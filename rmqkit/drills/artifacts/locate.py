@@ -230,14 +230,14 @@ ADVICE: Final = {
         "copy them before that peer starts: a follower removes everything that its leader does not have"
     ),
     MessageState.MISSING_ON_SOME: (
-        "wait until the replica has caught up. If it still lacks the message, stop that "
-        "peer, move its store away and start it again: it copies everything from the leader. Until then it "
-        "must not become the leader"
+        "wait until the replica has caught up. If it still lacks the message, and the other two run and have "
+        "caught up, stop that peer, move its store away and start it again: it copies everything from the "
+        "leader. Until then it must not become the leader"
     ),
     MessageState.NOT_DISPATCHED: (
         "the message is safe, but consumers do not get it. Restart that broker, so that it adds the missing "
         "entries to its queues. If that does not help, stop it, move its consumequeue folder away and start "
-        "it again: it rebuilds the queues from the log (from 5.0 on only with "
+        "it again: it rebuilds the queues from the log (from 5.2.0 on only with "
         "recheckReputOffsetFromCq=true). If another message has the same offset, neither helps: send the "
         "message again (docs/known-bugs.md, brokerRole)"
     ),

@@ -243,6 +243,11 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
         Schedule((other, own_steps)).check_affects(cluster, "RaftNode00")
 
 
+def test_a_step_keeps_the_group_that_its_target_names() -> None:
+    assert Step(Kill("RaftNode01/leader")).in_group("RaftNode00").fault == Kill("RaftNode01/leader")
+    assert Step(Kill("leader")).in_group("RaftNode00").fault == Kill("leader", group="RaftNode00")
+
+
 @pytest.mark.parametrize("options", [{"faults": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])
 def test_an_empty_schedule_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):

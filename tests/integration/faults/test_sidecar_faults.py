@@ -180,7 +180,7 @@ def test_disk_and_clock_faults_need_a_prepared_cluster() -> None:
     for fault in (DiskFull(), PowerCut()):
         assert "limited:1g" in fault.unsupported_reason(cluster_of())
         assert fault.unsupported_reason(cluster_of(SPEC.replace(store="limited:64m"))) == ""
-    assert "spec_overrides={'own_clocks': True}" in ClockSkew().unsupported_reason(cluster_of())
+    assert "own_clocks=True" in ClockSkew().unsupported_reason(cluster_of())
     assert ClockSkew().unsupported_reason(cluster_of(SPEC.replace(own_clocks=True))) == ""
     assert "no faketime" in ClockSkew().unsupported_reason(cluster_of(SPEC.replace(own_clocks=True), faketime="no"))
 

@@ -30,7 +30,7 @@ FAULTS = [
     REUSE,
 ]
 EXPIRY = {"fault": ExpireFiles.kind, "target": "all"}
-SECONDS_PER_STEP = 25
+SECONDS_PER_STEP = 17
 """A gap, a fault and the recovery, on average."""
 SMALL_FILES = f"mappedFileSizeCommitLog={5 << 20}"
 ANY_HOUR = "deleteWhen=" + ";".join(f"{hour:02}" for hour in range(24))

@@ -40,7 +40,7 @@ public final class MappedWrites {
     /** At a page fault, Linux would fill a hundred pages or more of each consume queue with zeros. Most queues never need them. */
     @Patch(type = Patch.ROCKETMQ + "store.MappedFile", method = "appendMessage", arguments = 1)
     static class BeginPageOfQueue {
-        @Advice.OnMethodEnter(suppress = IOException.class) // the mapped write that follows meets the same error
+        @Advice.OnMethodEnter(suppress = Throwable.class) // only the mapped write that follows counts
         static void enter(@Advice.This MappedFile file, @Advice.Argument(0) byte[] entry) throws IOException {
             int start = file.getWrotePosition();
             int end = start + entry.length;

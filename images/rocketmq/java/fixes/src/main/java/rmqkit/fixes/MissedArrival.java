@@ -16,21 +16,36 @@ public final class MissedArrival {
         @Advice.OnMethodExit
         static void exit(
                 @Advice.This PullRequestHoldService service,
-                @Advice.FieldValue("pullRequestTable") Map<String, ManyPullRequest> waiting,
                 @Advice.Argument(0) String topic,
                 @Advice.Argument(1) int queue,
                 @Advice.Argument(2) PullRequest pull) {
             long end = Broker.store.getMaxOffsetInQueue(topic, queue);
             if (end > pull.getPullFromThisOffset()) {
-                wake(service, waiting.get(topic + "@" + queue), topic, queue, end);
+                service.notifyMessageArriving(topic, queue, end);
             }
         }
     }
 
-    /** RocketMQ takes all pulls out of their list for a moment. The lock keeps the next message from missing them. */
-    public static void wake(PullRequestHoldService service, ManyPullRequest pulls, String topic, int queue, long end) {
-        synchronized (pulls) {
-            service.notifyMessageArriving(topic, queue, end);
+    /** Each look, also the periodic one, takes the pulls out of their list for a moment. A new message must wait for that. */
+    @Patch(type = Patch.ROCKETMQ + "broker.longpolling.PullRequestHoldService", method = "notifyMessageArriving", arguments = 3)
+    static class LookUnderLock {
+        @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
+        static boolean skipOriginal(
+                @Advice.This PullRequestHoldService service,
+                @Advice.FieldValue("pullRequestTable") Map<String, ManyPullRequest> waiting,
+                @Advice.Argument(0) String topic,
+                @Advice.Argument(1) int queue,
+                @Advice.Argument(2) long end) {
+            look(service, waiting.get(topic + "@" + queue), topic, queue, end);
+            return true;
+        }
+    }
+
+    public static void look(PullRequestHoldService service, ManyPullRequest pulls, String topic, int queue, long end) {
+        if (pulls != null) {
+            synchronized (pulls) {
+                service.notifyMessageArriving(topic, queue, end, null, 0, null, null);
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ def render(
     target: Annotated[str, typer.Option("--for", help="hosts (.env files for Compose) or kubernetes")] = "hosts",
     force: Annotated[bool, typer.Option("--force", help="overwrite output files that were changed by hand")] = False,
     allow_moves: Annotated[
-        bool, typer.Option("--allow-moves", help="render a change of stores, hosts, addresses, names or mode")
+        bool, typer.Option("--allow-moves", help="render a change of stores, addresses, ports, names, members or mode")
     ] = False,
 ) -> int:
     """Each host gets one .env file per broker group, for the Compose files in compose/."""

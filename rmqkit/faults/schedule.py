@@ -256,7 +256,8 @@ def random_schedule(
     def adapt(step: Step) -> Step:
         fault = step.fault
         if alone and isinstance(fault, PeerFault) and not fault.target.startswith(HOST):
-            fault = replace(fault, target="leader")
+            prefix, slash, _ = fault.target.rpartition("/")
+            fault = replace(fault, target=f"{prefix}{slash}leader")
         return replace(step, fault=fault, allow_quorum_loss=not fault.needs_interceptor)
 
     return replace(schedule, steps=tuple(map(adapt, schedule.steps)))
@@ -268,7 +269,8 @@ def split_supported(
     """Return the faults that this cluster supports in a run of so many messages, and a line for each other one."""
 
     def unsupported_reason(choice: FaultChoice) -> str:
-        if reason := _with_group(choice.random(Random(0)), cluster.peer_set.groups[0]).unsupported_reason(cluster):
+        sample = Step(choice.random(Random(0))).in_group(cluster.peer_set.groups[0]).fault
+        if reason := sample.unsupported_reason(cluster):
             return reason
         if choice.kind is disk_clock.DiskFull and messages > disk_clock.MAX_MESSAGES_KEPT:
             return (

@@ -243,9 +243,18 @@ def test_a_schedule_for_a_group_without_traffic_is_refused() -> None:
         Schedule((other, own_steps)).check_affects(cluster, "RaftNode00")
 
 
-def test_a_step_keeps_the_group_that_its_target_names() -> None:
-    assert Step(Kill("RaftNode01/leader")).in_group("RaftNode00").fault == Kill("RaftNode01/leader")
-    assert Step(Kill("leader")).in_group("RaftNode00").fault == Kill("leader", group="RaftNode00")
+@pytest.mark.parametrize(
+    ("mode", "kind", "target"), [("dledger", "transfer", "follower"), ("single", "kill", "leader")]
+)
+def test_random_faults_keep_the_group_that_a_target_names(mode: str, kind: str, target: str) -> None:
+    cluster = fake_cluster()
+    cluster.peer_set = from_spec(ClusterSpec.local(base_port=20000, name="t", groups=2, mode=mode))
+    second = cluster.peer_set.groups[1]
+    choices = parse_faults(f"{kind}:target={second}/{target}", UnderTest.CLUSTER)
+    if mode == "dledger":  # otherwise, this would ask the group for its master
+        assert split_supported(cluster, choices) == (choices, [])
+    steps = random_schedule(cluster, 1, duration_s=300, faults=choices).steps
+    assert {step.fault.groups(cluster) for step in steps} == {(second,)}
 
 
 @pytest.mark.parametrize("options", [{"faults": []}, {"duration_s": 0.0}, {"duration_s": float("inf")}])

@@ -189,10 +189,13 @@ def _read_build(name: str) -> str:
 
 def _report_timeout(status: ClusterStatus, wait_s: float) -> None:
     if wait_s and not status.healthy:
+        hint = "read the logs of these processes; a broker with a large store needs a longer --timeout"
+        if status.dead_hosts:
+            hint = f"check the power, the network and the containers of {', '.join(status.dead_hosts)}"
         error = NotReadyError(
             f"the cluster is not in sync after {wait_s:g} s: do not stop another host",
             details=describe_obstacles(status),
-            hint="read the logs of these processes; a broker with a large store needs a longer --timeout",
+            hint=hint,
         )
         logger.error("%s", error)
 

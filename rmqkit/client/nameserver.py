@@ -190,5 +190,5 @@ def no_nameserver_error(errors: Mapping[str, RmqkitError]) -> ClusterError:
     return ClusterError(
         "no NameServer answers",
         details=[text if address in text else f"{address}: {text}" for address, text in summaries.items()],
-        hint=next(tls_hints, "is the cluster up, and is this its NameServer's address (stock port 9876)?"),
+        hint=next(tls_hints, "is the cluster up? Check the port, and list all NameServers, as in 'a:9876;b:9876'"),
     )

@@ -107,6 +107,13 @@ def test_the_timeout_says_why_no_host_may_stop(
     assert reason in err
 
 
+def test_the_timeout_sends_you_to_a_dead_host_and_not_to_its_logs(group: ScriptedGroup, status: Run) -> None:
+    group.silent.add("n2")
+    assert "read the logs" in status("--wait", "--timeout=0.01")[2]
+    group.silent |= {"n0", "n1", "namesrv"}
+    assert "check the power, the network and the containers of 127.0.0.1" in status("--wait", "--timeout=0.01")[2]
+
+
 def test_without_wait_brokers_that_ignore_their_accounts_are_an_error(
     group: ScriptedGroup, status: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

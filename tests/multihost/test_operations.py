@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
 
 import pytest
 from commands import VERSION, write_spec
@@ -15,7 +13,6 @@ from hosts import Host
 from loads import under_load
 
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.readiness import probe_write
 from rmqkit.cluster.topics import create_topic, wait_topic_everywhere
 from rmqkit.errors import NoLeaderError
 from rmqkit.fixtures.helpers import RmqProducer
@@ -107,7 +104,7 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
 
 
 def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, cluster: Cluster) -> None:
-    """If the two started together, they could elect one of themselves, and the third host's data would be lost."""
+    """They start together. Without the fixes, they could elect one of themselves, and erase the third host's data."""
     create_topic(cluster, "two_lost", queues=8, group=GROUP)
     with RmqProducer(cluster.nameservers) as producer:
         for number in range(50):
@@ -124,20 +121,7 @@ def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, clus
             shutil.rmtree(left)
         host.power_on()
     doc_runner.copy_image()
-    start = START.partition("rmqkit status")[0].replace("rmq-a rmq-b rmq-c", "rmq-b")
-
-    def filled(number: int) -> bool | Pending:
-        with suppress(NoLeaderError):  # a leader fills an empty store only when somebody writes
-            probe_write(cluster.pool, cluster.leader(GROUP))
-        (group,) = json.loads(doc_runner.run("rmqkit status cluster.yaml --json").out)["groups"]
-        positions = [peer["committed_position"] for peer in group["peers"]]
-        return True if group["leader"] and positions[number] == positions[2] else Pending(str(group))
-
-    doc_runner.check_output(start)
-    wait_until(lambda: filled(1), label="the first empty host has the messages", timeout_s=180, interval_s=1)
-    doc_runner.check_output(start.replace("rmq-b", "rmq-a"))
-    wait_until(lambda: filled(0), label="the second empty host has the messages", timeout_s=180, interval_s=1)
-    doc_runner.check_output("rmqkit status cluster.yaml --wait --timeout 5m")
+    doc_runner.check_output(START.replace("rmq-a rmq-b rmq-c", "rmq-a rmq-b"))
     assert_healthy(doc_runner, cluster)
     assert stored(cluster, "two_lost") == 50
 

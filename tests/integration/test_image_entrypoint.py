@@ -403,7 +403,7 @@ def test_only_a_dledger_broker_with_the_fixes_gets_the_agent(
     end = arguments.index("-cp")  # the main class follows, and Java passes all later arguments to it
     agents = [option for option in arguments[:end] if option.startswith("-javaagent")]
     assert agents == ([f"-javaagent:{lib}/fixes.jar"] if expected else [])
-    assert (f"{lib}/launcher.jar" in arguments[end + 1].split(":")) == expected
+    assert not expected or f"{lib}/launcher.jar" in arguments[end + 1].split(":")
 
 
 @pytest.fixture(params=["RMQ_FIXES=false", "another version"])

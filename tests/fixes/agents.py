@@ -17,6 +17,15 @@ VERSION = "4.9.8"
 NOW, RELEASED, OFF = "now", "dd678a55", "off"
 HASTY = "hasty"
 """Today's fixes, but they acknowledge without waiting for the flush."""
+SLOW_PULLS, SLOW_PULLS_UNFIXED = "slow pulls", "slow pulls, unfixed"
+"""Today's fixes, but a pull takes a second before it begins to wait. The second one does not look again then."""
+_PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
+_SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
+EDITS = {
+    HASTY: [("GroupFlush.java", b" sync();", b" if (group.isEmpty()) sync();")],
+    SLOW_PULLS: [_SLOW],
+    SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
+}
 RELEASED_SOURCES = Path(__file__).parent / "agent-dd678a55.tar.gz"
 """From ``git archive dd678a55:images/rocketmq/java launcher fixes``."""
 NO_AGENT = {
@@ -33,9 +42,11 @@ def sources_of(agent):
     if agent == OFF:
         return files | NO_AGENT
     files |= distribution.own_files("java/fixes")
-    (flush,) = (name for name in files if name.endswith("/GroupFlush.java"))
-    assert files[flush].count(b" sync();") == 1
-    return files | {flush: files[flush].replace(b" sync();", b" if (group.isEmpty()) sync();")}
+    for name, old, new in EDITS[agent]:
+        (path,) = (path for path in files if path.endswith(f"/{name}"))
+        assert files[path].count(old) == 1
+        files[path] = files[path].replace(old, new)
+    return files
 
 
 class Agents:

@@ -45,7 +45,7 @@ OLD_LEADER = "10.0.0.1:30911"
 QUEUES = 4
 
 PROGRAMS = {
-    "mqnamesrv": "exec rmq namesrv",
+    "mqnamesrv": f"unset {' '.join(f'RMQ_CONF_{key}' for key in TEST_CONFIG)}; exec rmq namesrv",
     "mqcontroller": 'exec rmq java -Xmx128m -cp "$ROCKETMQ_HOME/conf:$ROCKETMQ_HOME/lib/*" '
     'org.apache.rocketmq.controller.ControllerStartup "$@"',
     "mqbroker": "echo $$ >broker.pid; RMQ_CONF_FILE=$2 exec rmq broker",

@@ -403,7 +403,10 @@ def test_only_a_dledger_broker_with_the_fixes_gets_the_agent(
     end = arguments.index("-cp")  # the main class follows, and Java passes all later arguments to it
     agents = [option for option in arguments[:end] if option.startswith("-javaagent")]
     assert agents == ([f"-javaagent:{lib}/fixes.jar"] if expected else [])
-    assert not expected or f"{lib}/launcher.jar" in arguments[end + 1].split(":")
+    class_path = arguments[end + 1].split(":")
+    has_launcher = expected or "rmqkit.BrokerLauncher" in arguments
+    assert (f"{lib}/launcher.jar" in class_path) == has_launcher
+    assert f"{lib}/byte-buddy.jar" not in class_path
 
 
 @pytest.fixture(params=["RMQ_FIXES=false", "another version"])

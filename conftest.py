@@ -1,4 +1,4 @@
-"""Shared test configuration. ``--all`` runs the ``long`` tests instead of the ``short`` ones."""
+"""Shared test configuration. ``--all`` adds the ``long`` tests."""
 
 from __future__ import annotations
 
@@ -45,9 +45,7 @@ def unhandled_signals_fail() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--all", action="store_true", help="run the long tests instead of the short ones")
-    parser.addoption("--keep-short", action="store_true", help="with --all, run the short tests too")
-    parser.addoption("--share", default="1/1", metavar="K/N", help="run every Nth test, beginning with the Kth")
+    parser.addoption("--all", action="store_true", help="run the long tests, too")
 
 
 def _selects_failover_tests(config: pytest.Config) -> bool:
@@ -71,31 +69,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Set each test's time limit, and deselect the long tests or, with ``--all``, the short tests that they replace."""
+    """Set each test's time limit, and deselect the long tests unless ``--all`` asks for them."""
     for item in items:
         if not item.get_closest_marker("timeout"):
             limits_s = (limit_s for marker, limit_s in TIME_LIMITS_S.items() if item.get_closest_marker(marker))
             item.add_marker(pytest.mark.timeout(max(limits_s, default=DEFAULT_TIME_LIMIT_S)))
     if not config.getoption("--all"):
-        _keep(config, items, [item for item in items if not item.get_closest_marker("long")])
-    elif not config.getoption("--keep-short"):
-        _keep(config, items, [item for item in items if not item.get_closest_marker("short")])
-
-
-@pytest.hookimpl(specname="pytest_collection_modifyitems", trylast=True)
-def pytest_take_share(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Apply ``--share`` to the tests that all other hooks have left."""
-    text = config.getoption("--share")
-    first, _, step = text.partition("/")
-    if not (first.isdecimal() and step.isdecimal() and 1 <= int(first) <= int(step)):
-        raise pytest.UsageError(f"--share is {text!r}; use K/N with K from 1 to N, such as 2/3")
-    _keep(config, items, items[int(first) - 1 :: int(step)])
-
-
-def _keep(config: pytest.Config, items: list[pytest.Item], kept: list[pytest.Item]) -> None:
-    if left_out := set(items) - set(kept):
-        config.hook.pytest_deselected(items=list(left_out))
-        items[:] = kept
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
 
 
 class Certificates:

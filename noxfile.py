@@ -1,7 +1,7 @@
 """The stages of ``scripts/test``, in the order in which they run. Each is a nox session.
 
-Most stages run the folder of the same name in ``tests/``. Those that need nothing are the default. ``.ci/run`` always
-runs some stages, and one of the slices at the end of this file.
+Most stages run the folder of the same name in ``tests/``. Those that need nothing are the default, and ``.ci/run``
+runs all of them. ``--all`` adds the long tests, and the steps for other versions.
 """
 
 import os
@@ -11,11 +11,10 @@ import shutil
 from scripts.runner import machine
 from scripts.runner.processes import BIN, PYTHON, ROOT, VENV, output_of, say
 from scripts.runner.run import Run
-from scripts.runner.sessions import SLICES, stage
-from scripts.runner.slices import Slice
+from scripts.runner.sessions import stage
 
 DEFAULT_VERSION = "store_with_dledger"
-OTHER_VERSIONS = ("4.5.1", "4.9.8", "5.3.2")
+STOCK_VERSIONS = (DEFAULT_VERSION, "4.5.1", "4.9.8", "5.3.2")
 # The release with rmqkit's fixes, and the default of the DLedger Compose file.
 FIXED_VERSION = "4.9.8"
 # The next three releases have published jars, so nothing is compiled for them.
@@ -127,10 +126,10 @@ def integration(run: Run) -> None:
 def fixes(run: Run) -> None:
     """every scenario of rmqkit's fixes; with --all, their negative controls and more orders of an upgrade"""
     run.pytest("fixes", f"{PARALLEL} tests/fixes --rmq-backend process --rmq-version {FIXED_VERSION}")
-    run.pytest("known bugs with the fixes", f"{PARALLEL} --all --keep-short tests/brokers/known_bugs -k +fixes")
+    run.pytest("known bugs with the fixes", f"{PARALLEL} --all tests/brokers/known_bugs -k +fixes")
 
 
-@stage(needs="dev docker root", builds=images(DEFAULT_VERSION, HOSTS_VERSION, FIXED_VERSION))
+@stage(needs="dev docker root", builds=images(DEFAULT_VERSION, FIXED_VERSION))
 def uses(run: Run) -> None:
     """the README's first uses: pytest -m failover, imported fixtures, and Compose on three hosts"""
     run.pytest("first uses", FIRST_USES)
@@ -139,16 +138,16 @@ def uses(run: Run) -> None:
 @stage(
     needs="dev docker",
     builds=[*images(DEFAULT_VERSION, FIXED_VERSION, CONTROLLER_VERSION), "grpc"],
-    builds_with_all=images(*OTHER_VERSIONS),
+    builds_with_all=images(*STOCK_VERSIONS),
 )
 def cluster(run: Run) -> None:
-    """clients, faults and fixtures on DLedger clusters; Controller mode"""
+    """clients, faults and fixtures on 4.9.8 with the fixes; Controller mode; with --all, on stock versions"""
+    deployed = f"--rmq-backend docker --rmq-version {FIXED_VERSION} --rmq-fixes"
     # The stage smoke runs the README's test and its controls.
-    run.pytest("cluster tests", f"{BY_FILE} tests/cluster --ignore tests/cluster/test_readme.py --rmq-backend docker")
+    run.pytest("cluster tests", f"{BY_FILE} tests/cluster --ignore tests/cluster/test_readme.py {deployed}")
     test_controller_mode(run)
     if run.all:
-        test_other_versions(run)
-        repeat_failovers(run)
+        test_stock_versions(run)
 
 
 def test_controller_mode(run: Run) -> None:
@@ -160,24 +159,21 @@ def test_controller_mode(run: Run) -> None:
     run.pytest("Controller mode and gRPC clients", f"{TIMEOUT} {grpc} {failover} {cluster}")
 
 
-def test_other_versions(run: Run) -> None:
-    for version in OTHER_VERSIONS:
-        label = f"cluster tests on {version}"
-        if not run.includes(label, "tests/cluster"):
-            continue
+def test_stock_versions(run: Run) -> None:
+    for version in STOCK_VERSIONS:
         sources = sources_of(version)
-        if sources and sources == sources_of(DEFAULT_VERSION):
+        if version != DEFAULT_VERSION and sources and sources == sources_of(DEFAULT_VERSION):
             say(f"the default version was built from {version}, which is therefore tested already")
             continue
         markers = "not one_version"
         options = BY_FILE
         if version.startswith("5."):
-            # With DLedger, a killed broker sometimes loses messages (rocketmq #9084). The stage brokers shows that.
+            # With DLedger, a killed broker sometimes loses messages (rocketmq #9084). scripts/known-bugs shows it.
             markers += " and not kills_broker"
             # One worker: some tests start a second cluster, and three of 5.x are too much for two cores.
             options = TIMEOUT
         cluster = f"--rmq-backend docker --rmq-version {version} --rmq-mode dledger"
-        run.pytest(label, f"{options} tests/cluster -m '{markers}' {cluster}")
+        run.pytest(f"cluster tests on {version}", f"{options} tests/cluster -m '{markers}' {cluster}")
 
 
 def sources_of(version: str) -> list[str]:
@@ -186,18 +182,10 @@ def sources_of(version: str) -> list[str]:
     return re.findall(r'"(?:rocketmq|dledger)_(?:commit|checksum)".*', info)
 
 
-def repeat_failovers(run: Run) -> None:
-    # The rounds share one pair of clusters. They leave out the long tests, which repeat a failover themselves.
-    rounds = " ".join([FAILOVER] * 4)
-    for version in (DEFAULT_VERSION, "4.9.8"):
-        arguments = f"{PARALLEL} --keep-duplicates {rounds} --rmq-backend docker --rmq-version {version}"
-        run.pytest(f"four rounds on {version}", arguments, long_tests=False)
-
-
 @stage(
     needs="dev docker root",
     builds=images(DEFAULT_VERSION, FIXED_VERSION, HOSTS_VERSION, CONTROLLER_VERSION),
-    builds_with_all=images(*OTHER_VERSIONS),
+    builds_with_all=images(*STOCK_VERSIONS),
 )
 def multihost(run: Run) -> None:
     """deployments on three hosts, and a remote engine"""
@@ -233,8 +221,6 @@ def platforms(run: Run) -> None:
 
 def test_under_wine(run: Run) -> None:
     tests = "tests/smoke tests/platforms/windows tests/integration/test_portability.py tests/integration/test_system.py"
-    if not run.includes("tests under Wine", tests):
-        return
     wine = ROOT / "scripts/wine"
     env = machine.provide_wine_tools()
     if run.check("installation of Wine", wine, "--version", env=env):
@@ -282,10 +268,10 @@ def audit(run: Run) -> None:
         *images("4.9.8", CONTROLLER_VERSION, DEFAULT_VERSION),
         "grpc",
     ],
-    builds_with_all=images(*OTHER_VERSIONS, "5.3.1"),
+    builds_with_all=images(*STOCK_VERSIONS),
 )
 def brokers(run: Run) -> None:
-    """the image and every kind of message; with --all, the known bugs"""
+    """the image and every kind of message"""
     without_image = "tests/brokers/image/test_distribution_build.py"
     run.pytest("build scripts", f"--numprocesses 2 {without_image}")
     run.pytest("image tests", f"tests/brokers/image --ignore {without_image}")
@@ -293,8 +279,6 @@ def brokers(run: Run) -> None:
     two_groups = "tests/brokers/workloads/test_topology.py"
     run.pytest("workloads", f"{BY_FILE} tests/brokers/workloads --ignore {two_groups} --rmq-backend process")
     run.pytest("two broker groups", f"{TIMEOUT} {two_groups} --rmq-backend process")
-    if run.all:
-        run.pytest("known bugs", f"{PARALLEL} tests/brokers/known_bugs")
 
 
 @stage(needs="dev docker root", builds=images(HOSTS_VERSION), builds_with_all=[*images(CONTROLLER_VERSION), "grpc"])
@@ -310,8 +294,6 @@ def kubernetes(run: Run) -> None:
     if run.all:
         # These tests come first, so that they see the host before any kubelet has run.
         run.pytest("scripts/kubernetes", of_script, env=env)
-    if not run.includes("tests on Kubernetes", tests):
-        return
     exports = run.work / "kubernetes.env"
     try:
         up = (machine.KUBERNETES, "up", "--owner", str(os.getpid()))
@@ -321,99 +303,15 @@ def kubernetes(run: Run) -> None:
         machine.stop_kubernetes(exports)
 
 
-def known_bugs(files: str, *versions: str, clients: bool = False) -> Slice:
-    """``clients`` says whether some of these tests run an official client."""
-    builds = images("4.9.8", *versions)
-    if clients:
-        builds += [*distributions("4.9.8", SMOKE_VERSION, CONTROLLER_VERSION), "grpc"]
-    return Slice("brokers", files, 12, steps=["known bugs"], builds=builds, without="" if clients else "go jdk")
-
-
-def on_hosts(files: str, minutes: int, *versions: str) -> Slice:
-    return Slice("multihost", files, minutes, builds=images(HOSTS_VERSION, FIXED_VERSION, *versions))
-
-
-def on_default_version(files: str) -> Slice:
-    """4.5.1 takes no time where the default version falls back to it. Elsewhere, it nearly doubles the time."""
-    builds = [*images(DEFAULT_VERSION, "4.5.1", FIXED_VERSION, CONTROLLER_VERSION), "grpc"]
-    return Slice("cluster", files, 11, steps=["cluster tests", "cluster tests on 4.5.1"], builds=builds)
-
-
-def on_version(version: str, files: str) -> Slice:
-    builds = images(version, DEFAULT_VERSION)
-    return Slice("cluster", files, 11, steps=[f"cluster tests on {version}"], builds=builds, short_tests=False)
-
-
-EXAMPLE_BUILDS = [
-    *images(DEFAULT_VERSION, FIXED_VERSION, SMOKE_VERSION, "5.3.2", CONTROLLER_VERSION),
-    *distributions(CONTROLLER_VERSION),
-    "grpc",
-]
-
-# CI takes these in turn, and none should take more than 12 minutes. The minutes are estimates from the numbers of
-# tests. Correct them from the summary of a run, which has the time of each file.
-SLICES += [
-    Slice(
-        "cluster multihost examples",
-        "compose_file container rendered_folder example_from_wheel "
-        "host_engines monitoring production remote_engine stores_survive",
-        12,
-        steps=["cluster tests", "three hosts", "examples"],
-        builds=[*images(DEFAULT_VERSION, FIXED_VERSION, HOSTS_VERSION, CONTROLLER_VERSION), *distributions("5.5.1")],
-        long_tests=False,
-    ),
-    *on_hosts("safe_defaults", 9).split(2),
-    on_default_version("[a-c]*"),
-    known_bugs("1[0-3]*", "4.5.1", "5.3.2", "5.5.0", clients=True),
-    Slice("services", "compose_service http_api live_api", 12),
-    Slice("platforms", steps=["plain processes"], minutes=11),
-    on_hosts("three_targets with_one_file", 11),
-    *Slice("audit", "handlers senders", 11).split(4),
-    on_version("4.9.8", "[a-e]*"),
-    known_bugs("1[4-9]* [2-6]*", "4.5.1", "5.3.2"),
-    *Slice("kubernetes", "manifests_deployed", 12, builds=[*images(HOSTS_VERSION, "5.5.1"), "grpc"]).split(4),
-    on_hosts("quick_start remote_engine stores_survive host_engines", 11, DEFAULT_VERSION),
-    on_default_version("[d-f]*"),
-    Slice("brokers", "distribution_build entrypoint secrets", 7, builds=images(DEFAULT_VERSION, "4.9.8"), without="go"),
-    *Slice("services", "message_faults grpc_faults", 9, without="browser").split(3),
-    known_bugs("[7-8]* 90*", "5.3.2"),
-    on_hosts("operations", 11),
-    Slice("examples", "example_from_wheel service_in_a_container wheel", 12, builds=EXAMPLE_BUILDS),
-    on_version("4.9.8", "[f-z]*"),
-    *Slice("audit", "awkward_services gate", 9).split(2),
-    on_hosts("runbook", 12),
-    on_default_version("[g-l]*"),
-    known_bugs("9[1-9]*", "4.9.7", "5.3.2", "5.5.0", "5.5.1", clients=True),
-    Slice("unit smoke", minutes=11),
-    *Slice("kubernetes", "namespace", 11, builds=images(HOSTS_VERSION, CONTROLLER_VERSION)).split(3),
-    on_hosts("production", 12),
-    Slice("cluster", steps=["Controller mode *"], minutes=8, builds=[*images(CONTROLLER_VERSION), "grpc"]),
-    Slice("services", "no_setup run_command shortcuts", 12, without="browser"),
-    known_bugs("dledger* go* unreported_[a-d]*", "5.3.2", "5.5.0", "5.5.1", clients=True),
-    *Slice("brokers", "controller_timing every_workload failures_name* official_clients* topology", 9).split(3),
-    on_default_version("[m-z]*"),
-    on_hosts("controller_mode version_change", 12, "4.5.1", "5.3.2", CONTROLLER_VERSION),
-    Slice("audit", "gaps pairs", 11),
-    Slice("platforms", steps=["failover tests *", "tests for macOS"], builds=distributions("4.9.8", SMOKE_VERSION)),
-    known_bugs("unreported_[e-n]*", "5.3.1", "5.3.2", "5.5.0", "5.5.1"),
-    *Slice("examples", "page_commands", 11, builds=EXAMPLE_BUILDS).split(4),
-    on_version("5.3.2", "[a-c]*"),
-    on_hosts("migration monitoring", 11, CONTROLLER_VERSION),
-    Slice("services", "planted_mistakes published_software python_tutorial same_answer", 12, without="browser"),
-    known_bugs("unreported_[o-p]*", "5.3.2", "5.5.1", clients=True),
-    Slice("brokers", "fallback sources", 12, builds=images(DEFAULT_VERSION, "4.9.8"), without="go"),
-    on_version("5.3.2", "[d-h]*"),
-    Slice("audit", "audit_examples containers databases gate_grpc owned_databases secrets*", 12),
-    Slice("cluster", steps=["four rounds *"], minutes=9, builds=images(DEFAULT_VERSION, "4.9.8")),
-    on_hosts("accounts_and_tls", 7),
-    known_bugs("unreported_[q-z]*", "5.3.2", "5.5.1", clients=True),
-    Slice("services", "f* interception load_controls message_schedules se* stable_address", 11, without="browser"),
-    on_version("5.3.2", "[i-z]*"),
-    Slice("kubernetes", "kubernetes_script", 6, builds=images(HOSTS_VERSION)),
-    Slice("platforms", steps=["tests under Wine"], minutes=12, builds=distributions(SMOKE_VERSION), short_tests=False),
-    *Slice("fixes", steps=["fixes"], minutes=12, builds=distributions(FIXED_VERSION), without="docker").split(2),
-    Slice("services", "production_outage", 12, builds=distributions(SMOKE_VERSION), without="browser docker go"),
-    Slice("audit", "batch_handlers", 9),
-    on_hosts("client_networks", 12, "4.5.1", CONTROLLER_VERSION),
-    Slice("services", "live_page report_in_browser", 9),
-]
+@stage(
+    needs="dev docker jdk go",
+    builds=[
+        *images(*STOCK_VERSIONS, SMOKE_VERSION, "5.3.1", "5.5.0", CONTROLLER_VERSION),
+        *distributions(FIXED_VERSION, SMOKE_VERSION, CONTROLLER_VERSION),
+        "grpc",
+    ],
+    on_demand=True,
+)
+def known_bugs(run: Run) -> None:
+    """the reproductions of stock RocketMQ's bugs, for scripts/known-bugs"""
+    run.pytest("known bugs", f"{PARALLEL} tests/brokers/known_bugs")

@@ -15,9 +15,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NoReturn
 
-from scripts.runner import leftovers, machine, processes
+from scripts.runner import machine, processes
+from scripts.runner.leftovers import Leftovers
 from scripts.runner.processes import BIN, INTERRUPTED, PYTHON, ROOT, Abort, execute, say
-from scripts.runner.slices import Slice
 
 PYTEST_WAS_INTERRUPTED = 2
 PYTEST_FOUND_NO_TESTS = 5
@@ -26,11 +26,8 @@ SLOW_FILE_S = 10
 
 
 class Run:
-    def __init__(
-        self, *, long_tests: bool, coverage: bool, pytest_arguments: Sequence[str], only: Slice | None = None
-    ) -> None:
-        self.all = only.long_tests if only else long_tests
-        self.slice = only
+    def __init__(self, *, long_tests: bool, coverage: bool, pytest_arguments: Sequence[str]) -> None:
+        self.all = long_tests
         self.coverage = coverage
         self.work = Path(tempfile.mkdtemp())
         self.failed = 0
@@ -44,7 +41,7 @@ class Run:
         self._failures: list[str] = []
         self._has_docker = False
         self._builds: Future[None] | None = None
-        self._resources_before: set[str] | None = None
+        self._leftovers: Leftovers | None = None
 
     # ---- set-up ---
 
@@ -69,8 +66,8 @@ class Run:
         shutil.rmtree(self.work / "builds")
         self._builds.result()
         self._builds = None
-        if self._resources_before is None:
-            self._resources_before = leftovers.resources(docker=self._has_docker)
+        if self._leftovers is None:
+            self._leftovers = Leftovers(docker=self._has_docker)
 
     # ---- checks and tests ---
 
@@ -94,23 +91,10 @@ class Run:
         self.check("ruff check", BIN / "ruff", "check", ".")
         self.check("ruff format", BIN / "ruff", "format", "--check", ".")
 
-    def includes(self, label: str, tests: str) -> bool:
-        """Return whether a step would run any of these tests. A stage asks before it prepares such a step."""
-        return self.slice is None or bool(self.slice.narrow(label, tests))
-
     def pytest(
-        self,
-        label: str,
-        arguments: str,
-        *,
-        env: Mapping[str, str] | None = None,
-        python: Path = PYTHON,
-        long_tests: bool = True,
+        self, label: str, arguments: str, *, env: Mapping[str, str] | None = None, python: Path = PYTHON
     ) -> None:
-        """Run pytest and add up its results. ``long_tests=False`` leaves out the long tests even with ``--all``."""
-        words = self.slice.narrow(label, arguments) if self.slice else shlex.split(arguments)
-        if not words:
-            return
+        """Run pytest and add up its results."""
         report = self.work / "report.xml"
         report.unlink(missing_ok=True)
         # Not pytest's temporary folders, because it deletes all but the last three.
@@ -119,14 +103,12 @@ class Run:
         if self.coverage and python == PYTHON:
             command += ["-m", "coverage", "run", f"--data-file={self.work}/coverage"]
         command += ["-m", "pytest", f"--junitxml={report}", f"--rmq-artifacts={artifacts}", "-q"]
-        if self.all and long_tests:
+        if self.all:
             command.append("--all")
-        if self.slice and self.slice.short_tests:
-            command.append("--keep-short")
         say(label)
-        code = execute(label, *command, *words, *self._pytest_arguments, env=env)
-        # A stage may run pytest several times, and -k or a slice need not match in each run.
-        if code == PYTEST_FOUND_NO_TESTS and (self._pytest_arguments or self.slice):
+        code = execute(label, *command, *shlex.split(arguments), *self._pytest_arguments, env=env)
+        # A stage may run pytest several times, and -k need not match in each run.
+        if code == PYTEST_FOUND_NO_TESTS and self._pytest_arguments:
             return
         self._has_matched = True
         passed, failed = _read_report(report)
@@ -144,17 +126,13 @@ class Run:
     def final_checks(self) -> None:
         if self._pytest_arguments and not self._has_matched:
             self._fail(f"no test matches {' '.join(self._pytest_arguments)}")
-        elif self.slice and not self._has_matched:
-            self._fail("the slice has no tests")
         if self.coverage:
             env = {"COVERAGE_FILE": str(self.work / "coverage")}
             execute("coverage", BIN / "coverage", "combine", "--quiet", env=env)
             self.check("coverage", BIN / "coverage", "report", "--include=rmqkit/*", env=env)
-        if self._resources_before is not None:
+        if self._leftovers is not None:
             say("nothing is left behind")
-            new = leftovers.resources(docker=self._has_docker) - self._resources_before
-            left = sorted(resource for resource in new if not leftovers.belongs_to_another_run(resource))
-            if left:
+            if left := self._leftovers.find():
                 print("left behind (rmqkit down --stale removes what has no owner any more):", *left, sep="\n")
             self._count("nothing is left behind", passed=not left)
 

@@ -15,9 +15,8 @@ import nox
 from scripts.runner import machine, processes
 from scripts.runner.processes import INTERRUPTED, Abort
 from scripts.runner.run import Run
-from scripts.runner.slices import Slice
 
-USAGE = "scripts/test [STAGE... [--all] | --slice NUMBER] [--coverage] [--install-engine] [-- PYTEST_ARGUMENTS]"
+USAGE = "scripts/test [STAGE... | --others] [--all] [--coverage] [--install-engine] [-- PYTEST_ARGUMENTS]"
 EPILOG = """\
 RMQKIT_PYTHON chooses the Python. RMQKIT_TEST_DEPENDENCIES=lowest installs the lowest versions that
 pyproject.toml allows instead of the locked ones. If KUBECONFIG names a kind cluster, the stage
@@ -34,26 +33,32 @@ class Stage:
     builds: Sequence[str]
     builds_with_all: Sequence[str]
     on_macos: bool
+    on_demand: bool
     function: Callable[[Run], None]
 
 
 STAGES: list[Stage] = []
-SLICES: list[Slice] = []
 _prepared: list[Stage] = []
 
 
 def stage(
-    *, needs: str = "", builds: Sequence[str] = (), builds_with_all: Sequence[str] = (), on_macos: bool = False
+    *,
+    needs: str = "",
+    builds: Sequence[str] = (),
+    builds_with_all: Sequence[str] = (),
+    on_macos: bool = False,
+    on_demand: bool = False,
 ) -> Callable[[Callable[[Run], None]], None]:
     """Register a function as a stage.
 
     ``needs`` has some of these words: dev (that dependency group), browser, databases, docker, jdk, go and root.
     ``builds`` are targets of ``machine.build``. Stages without ``on_macos`` use /proc, namespaces or the GNU tools.
+    A stage ``on_demand`` belongs to another script: it is not listed, and runs only if it is named.
     """
 
     def register(function: Callable[[Run], None]) -> None:
-        description = function.__doc__ or ""
-        this = Stage(function.__name__, description, needs.split(), builds, builds_with_all, on_macos, function)
+        name, description = function.__name__, function.__doc__ or ""
+        this = Stage(name, description, needs.split(), builds, builds_with_all, on_macos, on_demand, function)
         STAGES.append(this)
 
         def run_stage(session: nox.Session) -> None:
@@ -84,17 +89,17 @@ def start(session: nox.Session) -> None:
         chosen = [each for each in STAGES if each.name in options.stages]
     elif not machine.IS_LINUX:
         chosen = [each for each in STAGES if each.on_macos]
+    elif options.others:
+        chosen = [each for each in STAGES if each.needs and not each.on_demand]
     elif options.all:
-        chosen = STAGES
+        chosen = [each for each in STAGES if not each.on_demand]
     else:
         chosen = [each for each in STAGES if not each.needs]
         is_default = True
     with _step(session) as run:
-        if run.slice:
-            run.note = f"Slice {_describe(run.slice)}"
-            processes.say(run.note)
-        elif not options.stages and not options.all:
-            run.note = f"Stages left out: {_names(lambda each: each not in chosen)}. See scripts/test --help."
+        if not (options.stages or options.others or options.all):
+            left_out = _names(lambda each: each not in chosen and not each.on_demand)
+            run.note = f"Stages left out: {left_out}. See scripts/test --help."
         _prepare(run, chosen)
         if is_default:
             with _measured(run, "ruff"):
@@ -122,11 +127,7 @@ def _prepare(run: Run, stages: Sequence[Stage]) -> None:
         machine.refuse(f"these stages need Docker: {names}", "unset RMQKIT_BACKEND")
     needs = {need for each in stages for need in each.needs}
     builds = {target for each in stages for target in each.builds}
-    if run.slice:
-        needs -= set(run.slice.without.split())
-        if run.slice.builds is not None:
-            builds = set(run.slice.builds)
-    elif run.all:
+    if run.all:
         builds |= {target for each in stages for target in each.builds_with_all}
     if run.coverage:
         needs.add("dev")
@@ -137,10 +138,6 @@ def _prepare(run: Run, stages: Sequence[Stage]) -> None:
 
 def _names(condition: Callable[[Stage], bool]) -> str:
     return " ".join(each.name for each in STAGES if condition(each))
-
-
-def _describe(part: Slice) -> str:
-    return f"{SLICES.index(part) + 1} of {len(SLICES)}, about {part.minutes} min: {part}"
 
 
 @contextmanager
@@ -171,14 +168,12 @@ def _shared_run(*arguments: str) -> Run:
     if options.install_engine:
         os.environ["INSTALL_ENGINE"] = "1"
     processes.handle_signals()
-    return Run(
-        long_tests=options.all, coverage=options.coverage, pytest_arguments=options.pytest_arguments, only=options.slice
-    )
+    return Run(long_tests=options.all, coverage=options.coverage, pytest_arguments=options.pytest_arguments)
 
 
 def _options(*arguments: str) -> argparse.Namespace:
     """Parse the command line. Exit after ``--help``, a list or a usage error."""
-    table = "\n".join(f"{each.name:12} {each.description}" for each in STAGES)
+    table = "\n".join(f"{each.name:12} {each.description}" for each in STAGES if not each.on_demand)
     parser = argparse.ArgumentParser(
         prog="scripts/test",
         usage=USAGE,
@@ -191,17 +186,14 @@ def _options(*arguments: str) -> argparse.Namespace:
     )
     parser.add_argument("stages", nargs="*", help=argparse.SUPPRESS)
     for option, text in {
+        "--others": "run the stages that need more than Python, as .ci/run does",
         "--all": "include the long tests; without a stage, run every stage, which takes hours",
         "--coverage": "list the lines of rmqkit that the chosen stages did not run",
         "--install-engine": "install Docker Engine, Compose, a JDK, Maven, Go, Chromium and database servers if a "
         "stage needs them (root, Debian or Ubuntu). Default for root if CI=true",
         "--list": "list the stages",
-        "--list-slices": "list the slices of the slow tests",
     }.items():
         parser.add_argument(option, action="store_true", help=text)
-    parser.add_argument(
-        "--slice", type=_slice, metavar="NUMBER", help="run one slice of the slow tests; after the last comes the first"
-    )
     end = arguments.index("--") if "--" in arguments else len(arguments)
     options = parser.parse_intermixed_args(arguments[:end])
     options.pytest_arguments = arguments[end + 1 :]
@@ -210,17 +202,6 @@ def _options(*arguments: str) -> argparse.Namespace:
     if options.list:
         print(table)
         sys.exit(0)
-    if options.list_slices:
-        print(*map(_describe, SLICES), sep="\n")
-        sys.exit(0)
-    if options.slice:
-        if options.stages or options.all:
-            parser.error("a slice chooses its own stages and tests; leave out the stages and --all")
-        options.stages = options.slice.stages.split()
+    if options.others and options.stages:
+        parser.error("--others chooses the stages; name none")
     return options
-
-
-def _slice(number: str) -> Slice:
-    if not number.isdecimal() or int(number) < 1:
-        raise argparse.ArgumentTypeError(f"{number!r} is not a number from 1 up")
-    return SLICES[(int(number) - 1) % len(SLICES)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 import shlex
 import socket
 import subprocess
@@ -16,6 +15,7 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
+from own_names import own_name
 
 from rmqkit.drills.checks import VerdictStatus
 from rmqkit.errors import UsageError
@@ -43,7 +43,7 @@ class Project:
     """A Compose project in the current folder. Its name is also that of its image, and of a label."""
 
     def __init__(self) -> None:
-        self.name = f"rmqkit-test-{secrets.token_hex(4)}"
+        self.name = own_name("test")
         self.run = shlex.join(["docker", "run", "--rm", *(f"--volume={mount}" for mount in MOUNTS)])
 
     def write(self, **services: dict[str, object]) -> None:

@@ -148,7 +148,6 @@ def test_no_wrong_handler_passes_under_other_names(audit: Audit, mysql: Account,
         assert re.search(f"({'FAILED' if style == 'nonsense' else 'FAILED|review'}) {experiment}", seen[handler])
 
 
-@pytest.mark.short
 def test_wrong_handlers_fail_and_a_correct_one_survives(check: Check, mysql: Account) -> None:
     expected = {"lease": "survived", "check_then_act": "FAILED deliver-concurrently", "try_lock": "FAILED crash"}
     check(mysql, expected, experiment=("redeliver", "deliver-concurrently", "failed-write", "crash"))

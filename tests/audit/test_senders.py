@@ -121,7 +121,6 @@ def audit(rmq_cluster, port: int, class_path: str, mysql, tmp_path: Path, shown_
     return run
 
 
-@pytest.mark.short
 def test_wrong_senders_are_told_from_correct_ones(audit: Audit, shown_code: dict[str, str]) -> None:
     names = ("outbox-ignores-status-handler", "early", "tx-always-rollback", "outbox")
     found = audit(*names, experiments=("replica-timeout", "slow-ack", "lost-commit"))

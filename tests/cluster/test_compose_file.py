@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from audits import assert_nothing_lost
+from own_names import own_name
 
 from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
@@ -121,7 +122,7 @@ class Project:
 @contextmanager
 def project(file: Path = FILE, *more: Path, **variables: str) -> Iterator[Project]:
     """A project that is always removed afterwards, with its volumes."""
-    instance = Project(file=file, name=f"rmqkit-filetest-{uuid.uuid4().hex[:8]}", variables=variables, more=more)
+    instance = Project(file=file, name=own_name("filetest"), variables=variables, more=more)
     try:
         yield instance
     finally:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from leftovers import resources_of
+from own_names import own_name
 from testcontainers.compose import DockerCompose
 from testcontainers.core.network import Network
 
@@ -212,7 +213,7 @@ def test_a_group_of_a_prebuilt_image_serves_this_machine_and_a_network_when_its_
 def test_docker_compose_of_testcontainers_runs_the_compose_file(
     built_image: str, rmq_backend: DockerBackend, tmp_path: Path
 ) -> None:
-    project = f"rmqkit-test-{secrets.token_hex(4)}"
+    project = own_name("test")
     of_project = {"label": f"com.docker.compose.project={project}"}
     env_file = tmp_path / "rocketmq.env"
     folder = Path(__file__).resolve().parents[2] / "compose"

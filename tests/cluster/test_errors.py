@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from leftovers import resources_of
+from own_names import own_name
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import docker
@@ -63,7 +64,7 @@ def block() -> Iterator[PortBlock]:
 def spec(pytestconfig: pytest.Config, block: PortBlock) -> ClusterSpec:
     """The specification of a new cluster, with the first version of this run."""
     version = versions(pytestconfig)[0]
-    name = f"rmqkit-errors-{os.getpid()}"
+    name = own_name("errors")
     return ClusterSpec.local(base_port=block.base, name=name, version=version, image=image_name(version))
 
 

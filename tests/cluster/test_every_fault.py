@@ -26,14 +26,6 @@ TESTED_ELSEWHERE = {
     "damage",  # test_damage.py
     *("rolling-restart", "ring"),  # long tests; restart and minority-partition use the same means
 }
-IN_LONG_TESTS_TOO = {
-    "stop",
-    "restart",
-    "minority-partition",
-    "slow-disk",
-    "disk-full",
-    "clock-skew",
-}
 NOBODY_IS_SERVED = {"cut-clients", "disk-full"}
 OPTIONS = {
     "stop": {"target": "follower"},
@@ -43,9 +35,7 @@ OPTIONS = {
     "slow-disk": {"kib_per_s": 64},
     "clock-skew": {"by_s": 3600},
 }
-MARKS = dict.fromkeys(IN_LONG_TESTS_TOO, (pytest.mark.short,)) | {
-    "power-cut": (pytest.mark.kills_broker, pytest.mark.long)
-}
+MARKS = {"power-cut": (pytest.mark.kills_broker, pytest.mark.long)}
 CASES = [
     pytest.param(create_fault(kind, **OPTIONS.get(kind, {})), id=kind, marks=MARKS.get(kind, ()))
     for kind in all_faults(UnderTest.CLUSTER)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
+from own_names import own_name
 
 from rmqkit.cluster.backends.docker_command import LOCAL
 from rmqkit.cluster.spec.broker_conf import nameserver_config
@@ -136,7 +136,7 @@ def test_with_accounts_compose_refuses_to_run_without_the_secure_file(tmp_path: 
 def test_status_finds_exactly_the_settings_that_differ_from_real_containers(tmp_path: Path, rmq_version: str) -> None:
     (tmp_path / "secret").touch()
     more = "brokers: {memory_limit: 8g, nofile: 2048, java_opts: -Da=$b}\n" + secured(tmp_path / "secret")
-    text = one_host(f"rmqkit-test-{secrets.token_hex(4)}", "4.9.8", f"image: rmqkit/rocketmq:{rmq_version}\n{more}")
+    text = one_host(own_name("test"), "4.9.8", f"image: rmqkit/rocketmq:{rmq_version}\n{more}")
     plan = load_deployment(text, source="f")
     render(plan, tmp_path / "deploy")
     files = [f"--file={tmp_path}/deploy/a/{name}" for name in compose_files(plan.spec)]

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from own_names import own_name
 
 from rmqkit.cluster.backends.distribution import Cache, find_distribution
 
@@ -108,7 +109,7 @@ def _leftovers() -> set[Path]:
 @pytest.fixture(scope="module")
 def outside() -> Iterator[WheelInstall]:
     """The wheel built from this checkout and installed elsewhere, with a copy of the example."""
-    with tempfile.TemporaryDirectory(prefix="rmqkit-outside-") as name:
+    with tempfile.TemporaryDirectory(prefix=own_name("outside")) as name:
         here = WheelInstall(folder=Path(name), packed=_contents(ROOT / "images", ROOT / "compose"))
         before = _leftovers()
         build = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(here.folder), str(ROOT)]

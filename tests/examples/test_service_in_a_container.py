@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from docker.models.networks import Network
+from own_names import own_name
 
 from rmqkit import Cluster, RmqAdmin, RmqConsumer, RmqProducer, start_cluster
 from rmqkit.cluster.backends.docker import DockerBackend
@@ -20,7 +20,7 @@ WORKER = Path(__file__).resolve().parents[1] / "support" / "fulfilment.js"
 @pytest.fixture
 def network(rmq_backend: DockerBackend) -> Iterator[Network]:
     """A Docker network like the one that a service's Compose project creates."""
-    network = rmq_backend.client.networks.create(f"rmqkit-test-{secrets.token_hex(4)}", driver="bridge")
+    network = rmq_backend.client.networks.create(own_name("test"), driver="bridge")
     yield network
     network.remove()
 

@@ -84,44 +84,57 @@ def test_after_ctrl_c_the_tests_clean_up_before_the_run_ends(tmp_path: Path) -> 
     assert (nox.returncode, output.splitlines()[-1]) == (130, "0 passed, 1 failed")
 
 
-SHORT_AND_LONG = """
-import pytest
+@pytest.mark.parametrize(("options", "last_line"), [([], "1 passed, 0 failed"), (["--all"], "1 passed, 1 failed")])
+def test_long_tests_run_only_with_all(tmp_path: Path, options: list[str], last_line: str) -> None:
+    copy_runner(tmp_path, "import pytest\ndef test_plain(): pass\n@pytest.mark.long\ndef test_long(): assert False")
+    shutil.copy(ROOT / "conftest.py", tmp_path)
+    with run_nox(tmp_path, "unit", *options) as nox:
+        output, _ = nox.communicate()
+    assert output.splitlines()[-1] == last_line
 
-def test_plain(): pass
 
-@pytest.mark.short
-def test_short(): pass
+LEAVES_THINGS = """
+import os, pathlib, subprocess, tempfile, time
 
-@pytest.mark.long
-def test_long(): pass
+def test_leaks():
+    tempfile.mkdtemp(prefix=f"rmqkit-test-{os.getpid()}-ours")
+    daemon = "sleep 170 >/dev/null 2>&1 & echo $! > daemon"
+    subprocess.run(["sh", "-c", daemon], start_new_session=True)
+    pathlib.Path("running").touch()
+    while not pathlib.Path("go on").exists():
+        time.sleep(0.05)
+"""
+WATCHED_STAGE = """
+from scripts.runner import machine
+machine.build = lambda targets, logs: None
+
+@stage(builds=["nothing"])
+def watched(run):
+    run.pytest("watched", "tests/unit")
 """
 
 
-@pytest.mark.parametrize(
-    ("part", "code", "last_line"),
-    [
-        ("'it'", 0, "3 passed, 0 failed"),
-        ("'it', long_tests=False", 0, "2 passed, 0 failed"),
-        ("'it', share=(2, 3)", 0, "1 passed, 0 failed"),
-        ("'it', steps=['another step']", 1, "0 passed, 1 failed"),
-    ],
-)
-def test_a_slice_runs_only_its_tests(tmp_path: Path, part: str, code: int, last_line: str) -> None:
-    copy_runner(tmp_path, SHORT_AND_LONG)
-    shutil.copy(ROOT / "conftest.py", tmp_path)
-    (tmp_path / "tests/unit/test_other.py").write_text("def test_fails(): assert False")
+def test_a_run_reports_its_own_leftovers_and_not_those_of_another(tmp_path: Path, monkeypatch) -> None:
+    copy_runner(tmp_path, LEAVES_THINGS)
     with (tmp_path / "noxfile.py").open("a") as noxfile:
-        noxfile.write(f"SLICES[:] = [Slice('unit', 'other'), Slice('unit', {part})]")
-    with run_nox(tmp_path, "--slice", "4") as nox:  # the second one, in the second round
-        output, _ = nox.communicate()
-    assert (nox.returncode, output.splitlines()[-1]) == (code, last_line)
-
-
-@pytest.mark.parametrize("arguments", ["--slice 0", "--slice next", "--slice 1 unit", "--slice 1 --all"])
-def test_a_wrong_slice_is_a_usage_error(tmp_path: Path, arguments: str) -> None:
-    copy_runner(tmp_path, "")
-    with run_nox(tmp_path, *arguments.split()) as nox:
-        assert nox.wait() == 2
+        noxfile.write(WATCHED_STAGE)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    leak = "import os, tempfile; tempfile.mkdtemp(prefix=f'rmqkit-test-{os.getpid()}-foreign')"
+    with run_nox(tmp_path, "watched") as nox:
+        running = tmp_path / "running"
+        wait_until(lambda: running.exists() or Pending("no such file"), label="the test to start", timeout_s=120)
+        daemon = int((tmp_path / "daemon").read_text())
+        try:
+            subprocess.run([sys.executable, "-c", leak], check=True)
+            with subprocess.Popen([sys.executable, "-c", "open(0).read()  # foreign"], stdin=subprocess.PIPE):
+                (tmp_path / "go on").touch()
+                output, _ = nox.communicate()
+        finally:
+            os.kill(daemon, signal.SIGKILL)
+    assert output.splitlines()[-1] == "1 passed, 1 failed"
+    assert f"process {daemon} sleep 170" in output
+    assert "-ours" in output
+    assert "foreign" not in output
 
 
 def test_plain_pytest_collects_every_test_file() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from commands import VERSION, transfer_leadership
+from commands import transfer_leadership
 from hosts import Host
 from queue_gaps import QueueGap
 
@@ -20,7 +20,8 @@ from rmqkit.drivers.java import JavaContainer, JavaProcess
 from rmqkit.fixtures.helpers import RmqConsumer, RmqProducer
 from rmqkit.history import History
 
-IMAGE = f"rmqkit/rocketmq:{VERSION}"
+JAVA_CLIENT = "rmqkit/rocketmq:4.9.8"
+"""The image whose Java client sends and receives."""
 ENOUGH_TO_FLUSH = 600
 """A queue is flushed within a second of its 410th new message, and otherwise once a minute."""
 
@@ -46,7 +47,7 @@ def assert_nothing_lost_after_a_power_cut(cluster: Cluster, hosts: Sequence[Host
     host_of = dict(zip(cluster.peers, hosts, strict=True))
     history = History()
     bodies = [f"bill {number}".encode() for number in range(240)]
-    with JavaProcess(JavaContainer.of(IMAGE)) as process:
+    with JavaProcess(JavaContainer.of(JAVA_CLIENT)) as process:
         java: dict[str, Any] = {"driver": "java", "process": process, "history": history}
         with RmqProducer(cluster.nameservers, route_refresh_s=1, **java) as producer:
             with RmqConsumer(cluster.nameservers, topic="bills", consumer_group="billing", **java) as consumer:

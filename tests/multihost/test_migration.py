@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from doc_runner import commands
 from java_consumers import assigned_queues
+from own_names import own_name
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import OutgoingMessage
@@ -113,7 +114,7 @@ class Hosts:
 
 @pytest.fixture
 def hosts(rmq_backend: DockerBackend, tmp_path: Path) -> Iterator[Hosts]:
-    run = f"rmqkit-migration-{secrets.token_hex(3)}"
+    run = own_name("migration")
     try:
         yield Hosts(run, tmp_path)
     finally:

@@ -22,7 +22,7 @@ from rmqkit.errors import RmqkitError
 from rmqkit.fixtures.helpers import RmqProducer
 from rmqkit.waiting import Pending, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 GROUP = "RaftNode00"
 ACKED = 60

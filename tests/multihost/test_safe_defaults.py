@@ -19,7 +19,7 @@ from doc_pages import DOCS
 from doc_runner import RUNBOOK, SHELL, DocRunner, commands, env_file
 from hosts import Host
 from loads import under_load
-from power_cuts import ENOUGH_TO_FLUSH, IMAGE, assert_nothing_lost_after_a_power_cut
+from power_cuts import ENOUGH_TO_FLUSH, assert_nothing_lost_after_a_power_cut
 
 from rmqkit.client.outcomes import Refused
 from rmqkit.cluster import Cluster
@@ -33,6 +33,7 @@ from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
+IMAGE = f"rmqkit/rocketmq:{VERSION}"
 WITHOUT_ACCOUNTS = f"{SHELL}unset RMQKIT_CLIENT_CONFIG\n"
 NO_TIMED_FLUSH = "RMQ_BROKER_CONFIG=flushConsumeQueueThoroughInterval=600000"
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from commands import VERSION, ship
+from commands import ship
 from hosts import Host
 from power_cuts import assert_nothing_lost_after_a_power_cut
 
@@ -93,19 +93,18 @@ def test_a_bare_pytest_names_the_missing_group(shell: Shell, checkout: Path) -> 
 def test_a_service_imports_the_fixtures(shell: Shell, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text("from rmqkit.fixtures import rmq_cluster, rmq_kill_leader\n", "utf-8")
     (tmp_path / "test_failover.py").write_text(readme_block("import pytest"), "utf-8")
-    (tmp_path / "pytest.ini").write_text(readme_block("[pytest]").replace("4.9.8", VERSION), "utf-8")
+    (tmp_path / "pytest.ini").write_text(readme_block("[pytest]"), "utf-8")
     assert "= 1 passed in " in shell.run("pytest -m failover", cwd=tmp_path)
 
 
 def test_a_service_starts_a_container(shell: Shell, tmp_path: Path) -> None:
-    (tmp_path / "container.py").write_text(readme_block("RocketMQContainer").replace("4.9.8", VERSION), "utf-8")
+    (tmp_path / "container.py").write_text(readme_block("RocketMQContainer"), "utf-8")
     shell.run("python container.py", cwd=tmp_path, TESTCONTAINERS_RYUK_DISABLED="true")
 
 
 def env_file(host: Host, hosts: tuple[Host, ...]) -> str:
-    """Adapt the README's `.env` to a host, and to the image and JVM options of the other tests."""
+    """Adapt the README's `.env` to a host, and its JVMs to a small machine."""
     settings = dict(line.split("=") for line in readme_block("RMQ_N0_HOST").splitlines())
-    settings["RMQ_VERSION"] = VERSION
     assert settings["RMQ_CLIENT_NETWORKS"]
     settings["RMQ_CLIENT_NETWORKS"] = host.client_address
     settings["RMQ_BROKER_JAVA_OPTS"] = settings["RMQ_NAMESRV_JAVA_OPTS"] = TEST_JAVA_OPTS
@@ -123,7 +122,7 @@ def test_the_compose_file_on_three_hosts_survives_a_power_cut(
         (folder / "compose" / ".env").write_text(env_file(host, three_hosts), "utf-8")
         shell.run(readme_block("docker compose"), cwd=folder, DOCKER_HOST=host.engine)
 
-    ship(f"rmqkit/rocketmq:{VERSION}", three_hosts)  # these hosts cannot download what a build needs
+    ship("rmqkit/rocketmq:4.9.8", three_hosts)  # these hosts cannot download what a build needs
     with ThreadPoolExecutor() as pool:
         list(pool.map(up, three_hosts))
     nameservers = ";".join(f"{host.address}:9876" for host in three_hosts)

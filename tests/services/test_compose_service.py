@@ -1,11 +1,11 @@
 """A service from the user's own Compose file, with the official Java client and an address that is written in it."""
 
-import secrets
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from own_names import own_name
 
 from rmqkit.cluster.backends.docker_command import LABEL_PROJECT, LOCAL
 from rmqkit.cluster.build import image_name
@@ -60,7 +60,7 @@ def projects():
 @pytest.fixture
 def compose_file(tmp_path):
     """The file names a volume that the user already has."""
-    volume = f"rmqkit-test-{secrets.token_hex(4)}"
+    volume = own_name("test")
     LOCAL.run(
         "run", "--rm", "--user=root", f"--volume={volume}:/data", "--entrypoint=touch", IMAGE, "/data/own", doing=""
     )

@@ -20,14 +20,12 @@ REPAIRED_GO_CLIENT = "github.com/apache/rocketmq-client-go/v2@v2.1.3-0.202504270
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.short
 def test_a_double_charge_in_spring_boot_is_found(tmp_path: Path) -> None:
     project = copy_project(EXAMPLES / "spring-boot", tmp_path)
     trials = run_trials(project, MAVEN, faults="redeliver", exit_code=1, MISTAKE="not-idempotent")
     assert trials["redeliver"]["new_failures"] == ["BillingTest.chargesEachOrderOnce"]
 
 
-@pytest.mark.short
 def test_a_lost_retry_in_go_is_found(tmp_path: Path) -> None:
     project = copy_project(EXAMPLES / "go", tmp_path)
     test = "TestOutlastsAWarehouseFailure"

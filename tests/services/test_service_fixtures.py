@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from own_names import own_name
 
 from rmqkit.client.consumer import GroupConsumer
 from rmqkit.cluster.backends.choice import docker_gateway
@@ -217,7 +218,7 @@ def test_shipping(rmq_topic, rmq_admin, rmq_producer, rmq_service, rmq_inject, r
 
 @pytest.fixture
 def bridge() -> Iterator[str]:
-    LOCAL.run("network", "create", name := f"rmqkit-test-{secrets.token_hex(4)}", doing="create a network")
+    LOCAL.run("network", "create", name := own_name("test"), doing="create a network")
     yield name
     LOCAL.run("network", "rm", name, doing="remove the network")
 

@@ -41,7 +41,7 @@ def test_run_sees_a_java_program_survive_a_busy_broker(rmq_settings) -> None:
 @pytest.mark.parametrize(
     ("options", "groups"),
     [
-        pytest.param(["--experiment=redeliver"], ["billing"], marks=pytest.mark.short, id="redeliver"),
+        pytest.param(["--experiment=redeliver"], ["billing"], id="redeliver"),
         pytest.param([], ["billing", "order-desk"], marks=pytest.mark.long, id="all"),
     ],
 )

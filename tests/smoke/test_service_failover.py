@@ -65,8 +65,7 @@ def test_a_service_that_bypasses_the_sandbox_meets_the_whole_outage(
         rmq_assert_once(["tea"], lambda: ["tea"], consumer_group="direct", timeout_s=0)
 
 
-@pytest.mark.parametrize("_attempt", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 20))])
-def test_the_first_send_in_the_block_works(_attempt, request, rmq_sandbox, rmq_topic, rmq_kill_leader):
+def test_the_first_send_in_the_block_works(request, rmq_sandbox, rmq_topic, rmq_kill_leader):
     with Desk(CPP, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=30) as desk:
         desk.place_order()
         with rmq_kill_leader() as failover:

@@ -54,7 +54,7 @@ def _row(bug: KnownBug) -> dict[str, str]:
 
 def _report(bug: KnownBug) -> str:
     workaround = textwrap.fill(f"**Workaround:** {_workaround(bug)}", 120, break_on_hyphens=False)
-    command = f"```bash\n.venv/bin/python -m pytest --all tests/brokers/known_bugs/{bug.test}\n```"
+    command = f"```bash\nscripts/known-bugs reproduce -k {bug.test}\n```"
     tested = f"\n\n**This fix is tested** on 4.9.8, as `{bug.our_fix}` in [rmqkit's fixes](fixes.md)."
     report = bug.report.strip() + (tested if bug.our_fix else "")
     text = "\n\n".join([f"## {bug.title}", report, workaround, command])

@@ -22,6 +22,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from own_names import own_name
+
 from rmqkit.cluster.backends.backend import PROCESS
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
 from rmqkit.cluster.backends.distribution import Cache, find_distribution
@@ -86,7 +88,7 @@ class Client(LineProcess, Closing):
         self.language, self.name = language, name
         self.calls: list[Call] = []
         program, *arguments = command_of(language, version)
-        self._home = tempfile.TemporaryDirectory(prefix="rmqkit-client-")  # for logs, and the offsets of broadcasts
+        self._home = tempfile.TemporaryDirectory(prefix=own_name("client"))  # for logs, and the offsets of broadcasts
         options = [f"-Duser.home={self._home.name}", *java_options] if language == JAVA else []
         environment = os.environ | {"NAMESRV_ADDR": namesrv_addr, "HOME": self._home.name}
         super().__init__([program, *options, *arguments], name=language, environment=environment)

@@ -26,7 +26,7 @@ from typing import IO, Any, Final, TypeAlias
 import psutil
 
 from rmqkit.errors import ServiceError
-from rmqkit.resources import Closing
+from rmqkit.resources import Closing, temp_prefix
 from rmqkit.services.audit import waits
 from rmqkit.services.command import GRACE_S
 from rmqkit.system.processes import GuardedProcess, guard_cleanup
@@ -57,7 +57,7 @@ class StartedContainers(Closing):
     def _open_relay(self) -> None:
         if sys.platform == "win32":
             return
-        folder = Path(tempfile.mkdtemp(prefix="rmqkit-docker-", dir="/tmp"))  # the path of a socket must be short
+        folder = Path(tempfile.mkdtemp(prefix=temp_prefix(), dir="/tmp"))  # the path of a socket must be short
         self._resources.enter_context(guard_cleanup(["sh", "-c", _CLEANUP, str(folder)]))
         self._started_file = folder / "started"
         address = str(folder / "docker.sock")

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from image_builds import MARKER_DLEDGER, MARKER_ROCKETMQ, Repositories, build, context_with_host, docker, free_port
+from own_names import own_name
 
 # Runs in the fetch stage's container: the published sources become repositories with a history.
 #   rocketmq.git  master = as published; store_with_dledger = one marker commit on top
@@ -66,7 +67,7 @@ def repositories(test_tag: Callable[[str], str]) -> Iterator[Repositories]:
     """The published sources of 4.5.1 and its DLedger, as git repositories with one marker commit each."""
     fetched = build(test_tag("sources"), target="fetch", SOURCE="release", RELEASE="4.5.1")
     assert fetched.ok, fetched.output[-3000:]
-    name, port = f"rmqkit-test-git-{uuid.uuid4().hex[:8]}", free_port()
+    name, port = own_name("test-git"), free_port()
     script = MAKE_REPOSITORIES.replace("@RMQ@", MARKER_ROCKETMQ).replace("@DLG@", MARKER_DLEDGER)
     serve = f"exec git daemon --listen=127.0.0.1 --port={port} --base-path=/src --export-all --reuseaddr"
     try:

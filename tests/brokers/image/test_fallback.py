@@ -38,7 +38,6 @@ def assert_one_warning(built: BuildResult, reason: str) -> None:
     assert warning.startswith(f"WARNING: {WARNING}{reason}")
 
 
-@pytest.mark.short
 def test_the_release_is_fetched_if_the_host_has_no_such_branch(test_tag: Callable[[str], str], tmp_path: Path) -> None:
     branch, reason = NO_BRANCH
     assert_one_warning(build(test_tag("fallback"), context=prepare(tmp_path, branch), target="fetch"), reason)

@@ -110,9 +110,7 @@ def test_a_release_without_sources_is_assembled_from_its_published_jars(test_tag
     assert {"rocketmq_version=4.9.7", "rocketmq-broker-4.9.7.jar", "logback_broker.xml"} <= set(listing)
 
 
-@pytest.mark.parametrize(
-    "target", [pytest.param("fetch", marks=pytest.mark.short), pytest.param(None, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("target", ["fetch", pytest.param(None, marks=pytest.mark.long)])
 def test_a_local_checkout_is_built_without_contacting_a_repository(
     repositories: Repositories, test_tag: Tag, tmp_path: Path, target: str | None
 ) -> None:

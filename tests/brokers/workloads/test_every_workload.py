@@ -55,9 +55,7 @@ def broker() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize(
-    "watch_s", [pytest.param(0, marks=pytest.mark.short), pytest.param(30, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("watch_s", [0, pytest.param(30, marks=pytest.mark.long)])
 def test_message_faults_cause_no_false_alarm_and_nothing_is_left_behind(
     broker: Cluster, watch_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:

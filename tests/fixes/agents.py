@@ -19,10 +19,13 @@ HASTY = "hasty"
 """Today's fixes, but they acknowledge without waiting for the flush."""
 SLOW_PULLS, SLOW_PULLS_UNFIXED = "slow pulls", "slow pulls, unfixed"
 """Today's fixes, but a pull takes a second before it begins to wait. The second one does not look again then."""
+FORGETFUL = "forgetful"
+"""Today's fixes, but an emptied broker is sure that it has never voted."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
 EDITS = {
     HASTY: [("GroupFlush.java", b" sync();", b" if (group.isEmpty()) sync();")],
+    FORGETFUL: [("EmptyVoter.java", b"rules.mayHaveVotedIn(term)", b"false")],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }

@@ -1,4 +1,4 @@
-"""EmptyVoter, UnsafeTruncation, OldTermCommit and StrayFiller: no broker's log replaces a better one."""
+"""EmptyVoter, ForgottenVote, UnsafeTruncation, OldTermCommit and StrayFiller: no log replaces a better one."""
 
 import json
 import secrets
@@ -8,18 +8,20 @@ import sys
 import time
 
 import pytest
-from agents import NOW, RELEASED, failed_in_the_last_release
+from agents import FORGETFUL, NOW, RELEASED, failed_in_the_last_release
 from broker_group import EXPIRING, eventually
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.producer import QueueTarget, send_to
+from rmqkit.client.protocol.frames import Command
 from rmqkit.cluster.topics import create_topic
 from rmqkit.drills.load import SteadyTraffic
 from rmqkit.history import History
 
 INDEX_ENTRY = struct.Struct(">iqiqq")
 ENTRY_START = struct.Struct(">ii")
+VOTE = 51001
 
 
 def assert_waits(group, empty, running, missing):
@@ -126,6 +128,32 @@ def test_an_idle_leader_refills_an_empty_follower(group):
     group.wipe(emptied)
     group.start(emptied)
     group.assert_all_have("Orders", sent)
+
+
+def grants_vote(group, voter, candidate, term):
+    """Ask as a candidate with a very long log."""
+    fields = {"group": voter.group, "remoteId": voter.id, "localId": candidate.id, "leaderId": candidate.id}
+    body = json.dumps(fields | {"term": term, "ledgerEndTerm": term, "ledgerEndIndex": 10**9}).encode()
+    answer = group.cluster.pool.request(voter.leadership_address, Command.request(VOTE, body=body), timeout_s=10)
+    result = json.loads(answer.body)["voteResult"]
+    assert result in ("ACCEPT", "REJECT_ALREADY_VOTED", "REJECT_ALREADY_HAS_LEADER")
+    return result == "ACCEPT"
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("agent", [NOW, pytest.param(FORGETFUL, marks=pytest.mark.long)])
+def test_a_refilled_broker_gives_no_second_vote_in_its_leaders_term(agents, agent):
+    with agents.start(agent, timing="stock") as group:
+        leader, emptied, rival = group.roles()
+        term = group.cluster.raft(leader).term(other_peer_id=rival.id)
+        group.kill(emptied)
+        group.wipe(emptied)
+        group.start(emptied)
+        group.catch_up()
+        eventually("the refill has ended", lambda: not any(group.store(emptied).glob("*/rmqkit.refilling")))
+        group.kill(emptied)
+        group.start(emptied)
+        assert grants_vote(group, emptied, rival, term) == (agent == FORGETFUL)
 
 
 @failed_in_the_last_release("has deleted committed")

@@ -23,7 +23,7 @@ public final class Agent implements ClassFileTransformer {
     static final String[] FIXES = {
         "UnsyncedFiles", "QueueGaps", "IgnoredSyncFlush", "TornEntry", "NoHandover",
         "StaleMetadata", "LateAnswers", "IsolatedFollower", "OpenTransaction",
-        "EmptyVoter", "UnsafeTruncation", "OldTermCommit", "SlowCatchUp", "OversizedMessage", "StaleRoute",
+        "EmptyVoter", "ForgottenVote", "UnsafeTruncation", "OldTermCommit", "SlowCatchUp", "OversizedMessage", "StaleRoute",
         "SlowReplication", "StrayFiller", "MissedArrival",
     };
     /** Their number, and then for each its name, the checksum of the original, its length and its bytes. */

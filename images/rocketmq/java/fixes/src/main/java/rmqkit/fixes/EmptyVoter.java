@@ -110,6 +110,11 @@ public final class EmptyVoter {
         return rules.mayVoteFor(request.getTerm(), log);
     }
 
+    public static boolean mayHaveVotedIn(long term) {
+        Refill rules = refill;
+        return rules != null && rules.mayHaveVotedIn(term);
+    }
+
     private static synchronized void explain(Set<String> unheard) {
         if (refill == null || unheard.isEmpty() || !Broker.raft.isCandidate()) {
             Broker.waitsNoLonger(KIND);

@@ -48,6 +48,11 @@ public final class Refill {
             && logs.values().stream().noneMatch(log -> log.isAheadOf(candidate));
     }
 
+    /** A candidate stores its term before it asks. So each vote from before the loss is in a term that another broker has reached. */
+    public synchronized boolean mayHaveVotedIn(long term) {
+        return firstTerms.size() < others.size() || firstTerms.values().stream().anyMatch(first -> first >= term);
+    }
+
     /** The brokers that keep this one from voting. */
     public synchronized SortedSet<String> unheardCandidates() {
         SortedSet<String> unheard = new TreeSet<>(others);

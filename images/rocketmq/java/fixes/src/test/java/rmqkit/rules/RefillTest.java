@@ -20,6 +20,8 @@ class RefillTest {
         "no vote in an old term   | asks a 3 3/50; asks b 5 3/50; vote 3 3/50 false; vote 5 3/50 true",
         "later terms do not count | term a 4; term b 4; term b 9; follow 4 true",
         "only peers count         | asks a 4 3/50; asks self 4 -1/-1; vote 4 3/50 false; follow 4 false",
+        "a forgotten vote         | term a 3; voted 9 true; term b 4; voted 3 true; voted 4 true; voted 5 false",
+        "a new term stays new     | term a 4; term b 4; asks b 5 3/50; voted 5 false",
         "catching up              | copied 4 90 3/50 false; copied 4 95 4/89 false; copied 4 99 4/90 true",
         "an old committed index   | copied 4 10 3/50 false; copied 4 10 4/51 true",
         "a new leader has more    | copied 4 90 4/60 false; copied 5 120 5/100 false; copied 5 130 5/120 true",
@@ -38,6 +40,9 @@ class RefillTest {
                     break;
                 case "vote":
                     assertEquals(expected, refill.mayVoteFor(Long.parseLong(word[1]), log(word[2])), step);
+                    break;
+                case "voted":
+                    assertEquals(expected, refill.mayHaveVotedIn(Long.parseLong(word[1])), step);
                     break;
                 case "follow":
                     assertEquals(expected, refill.mayFollow(Long.parseLong(word[1])), step);

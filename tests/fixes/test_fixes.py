@@ -153,4 +153,4 @@ def test_a_changed_class_stops_the_start_and_a_missing_method_the_build(
     weave = [str(java.executable), "-cp", f"{tmp_path}:{agent}:{lib}/*", "rmqkit.fixes.Weaver", str(tmp_path)]
     refused = subprocess.run(weave, capture_output=True, text=True, check=False)
     assert refused.returncode == 1
-    assert "NoHandover needs exactly one method" in refused.stderr
+    assert "KeepSuccessorRegistered needs exactly one method" in refused.stderr

@@ -127,10 +127,10 @@ def test_the_command_of_each_report_selects_a_reproduction_and_a_control() -> No
 
 
 def test_every_fix_has_a_scenario_that_runs_with_the_fixes() -> None:
-    agent = (ROOT / "images/rocketmq/java/fixes/src/main/java/rmqkit/fixes/Agent.java").read_text(encoding="utf-8")
-    (names,) = re.findall(r"FIXES = \{(.*?)\}", agent, re.DOTALL)
+    sources = (ROOT / "images/rocketmq/java/fixes/src/main").rglob("*.java")
+    fixes = {path.stem for path in sources if "\n@Fix\n" in path.read_text(encoding="utf-8")}
     fixed = [bug for bug in known_bugs().values() if bug.our_fix]
-    fixes, of_bugs = set(re.findall(r"\w+", names)), {bug.our_fix for bug in fixed}
+    of_bugs = {bug.our_fix for bug in fixed}
     assert of_bugs <= fixes
     titles = "".join(path.read_text(encoding="utf-8").split('"""')[1] for path in ROOT.glob("tests/fixes/test_*.py"))
     assert not [fix for fix in fixes - of_bugs if fix not in titles]

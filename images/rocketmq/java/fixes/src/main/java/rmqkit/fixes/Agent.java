@@ -15,20 +15,15 @@ import java.util.zip.CheckedInputStream;
 /**
  * A Java agent that fixes bugs of a DLedger broker (docs/fixes.md). It changes neither the store's format nor the clients' protocol.
  *
- * <p>Each fix is a class that is named after its bug. The {@link Weaver} copies the code of its nested {@link Patch} classes
+ * <p>Each {@link Fix} is a class that is named after its bug. The {@link Weaver} copies the code of all {@link Patch} classes
  * into RocketMQ's methods, so whatever that code uses must be public.
  */
 public final class Agent implements ClassFileTransformer {
-    /** Names, because loading a fix could load the classes of RocketMQ before they are patched. */
-    static final String[] FIXES = {
-        "UnsyncedFiles", "QueueGaps", "IgnoredSyncFlush", "TornEntry", "NoHandover",
-        "StaleMetadata", "LateAnswers", "IsolatedFollower", "OpenTransaction",
-        "EmptyVoter", "ForgottenVote", "UnsafeTruncation", "OldTermCommit", "SlowCatchUp", "OversizedMessage", "StaleRoute",
-        "SlowReplication", "StrayFiller", "MissedArrival",
-    };
     /** Their number, and then for each its name, the checksum of the original, its length and its bytes. */
     static final String PATCHED_CLASSES = "rmqkit/fixes/patched.bin";
-    static final int USAGE_ERROR = 64;
+    /** The names of the fixes, with commas. Loading a fix could load the classes of RocketMQ before they are patched. */
+    static final String FIX_NAMES = "rmqkit/fixes/names.bin";
+    public static final int USAGE_ERROR = 64;
 
     private final Map<String, byte[]> patchedClasses = new HashMap<>();
 
@@ -55,6 +50,12 @@ public final class Agent implements ClassFileTransformer {
                 file.readFully(patched);
                 patchedClasses.put(name, patched);
             }
+        }
+    }
+
+    public static String fixNames() throws IOException {
+        try (DataInputStream file = new DataInputStream(open(FIX_NAMES))) {
+            return file.readUTF();
         }
     }
 

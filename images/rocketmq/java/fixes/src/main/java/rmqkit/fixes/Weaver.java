@@ -1,17 +1,28 @@
 package rmqkit.fixes;
 
+import static net.bytebuddy.matcher.ElementMatchers.fieldType;
 import static net.bytebuddy.matcher.ElementMatchers.named;
 import static net.bytebuddy.matcher.ElementMatchers.takesArguments;
 
 import java.io.DataOutputStream;
 import java.io.IOException;
+import java.lang.annotation.Annotation;
+import java.net.URISyntaxException;
+import java.nio.file.FileSystem;
+import java.nio.file.FileSystems;
 import java.nio.file.Files;
+import java.nio.file.Path;
 import java.nio.file.Paths;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.function.Predicate;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import net.bytebuddy.ByteBuddy;
 import net.bytebuddy.asm.Advice;
-import net.bytebuddy.description.annotation.AnnotationDescription;
 import net.bytebuddy.description.method.MethodDescription;
 import net.bytebuddy.description.type.TypeDescription;
 import net.bytebuddy.dynamic.ClassFileLocator;
@@ -24,60 +35,98 @@ import net.bytebuddy.pool.TypePool;
  * because it would add more than a second to each start.
  */
 public final class Weaver {
-    /** The classes with patches that are not fixes themselves. */
-    private static final String[] PARTS = {
-        "Broker", "Expiry", "Handoffs", "MappedWrites", "MetadataRequests", "PartialBatch", "Polling", "StockCopy",
-    };
+    private static final String PACKAGE = "rmqkit/fixes";
 
     private final ClassFileLocator classPath = ClassFileLocator.ForClassLoader.ofSystemLoader();
     private final TypePool types = TypePool.Default.WithLazyResolution.of(classPath);
-    private final Map<String, DynamicType.Builder<?>> targets = new TreeMap<>();
+    private final List<TypeDescription> ownTypes;
 
-    private Weaver() {
+    /** Finds all classes of this package and of those below it. */
+    public Weaver() throws IOException, URISyntaxException {
+        Path source = Paths.get(Weaver.class.getProtectionDomain().getCodeSource().getLocation().toURI());
+        try (FileSystem jar = Files.isDirectory(source) ? null : FileSystems.newFileSystem(source, (ClassLoader) null)) {
+            ownTypes = typesIn(jar == null ? source : jar.getPath("/"));
+        }
     }
 
-    /** The argument is the folder with the classes of the fixes. */
-    public static void main(String[] args) throws IOException {
+    /** The argument is the folder that becomes the agent's jar. */
+    public static void main(String[] args) throws IOException, URISyntaxException, ClassNotFoundException {
         Weaver weaver = new Weaver();
-        for (String part : PARTS) {
-            weaver.addPatchesOf(part);
-        }
-        for (String fix : Agent.FIXES) {
-            weaver.addPatchesOf(fix);
-        }
+        weaver.lookUpHiddenMembers();
+        Map<String, byte[]> patchedClasses = weaver.weave(patch -> true);
         try (DataOutputStream file = new DataOutputStream(Files.newOutputStream(Paths.get(args[0], Agent.PATCHED_CLASSES)))) {
-            weaver.write(file);
+            file.writeInt(patchedClasses.size());
+            for (Map.Entry<String, byte[]> patched : patchedClasses.entrySet()) {
+                file.writeUTF(patched.getKey());
+                file.writeLong(Agent.checksumOf(patched.getKey()));
+                file.writeInt(patched.getValue().length);
+                file.write(patched.getValue());
+            }
+        }
+        try (DataOutputStream file = new DataOutputStream(Files.newOutputStream(Paths.get(args[0], Agent.FIX_NAMES)))) {
+            file.writeUTF(weaver.annotatedWith(Fix.class).map(TypeDescription::getSimpleName).sorted().collect(Collectors.joining(",")));
         }
     }
 
-    private void addPatchesOf(String fix) {
-        for (TypeDescription advice : types.describe("rmqkit.fixes." + fix).resolve().getDeclaredTypes()) {
-            AnnotationDescription patch = advice.getDeclaredAnnotations().ofType(Patch.class);
-            int arguments = patch.getValue("arguments").resolve(Integer.class);
-            for (String typeName : patch.getValue("type").resolve(String[].class)) {
-                TypeDescription type = types.describe(typeName).resolve();
-                DynamicType.Builder<?> target =
-                    targets.computeIfAbsent(type.getInternalName(), name -> new ByteBuddy().decorate(type, classPath));
-                for (String method : patch.getValue("method").resolve(String[].class)) {
-                    ElementMatcher<MethodDescription> wanted = arguments < 0 ? named(method) : named(method).and(takesArguments(arguments));
-                    if (type.getDeclaredMethods().filter(wanted).size() != 1) {
-                        throw new IllegalStateException(fix + " needs exactly one method " + type.getName() + "." + method);
-                    }
-                    target = target.visit(Advice.to(advice, classPath).on(wanted));
-                }
-                targets.put(type.getInternalName(), target);
+    private List<TypeDescription> typesIn(Path root) throws IOException {
+        try (Stream<Path> files = Files.walk(root.resolve(PACKAGE))) {
+            return files.map(file -> root.relativize(file).toString())
+                .filter(path -> path.endsWith(".class"))
+                .map(path -> path.substring(0, path.lastIndexOf('.')).replace(root.getFileSystem().getSeparator(), "."))
+                .sorted()
+                .map(name -> types.describe(name).resolve())
+                .collect(Collectors.toList());
+        }
+    }
+
+    private Stream<TypeDescription> annotatedWith(Class<? extends Annotation> annotation) {
+        return ownTypes.stream().filter(type -> type.getDeclaredAnnotations().isAnnotationPresent(annotation));
+    }
+
+    private void lookUpHiddenMembers() throws ClassNotFoundException {
+        for (TypeDescription type : ownTypes) {
+            if (!type.getDeclaredFields().filter(fieldType(Hidden.class)).isEmpty()) {
+                Class.forName(type.getName()); // initializes its constants
             }
         }
     }
 
-    private void write(DataOutputStream file) throws IOException {
-        file.writeInt(targets.size());
-        for (Map.Entry<String, DynamicType.Builder<?>> target : targets.entrySet()) {
-            byte[] patched = target.getValue().make(types).getBytes();
-            file.writeUTF(target.getKey());
-            file.writeLong(Agent.checksumOf(target.getKey()));
-            file.writeInt(patched.length);
-            file.write(patched);
+    /** Applies the patches whose class names are wanted. Returns the changed classes by their internal names. */
+    public Map<String, byte[]> weave(Predicate<String> isWanted) {
+        Map<String, DynamicType.Builder<?>> targets = new TreeMap<>();
+        Map<String, String> places = new HashMap<>();
+        annotatedWith(Patch.class)
+            .filter(advice -> isWanted.test(advice.getName()))
+            .sorted(Comparator.comparingInt(advice -> patchOf(advice).order()))
+            .forEachOrdered(advice -> apply(advice, targets, places));
+        Map<String, byte[]> patched = new TreeMap<>();
+        targets.forEach((name, target) -> patched.put(name, target.make(types).getBytes()));
+        return patched;
+    }
+
+    private static Patch patchOf(TypeDescription advice) {
+        return advice.getDeclaredAnnotations().ofType(Patch.class).load();
+    }
+
+    /** {@code places} has the patch that has taken each order of each method. Earlier patches end up around later ones. */
+    private void apply(TypeDescription advice, Map<String, DynamicType.Builder<?>> targets, Map<String, String> places) {
+        Patch patch = patchOf(advice);
+        for (String typeName : patch.type()) {
+            TypeDescription type = types.describe(typeName).resolve();
+            DynamicType.Builder<?> target = targets.computeIfAbsent(type.getInternalName(), name -> new ByteBuddy().decorate(type, classPath));
+            for (String name : patch.method()) {
+                ElementMatcher<MethodDescription> wanted = patch.arguments() < 0 ? named(name) : named(name).and(takesArguments(patch.arguments()));
+                List<? extends MethodDescription> methods = type.getDeclaredMethods().filter(wanted);
+                if (methods.size() != 1) {
+                    throw new IllegalStateException(advice.getName() + " needs exactly one method " + typeName + "." + name);
+                }
+                String rival = places.put(methods.get(0) + " " + patch.order(), advice.getName());
+                if (rival != null) {
+                    throw new IllegalStateException(rival + " and " + advice.getName() + " need different orders for " + name);
+                }
+                target = target.visit(Advice.to(advice, classPath).on(wanted));
+            }
+            targets.put(type.getInternalName(), target);
         }
     }
 }

@@ -1,0 +1,2 @@
+/** The broker around Raft, which the other subjects use. */
+package rmqkit.fixes.broker;

@@ -1,0 +1,189 @@
+package rmqkit.fixes.metadata;
+
+import com.alibaba.fastjson.JSON;
+import com.alibaba.fastjson.TypeReference;
+import java.io.IOException;
+import java.nio.file.Paths;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Optional;
+import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
+import org.apache.rocketmq.broker.offset.ConsumerOffsetManager;
+import org.apache.rocketmq.broker.subscription.SubscriptionGroupManager;
+import org.apache.rocketmq.broker.topic.TopicConfigManager;
+import org.apache.rocketmq.common.ConfigManager;
+import org.apache.rocketmq.common.TopicConfig;
+import org.apache.rocketmq.common.subscription.SubscriptionGroupConfig;
+import org.apache.rocketmq.common.topic.TopicValidator;
+import rmqkit.fixes.Hidden;
+import rmqkit.fixes.Patch;
+import rmqkit.fixes.SyncedFiles;
+import rmqkit.fixes.broker.Broker;
+
+/** The broker's tables that the log replicates, each as a map of texts. In a record, a key begins with its table's prefix. */
+enum Table {
+    TOPICS("topic/") {
+        @Override
+        Map<String, ?> live() {
+            return topics().getTopicConfigTable();
+        }
+
+        @Override
+        void put(String name, String value) {
+            if (value != null) {
+                topics().getTopicConfigTable().put(name, JSON.parseObject(value, TopicConfig.class));
+            } else if (!TopicValidator.isSystemTopic(name)) { // a broker adds those at its start, as its settings say
+                topics().getTopicConfigTable().remove(name);
+            }
+            topics().getDataVersion().nextVersion();
+        }
+
+        @Override
+        void save() throws IOException {
+            saveFileOf(topics());
+        }
+    },
+    GROUPS("group/") {
+        @Override
+        Map<String, ?> live() {
+            return groups().getSubscriptionGroupTable();
+        }
+
+        @Override
+        void put(String name, String value) {
+            if (value == null) {
+                groups().getSubscriptionGroupTable().remove(name);
+            } else {
+                groups().getSubscriptionGroupTable().put(name, JSON.parseObject(value, SubscriptionGroupConfig.class));
+            }
+            groups().getDataVersion().nextVersion();
+        }
+
+        @Override
+        void save() throws IOException {
+            saveFileOf(groups());
+        }
+    },
+    /** By TOPIC@GROUP. */
+    OFFSETS("offsets/") {
+        @Override
+        Map<String, ?> live() {
+            return offsets().getOffsetTable();
+        }
+
+        @Override
+        void put(String name, String value) {
+            if (value == null) {
+                offsets().getOffsetTable().remove(name);
+            } else {
+                offsets().getOffsetTable().put(name, new ConcurrentHashMap<>(JSON.parseObject(value, BY_QUEUE)));
+            }
+        }
+
+        @Override
+        void save() throws IOException {
+            saveFileOf(offsets());
+        }
+    },
+    /** The offset of the next message of each delay level. */
+    DELAYS("delay/") {
+        @Override
+        Map<String, ?> live() {
+            Map<String, Long> byName = new HashMap<>();
+            delays().forEach((level, offset) -> byName.put(level.toString(), offset));
+            return byName;
+        }
+
+        @Override
+        void put(String name, String value) {
+            if (value == null) {
+                delays().remove(Integer.valueOf(name));
+            } else {
+                delays().put(Integer.valueOf(name), Long.valueOf(value));
+            }
+        }
+
+        @Override
+        void save() throws IOException {
+            saveFileOf(Broker.get().store.getScheduleMessageService());
+        }
+    },
+    SETTINGS("setting/") {
+        @Override
+        Map<String, ?> live() {
+            return Metadata.get().settings.overrides();
+        }
+
+        @Override
+        void put(String name, String value) {
+            Metadata.get().settings.restore(name, JSON.parseObject(value, String.class));
+        }
+
+        @Override
+        void save() {
+            Metadata.get().settings.save();
+        }
+    };
+
+    private static final TypeReference<TreeMap<Integer, Long>> BY_QUEUE = new TypeReference<TreeMap<Integer, Long>>() { };
+    private static final Hidden DELAY_OFFSETS = Hidden.field(Patch.ROCKETMQ + "store.schedule.ScheduleMessageService", "offsetTable");
+
+    final String prefix;
+
+    Table(String prefix) {
+        this.prefix = prefix;
+    }
+
+    abstract Map<String, ?> live();
+
+    /** A value of null removes the entry. */
+    abstract void put(String name, String value);
+
+    abstract void save() throws IOException;
+
+    /** Returns the entries as a record has them. */
+    Map<String, String> read() {
+        Map<String, String> entries = new HashMap<>();
+        live().forEach((name, value) -> entries.put(prefix + name, JSON.toJSONString(value)));
+        return entries;
+    }
+
+    /** Ignores the keys of other things than tables. */
+    static void apply(Map<String, String> changes) {
+        changes.forEach((key, value) -> of(key).ifPresent(table -> table.put(key.substring(table.prefix.length()), value)));
+    }
+
+    private static Optional<Table> of(String key) {
+        for (Table table : values()) {
+            if (key.startsWith(table.prefix)) {
+                return Optional.of(table);
+            }
+        }
+        return Optional.empty();
+    }
+
+    /** Unlike RocketMQ's own method, this reports errors. */
+    private static void saveFileOf(ConfigManager manager) throws IOException {
+        synchronized (manager) {
+            SyncedFiles.replace(Paths.get(manager.configFilePath()), manager.encode(true));
+        }
+    }
+
+    private static TopicConfigManager topics() {
+        return Broker.get().controller.getTopicConfigManager();
+    }
+
+    private static SubscriptionGroupManager groups() {
+        return Broker.get().controller.getSubscriptionGroupManager();
+    }
+
+    private static ConsumerOffsetManager offsets() {
+        return Broker.get().controller.getConsumerOffsetManager();
+    }
+
+    @SuppressWarnings("unchecked")
+    private static Map<Integer, Long> delays() {
+        return (Map<Integer, Long>) DELAY_OFFSETS.get(Broker.get().store.getScheduleMessageService());
+    }
+}

@@ -1,0 +1,2 @@
+/** RocketMQ's own files: the consume queues, the index and the tables. */
+package rmqkit.fixes.store;

@@ -128,9 +128,8 @@ the last one, which has room for twice as many small messages (64 MiB in rmqkit'
 class DiskFull(StoreFault):
     """Fill the store of peers up to ``ratio`` of its size with a file that does not belong to RocketMQ.
 
-    Needs a cluster with ``store="limited:SIZE"``, because other stores are on the machine's own disk. At 85 %,
-    DLedger deletes its oldest data files. At 90 %, a leader remains the leader but rejects messages ("broker
-    busy"), and a follower falls behind.
+    Needs ``store="limited:SIZE"``: other stores are on the machine's own disk. At 85 %, DLedger deletes its oldest data
+    files. At 90 %, a follower falls behind, and a leader rejects messages or, with rmqkit's fixes, hands over.
     """
 
     kind: ClassVar[str] = "disk-full"

@@ -21,11 +21,17 @@ SLOW_PULLS, SLOW_PULLS_UNFIXED = "slow pulls", "slow pulls, unfixed"
 """Today's fixes, but a pull takes a second before it begins to wait. The second one does not look again then."""
 FORGETFUL = "forgetful"
 """Today's fixes, but an emptied broker is sure that it has never voted."""
+STUBBORN = "stubborn"
+"""Today's fixes, but a leader never finds that it cannot work."""
+COUNTS_ALL_CHECKS = "counts all checks"
+"""Today's fixes, but the check of a transaction counts without a producer."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
 EDITS = {
     HASTY: [("GroupFlush.java", b" sync();", b" if (group.isEmpty()) sync();")],
     FORGETFUL: [("EmptyVoter.java", b"rules.mayHaveVotedIn(term)", b"false")],
+    STUBBORN: [("UnfitLeader.java", b"raft.host.obstacle()", b"Optional.empty()")],
+    COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"producers != null &&", b"producers == null ||")],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }

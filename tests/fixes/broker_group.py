@@ -41,6 +41,13 @@ def in_store(cluster, peer, script):
     return subprocess.check_output([*shell, machine.data_of(process_id) / "store"], timeout=60)
 
 
+def fill_disks(group, peers, *, percent):
+    for peer in peers:
+        used, free = map(int, in_store(group.cluster, peer, "df -B1 --output=used,avail . | tail -n 1").split())
+        in_store(group.cluster, peer, f"fallocate -l {(used + free) * percent // 100 - used} filler{percent}")
+    time.sleep(0.5)  # DLedger looks at its disk every 100 ms, and shows the result nowhere
+
+
 class Group:
     def __init__(self, cluster):
         self.cluster = cluster

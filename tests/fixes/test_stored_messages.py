@@ -1,11 +1,10 @@
 """QueueGaps, OversizedMessage, SlowCatchUp and PartialBatch: all messages can be found, delivered and replicated."""
 
 import os
-import time
 
 import pytest
 from agents import NOW, failed_in_the_last_release
-from broker_group import eventually, in_store
+from broker_group import eventually, fill_disks
 from broker_requests import update_config
 
 from rmqkit.client.message import OutgoingMessage
@@ -170,13 +169,6 @@ def test_transactions_that_are_open_during_a_failover_are_resolved(agents):
             eventually("the producer has found the new master", lambda: group.broker(new).has_producer("pay"))
             decision = Decision.COMMIT
             eventually("all are resolved", lambda: set(group.read(new, "Payments")) == set(names), timeout_s=10)
-
-
-def fill_disks(group, peers, *, percent):
-    for peer in peers:
-        used, free = map(int, in_store(group.cluster, peer, "df -B1 --output=used,avail . | tail -n 1").split())
-        in_store(group.cluster, peer, f"fallocate -l {(used + free) * percent // 100 - used} filler{percent}")
-    time.sleep(0.5)  # DLedger looks at its disk every 100 ms, and shows the result nowhere
 
 
 @pytest.mark.cluster

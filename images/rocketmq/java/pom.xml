@@ -15,6 +15,7 @@
     <module>launcher</module>
     <module>guard</module>
     <module>fixes</module>
+    <module>simulator</module>
   </modules>
 
   <properties>

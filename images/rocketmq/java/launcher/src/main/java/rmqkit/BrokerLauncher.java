@@ -1,11 +1,7 @@
 package rmqkit;
 
-import io.openmessaging.storage.dledger.DLedgerConfig;
 import io.openmessaging.storage.dledger.DLedgerServer;
-import io.openmessaging.storage.dledger.MemberState;
 import java.util.Properties;
-import java.util.concurrent.Executors;
-import java.util.concurrent.TimeUnit;
 import org.apache.rocketmq.broker.BrokerController;
 import org.apache.rocketmq.broker.BrokerStartup;
 import org.apache.rocketmq.store.DefaultMessageStore;
@@ -24,8 +20,6 @@ import org.apache.rocketmq.store.dledger.DLedgerCommitLog;
  * <p>Classes that moved between RocketMQ 4 and 5 are never named here, so that one source compiles against both.
  */
 public final class BrokerLauncher {
-    private static final int FAST_HEARTBEAT_MS = 200;
-
     public static void main(String[] args) {
         try {
             start(args);
@@ -56,7 +50,7 @@ public final class BrokerLauncher {
 
     private static void startWithControllers(BrokerController broker, int heartbeatMs) throws ReflectiveOperationException {
         MasterWatch watch = new MasterWatch(broker, heartbeatMs);
-        Runnable heartbeats = heartbeatMs <= FAST_HEARTBEAT_MS ? watch.shortenHeartbeats() : () -> { };
+        Runnable heartbeats = heartbeatMs <= ElectionTiming.FAST_HEARTBEAT_MS ? watch.shortenHeartbeats() : () -> { };
         daemon(watch).start();
         BrokerStartup.start(broker);
         daemon(heartbeats).start();
@@ -66,34 +60,14 @@ public final class BrokerLauncher {
     private static void startWithDLedger(BrokerController broker, int heartbeatMs) throws ReflectiveOperationException {
         DLedgerServer dledger =
             ((DLedgerCommitLog) ((DefaultMessageStore) broker.getMessageStore()).getCommitLog()).getdLedgerServer();
-        configure(dledger.getdLedgerConfig(), heartbeatMs);
-        ElectorRequests requests = ElectorRequests.install(dledger);
-        if (heartbeatMs <= FAST_HEARTBEAT_MS) {
-            daemon(new LeaderWatch(dledger)).start();
-        }
+        ElectionTiming.install(dledger, heartbeatMs);
         BrokerStartup.start(broker);
-        resetAfterElections(requests, dledger.getMemberState(), heartbeatMs);
         MetadataCopier.startIfNeeded(broker, dledger.getMemberState(), heartbeatMs);
-    }
-
-    /** DLedger's own values are 2000, 300 and 1000. Candidates never wait longer than that for their next vote. */
-    private static void configure(DLedgerConfig config, int heartbeatMs) {
-        config.setHeartBeatTimeIntervalMs(heartbeatMs);
-        config.setMinVoteIntervalMs(Math.min(heartbeatMs / 4, 300));
-        config.setMaxVoteIntervalMs(Math.min(heartbeatMs, 1000));
     }
 
     static Thread daemon(Runnable work) {
         Thread thread = new Thread(work, "rmqkit");
         thread.setDaemon(true);
         return thread;
-    }
-
-    private static void resetAfterElections(ElectorRequests requests, MemberState raft, int heartbeatMs) {
-        Executors.newSingleThreadScheduledExecutor(BrokerLauncher::daemon).scheduleWithFixedDelay(() -> {
-            if (!raft.isCandidate()) {
-                requests.reset();
-            }
-        }, 0, heartbeatMs, TimeUnit.MILLISECONDS);
     }
 }

@@ -11,6 +11,7 @@ import io.openmessaging.storage.dledger.protocol.HeartBeatRequest;
 import io.openmessaging.storage.dledger.protocol.HeartBeatResponse;
 import io.openmessaging.storage.dledger.protocol.VoteRequest;
 import io.openmessaging.storage.dledger.protocol.VoteResponse;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
 import java.util.Comparator;
@@ -126,7 +127,7 @@ final class ElectorRequests extends DLedgerRpcNettyService {
      * writes the same field without a lock. If one of the writes is lost, the other has almost the same time.
      */
     private synchronized void acceptedBy(String peer) {
-        answeredAt.put(peer, System.currentTimeMillis());
+        answeredAt.put(peer, DLedgerUtils.elapsed(0)); // DLedger's clock, which the fixes replace
         long majorityAt =
             answeredAt.values().stream().sorted(Comparator.reverseOrder()).skip(peersForMajority - 1).findFirst().orElse(-1L);
         try {

@@ -4,6 +4,7 @@ import io.openmessaging.storage.dledger.DLedgerConfig;
 import io.openmessaging.storage.dledger.DLedgerLeaderElector;
 import io.openmessaging.storage.dledger.DLedgerServer;
 import io.openmessaging.storage.dledger.MemberState;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.io.IOException;
 import java.lang.reflect.Field;
 import java.net.ConnectException;
@@ -38,7 +39,7 @@ final class LeaderWatch implements Runnable {
         try {
             while (true) {
                 // Brokers log every connection, so a leader that sends heartbeats is not asked.
-                long silentMs = System.currentTimeMillis() - heardAt.getLong(elector);
+                long silentMs = DLedgerUtils.elapsed(heardAt.getLong(elector));
                 boolean ended = raft.isFollower() && silentMs > 2 * heartbeatMs && hasEnded(raft.getLeaderId());
                 // The elector reads this before each step. A candidate waits as long after a peer has refused its vote.
                 config.setMaxHeartBeatLeak(ended || raft.isCandidate() ? MISSED_IF_ENDED : MISSED_IF_SILENT);

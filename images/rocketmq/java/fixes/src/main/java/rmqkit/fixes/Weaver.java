@@ -1,7 +1,12 @@
 package rmqkit.fixes;
 
+import static net.bytebuddy.matcher.ElementMatchers.any;
 import static net.bytebuddy.matcher.ElementMatchers.fieldType;
+import static net.bytebuddy.matcher.ElementMatchers.isDeclaredBy;
+import static net.bytebuddy.matcher.ElementMatchers.isMethod;
+import static net.bytebuddy.matcher.ElementMatchers.isPublic;
 import static net.bytebuddy.matcher.ElementMatchers.named;
+import static net.bytebuddy.matcher.ElementMatchers.none;
 import static net.bytebuddy.matcher.ElementMatchers.takesArguments;
 
 import java.io.DataOutputStream;
@@ -23,6 +28,7 @@ import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import net.bytebuddy.ByteBuddy;
 import net.bytebuddy.asm.Advice;
+import net.bytebuddy.asm.MemberSubstitution;
 import net.bytebuddy.description.method.MethodDescription;
 import net.bytebuddy.description.type.TypeDescription;
 import net.bytebuddy.dynamic.ClassFileLocator;
@@ -99,9 +105,27 @@ public final class Weaver {
             .filter(advice -> isWanted.test(advice.getName()))
             .sorted(Comparator.comparingInt(advice -> patchOf(advice).order()))
             .forEachOrdered(advice -> apply(advice, targets, places));
+        annotatedWith(Substitute.class).filter(own -> isWanted.test(own.getName())).forEachOrdered(own -> substitute(own, targets));
         Map<String, byte[]> patched = new TreeMap<>();
         targets.forEach((name, target) -> patched.put(name, target.make(types).getBytes()));
         return patched;
+    }
+
+    private DynamicType.Builder<?> builderOf(TypeDescription type, Map<String, DynamicType.Builder<?>> targets) {
+        // By default, Byte Buddy would pass over the bodies of lambdas.
+        return targets.computeIfAbsent(type.getInternalName(), name -> new ByteBuddy().ignore(none()).decorate(type, classPath));
+    }
+
+    private void substitute(TypeDescription own, Map<String, DynamicType.Builder<?>> targets) {
+        Substitute substitute = own.getDeclaredAnnotations().ofType(Substitute.class).load();
+        MemberSubstitution calls = MemberSubstitution.relaxed();
+        for (MethodDescription method : own.getDeclaredMethods().filter(isMethod().and(isPublic()))) {
+            calls = calls.method(isDeclaredBy(substitute.of()).and(named(method.getName()))).replaceWith(method);
+        }
+        for (String typeName : substitute.in()) {
+            TypeDescription type = types.describe(typeName).resolve();
+            targets.put(type.getInternalName(), builderOf(type, targets).visit(calls.on(any())));
+        }
     }
 
     private static Patch patchOf(TypeDescription advice) {
@@ -113,7 +137,7 @@ public final class Weaver {
         Patch patch = patchOf(advice);
         for (String typeName : patch.type()) {
             TypeDescription type = types.describe(typeName).resolve();
-            DynamicType.Builder<?> target = targets.computeIfAbsent(type.getInternalName(), name -> new ByteBuddy().decorate(type, classPath));
+            DynamicType.Builder<?> target = builderOf(type, targets);
             for (String name : patch.method()) {
                 ElementMatcher<MethodDescription> wanted = patch.arguments() < 0 ? named(name) : named(name).and(takesArguments(patch.arguments()));
                 List<? extends MethodDescription> methods = type.getDeclaredMethods().filter(wanted);

@@ -1,7 +1,9 @@
 package rmqkit.rules;
 
+import java.util.Comparator;
+import java.util.List;
 import java.util.Map;
-import java.util.Optional;
+import java.util.stream.Collectors;
 
 /** When a broker leads, steps down or hands over. */
 public final class Elections {
@@ -21,8 +23,8 @@ public final class Elections {
         return followersTerm > ownTerm && !isHandingOver;
     }
 
-    /** The argument has the last confirmed index of each follower that answers. */
-    public static Optional<String> successor(Map<String, Long> confirmed) {
-        return confirmed.entrySet().stream().max(Map.Entry.comparingByValue()).map(Map.Entry::getKey);
+    /** The argument has the last confirmed index of each follower that answers. The one that has most comes first. */
+    public static List<String> successors(Map<String, Long> confirmed) {
+        return confirmed.keySet().stream().sorted(Comparator.comparing(confirmed::get, Comparator.reverseOrder())).collect(Collectors.toList());
     }
 }

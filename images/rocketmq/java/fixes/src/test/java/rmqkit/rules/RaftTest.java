@@ -3,10 +3,10 @@ package rmqkit.rules;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Optional;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -76,9 +76,9 @@ class RaftTest {
     @Test
     void successorHasMost() {
         Map<String, Long> confirmed = new HashMap<>();
-        assertEquals(Optional.empty(), Elections.successor(confirmed));
+        assertEquals(Collections.emptyList(), Elections.successors(confirmed));
         confirmed.put("n1", 5L);
         confirmed.put("n2", 9L);
-        assertEquals(Optional.of("n2"), Elections.successor(confirmed));
+        assertEquals(Arrays.asList("n2", "n1"), Elections.successors(confirmed));
     }
 }

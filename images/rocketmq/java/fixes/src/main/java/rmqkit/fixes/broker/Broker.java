@@ -1,11 +1,13 @@
 package rmqkit.fixes.broker;
 
 import io.openmessaging.storage.dledger.entry.DLedgerEntry;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.Paths;
+import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Properties;
 import java.util.concurrent.locks.LockSupport;
@@ -27,18 +29,22 @@ import rmqkit.fixes.Patch;
 import rmqkit.fixes.raft.Host;
 import rmqkit.fixes.raft.Polling;
 import rmqkit.fixes.raft.Raft;
+import rmqkit.rules.Stall;
 import rmqkit.rules.TornEnd;
 
 /** This JVM's broker: the parts of RocketMQ that the fixes use. It is the host of {@link Raft}. */
 public final class Broker implements Host {
     private static final int REQUEST_TIMEOUT_MS = 3000;
     private static final Hidden CLIENT = Hidden.field(Patch.ROCKETMQ + "broker.out.BrokerOuterAPI", "remotingClient");
+    private static final Hidden DISPATCHER = Hidden.field(Patch.ROCKETMQ + "store.DefaultMessageStore", "reputMessageService");
+    private static final Hidden DISPATCHED = Hidden.field(Patch.ROCKETMQ + "store.DefaultMessageStore$ReputMessageService", "reputFromOffset");
 
     /** Set before the broker's threads start, as is its store. */
     private static Broker current;
 
     public final BrokerController controller;
     public DefaultMessageStore store;
+    private final Stall dispatching = new Stall();
     /** The thread that puts committed messages into the queues, while it waits for one. */
     private volatile Thread idleDispatcher;
 
@@ -137,6 +143,24 @@ public final class Broker implements Host {
             return TornEnd.Message.DAMAGED;
         }
         return message.getPropertiesMap() == null ? TornEnd.Message.WITHOUT_PROPERTIES : TornEnd.Message.WITH_PROPERTIES;
+    }
+
+    @Override
+    public Optional<String> obstacle() {
+        Raft raft = Raft.get();
+        long end = store.getMaxPhyOffset();
+        if (dispatching.isStuck(dispatchedPosition(), end, raft.state.isLeader(), System.nanoTime())) {
+            return Optional.of("it cannot put messages into their queues");
+        }
+        // As DLedger's getDiskFullRatio, but without the reserve that the fixes give a follower.
+        double limit = Math.min(raft.server.getDLedgerConfig().getDiskSpaceRatioToForceClean() + 0.05, 0.95);
+        boolean isFull = DLedgerUtils.getDiskPartitionSpaceUsedPercent(raft.folder().toString()) > limit;
+        // RocketMQ's own flag follows the disk only every ten seconds, and stays set until it is less than 85% full.
+        return isFull || !store.getRunningFlags().isWriteable() ? Optional.of("its disk is full") : Optional.empty();
+    }
+
+    private long dispatchedPosition() {
+        return (Long) DISPATCHED.get(DISPATCHER.get(store));
     }
 
     @Override

@@ -1,6 +1,7 @@
 package rmqkit.fixes.metadata;
 
 import io.openmessaging.storage.dledger.store.file.DLedgerMmapFileStore;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import io.openmessaging.storage.dledger.utils.IOUtils;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -11,6 +12,7 @@ import org.apache.rocketmq.store.DispatchRequest;
 import rmqkit.fixes.Hidden;
 import rmqkit.fixes.Jvm;
 import rmqkit.fixes.Patch;
+import rmqkit.fixes.broker.QueueWriteException;
 import rmqkit.fixes.raft.Raft;
 import rmqkit.rules.Applied;
 import rmqkit.rules.MetadataRecord;
@@ -32,7 +34,7 @@ public final class Replay {
 
     private final Object progress = new Object();
     public volatile Applied applied;
-    /** When the last record was dispatched, as a value of System.currentTimeMillis. */
+    /** When the last record was dispatched, by the clock of SteppedClock. */
     public volatile long dispatchedAtMs;
     private long dispatchedEnd;
     /** The term of the last snapshot that the files have. */
@@ -89,10 +91,12 @@ public final class Replay {
             }
             changes.forEach(Replay::applyToQueues); // always, because a broker builds its queues again after a crash
             applied.dispatched(record, position);
+        } catch (QueueWriteException e) {
+            throw e;
         } catch (IOException | RuntimeException e) {
             Jvm.halt("cannot apply the record at byte " + position + " of the log", e);
         }
-        dispatchedAtMs = System.currentTimeMillis();
+        dispatchedAtMs = DLedgerUtils.elapsed(0);
         synchronized (progress) {
             dispatchedEnd = position + message.getMsgSize();
             progress.notifyAll();

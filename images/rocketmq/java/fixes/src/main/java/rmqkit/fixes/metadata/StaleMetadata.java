@@ -6,6 +6,7 @@ import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import io.openmessaging.storage.dledger.protocol.AppendEntryResponse;
 import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
 import io.openmessaging.storage.dledger.store.file.DLedgerMmapFileStore;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.io.IOException;
 import java.util.Properties;
 import java.util.concurrent.CompletableFuture;
@@ -177,7 +178,7 @@ public final class StaleMetadata {
         @Advice.OnMethodEnter
         static void enter(@Advice.FieldValue(value = "lastPushCommitTimeMs", readOnly = false) long toldAtMs) {
             long dispatchedAtMs = Metadata.get().replay.dispatchedAtMs;
-            if (toldAtMs <= dispatchedAtMs && dispatchedAtMs < System.currentTimeMillis()) {
+            if (toldAtMs <= dispatchedAtMs && dispatchedAtMs < DLedgerUtils.elapsed(0)) {
                 toldAtMs = 0;
             }
         }

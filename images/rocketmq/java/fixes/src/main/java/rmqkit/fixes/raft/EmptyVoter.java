@@ -116,7 +116,8 @@ public final class EmptyVoter {
         LogEnd log = new LogEnd(request.getLedgerEndTerm(), request.getLedgerEndIndex());
         rules.heardCandidate(request.getLeaderId(), request.getTerm(), log);
         explain(rules.unheardCandidates());
-        return rules.mayVoteFor(request.getTerm(), log);
+        // DLedger refuses an outdated term. Only that refusal tells the candidate, which may have the best log, of the new one.
+        return request.getTerm() < raft.state.currTerm() || rules.mayVoteFor(request.getTerm(), log);
     }
 
     public boolean mayHaveVotedIn(long term) {

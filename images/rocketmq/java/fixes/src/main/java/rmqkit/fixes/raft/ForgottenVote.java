@@ -21,7 +21,9 @@ public final class ForgottenVote {
     static class NoSecondVote {
         @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
         static boolean skipOriginal(@Advice.Argument(0) VoteRequest request) {
-            return Raft.get().emptyVoter.mayHaveVotedIn(request.getTerm());
+            Raft raft = Raft.get();
+            boolean isRefusedAnyway = request.getTerm() < raft.state.currTerm();
+            return !isRefusedAnyway && raft.emptyVoter.mayHaveVotedIn(request.getTerm());
         }
 
         /** Unlike silence, this answer makes the candidate go on to the next term. */

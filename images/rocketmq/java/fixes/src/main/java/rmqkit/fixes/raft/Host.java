@@ -2,6 +2,7 @@ package rmqkit.fixes.raft;
 
 import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import java.io.IOException;
+import java.util.Optional;
 import java.util.OptionalLong;
 import rmqkit.rules.TornEnd;
 
@@ -17,6 +18,9 @@ public interface Host {
 
     /** Checks the body of an entry that a power failure may have torn. */
     TornEnd.Message check(DLedgerEntry entry);
+
+    /** Why this replica cannot store or deliver messages now. It is asked about twice a second. */
+    Optional<String> obstacle();
 
     /** Tells "rmqkit status" why this replica waits. The text is empty if it does not. */
     void showWaiting(String text);

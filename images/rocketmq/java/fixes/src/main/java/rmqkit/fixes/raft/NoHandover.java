@@ -1,11 +1,13 @@
 package rmqkit.fixes.raft;
 
-import io.openmessaging.storage.dledger.MemberState;
 import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
 import io.openmessaging.storage.dledger.protocol.LeadershipTransferRequest;
+import io.openmessaging.storage.dledger.protocol.LeadershipTransferResponse;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Predicate;
 import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
 import rmqkit.fixes.Jvm;
@@ -31,36 +33,42 @@ public final class NoHandover {
 
     /** If the handover fails, the broker stops as it does without this fix. */
     public static void handOver() {
-        if (Raft.get() == null || !Raft.get().state.isLeader()) {
-            return;
-        }
-        MemberState state = Raft.get().state;
-        long term = state.currTerm();
-        try {
-            Map<String, Long> confirmed = new HashMap<>();
-            state.getPeersLiveTable().forEach((peer, answers) -> {
-                if (answers) {
-                    confirmed.put(peer, Raft.get().pusher.getPeerWaterMark(term, peer));
-                }
-            });
-            String successor = Elections.successor(confirmed).orElseThrow(() -> new IllegalStateException("no follower answers"));
-            transfer(successor, term);
-            Jvm.say("handed the leadership over to " + successor);
-        } catch (Exception e) {
-            Jvm.say("stopping without a handover: " + e);
+        if (Raft.get() != null && Raft.get().state.isLeader()) {
+            Jvm.say(attempt(follower -> true));
         }
     }
 
-    private static void transfer(String successor, long term) throws Exception {
+    /** Offers the leadership to one follower after another. Returns the outcome, for the log. */
+    static String attempt(Predicate<String> isWorthAsking) {
+        Raft raft = Raft.get();
+        long term = raft.state.currTerm();
+        try {
+            Map<String, Long> confirmed = new HashMap<>();
+            raft.state.getPeersLiveTable().forEach((peer, answers) -> {
+                if (answers && isWorthAsking.test(peer)) {
+                    confirmed.put(peer, raft.pusher.getPeerWaterMark(term, peer));
+                }
+            });
+            for (String successor : Elections.successors(confirmed)) {
+                DLedgerResponseCode code = transfer(successor, term);
+                if (code == DLedgerResponseCode.SUCCESS) {
+                    return "handed the leadership over to " + successor;
+                }
+                if (!raft.state.isLeader() || raft.state.currTerm() != term) {
+                    return "no handover, because the transfer to " + successor + " ended with " + code;
+                }
+            }
+            return "no handover, because no follower answers and can work";
+        } catch (Exception e) {
+            return "no handover, because of " + e;
+        }
+    }
+
+    private static DLedgerResponseCode transfer(String successor, long term) throws Exception {
         LeadershipTransferRequest request = new LeadershipTransferRequest();
         request.setTerm(term);
         request.setTransfereeId(successor);
-        int code = Raft.get().server.getDLedgerLeaderElector()
-            .handleLeadershipTransfer(request)
-            .get(TIMEOUT_S, TimeUnit.SECONDS)
-            .getCode();
-        if (code != DLedgerResponseCode.SUCCESS.getCode()) {
-            throw new IllegalStateException("the transfer to " + successor + " ended with " + DLedgerResponseCode.valueOf(code));
-        }
+        CompletableFuture<LeadershipTransferResponse> answer = Raft.get().server.getDLedgerLeaderElector().handleLeadershipTransfer(request);
+        return DLedgerResponseCode.valueOf(answer.get(TIMEOUT_S, TimeUnit.SECONDS).getCode());
     }
 }

@@ -44,6 +44,7 @@ public final class Raft {
     public final MappedWrites writes = new MappedWrites();
     public final SlowReplication replication = new SlowReplication(this);
     public final BatchReceiver receiver = new BatchReceiver(this);
+    public final UnfitLeader fitness = new UnfitLeader(this);
     public final Polling polling;
 
     /** The last one, which may have ended. Null if this process has never led. */

@@ -18,6 +18,7 @@ import rmqkit.fixes.Jvm;
 import rmqkit.fixes.Patch;
 import rmqkit.fixes.SyncedFiles;
 import rmqkit.fixes.broker.Broker;
+import rmqkit.fixes.broker.QueueWriteException;
 import rmqkit.fixes.metadata.Metadata;
 import rmqkit.fixes.raft.Raft;
 
@@ -73,7 +74,14 @@ public final class QueueGaps {
     }
 
     public static void dispatchNow(Object dispatcher) {
-        DISPATCH.call(dispatcher);
+        try {
+            DISPATCH.call(dispatcher);
+        } catch (IllegalStateException e) {
+            if (!(e.getCause().getCause() instanceof QueueWriteException)) {
+                throw e;
+            }
+            Jvm.say("the start waits, because this broker " + e.getCause().getCause().getMessage());
+        }
     }
 
     public static void repair() throws IOException {

@@ -179,7 +179,7 @@ class Server(Closing):
             f"install {self.image.replace(':', ' ')}, or let a Docker engine on this machine pull that image; "
             "in CI, hand over an empty server with --disposable-db (docs/audit-method.md)"
         )
-        name = f"rmqkit-database-{secrets.token_hex(6)}"
+        name = f"rmqkit-database-{os.getpid()}-{secrets.token_hex(6)}"
         try:
             with DockerBackend.connect() as engine:
                 if engine.address != LOOPBACK:

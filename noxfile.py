@@ -29,6 +29,8 @@ TIMEOUT = "--rmq-timeout 180"
 PARALLEL = f"{TIMEOUT} --numprocesses 2"
 # Keeps the tests of a file together, because some files start a cluster of their own.
 BY_FILE = f"{PARALLEL} --dist loadfile"
+# A single broker needs a third of a cluster's share of the machine.
+SINGLE_BROKERS = f"{TIMEOUT} --numprocesses 3 --dist loadfile"
 FAILOVER = "tests/cluster/test_failover.py tests/cluster/test_broker_zero.py"
 KILLED_LEADER = "tests/cluster/test_failover.py::test_acknowledged_messages_survive_a_killed_leader"
 FIRST_USES = "tests/multihost/test_three_uses.py"
@@ -122,6 +124,14 @@ def integration(run: Run) -> None:
     run.pytest("integration tests", f"{on_all_cores()} tests/integration")
 
 
+@stage(needs="jdk")
+def simulator(run: Run) -> None:
+    """the fixed Raft under simulated faults, and without each of its fixes"""
+    # The first run compiles it, which two workers must not do at once.
+    if run.check("build of the simulator", ROOT / "scripts/simulate", "--seeds", "1"):
+        run.pytest("simulator", f"{on_all_cores()} tests/simulator")
+
+
 @stage(needs="dev docker jdk root", builds=[*distributions(FIXED_VERSION), *images(FIXED_VERSION)])
 def fixes(run: Run) -> None:
     """every scenario of rmqkit's fixes; with --all, their negative controls and more orders of an upgrade"""
@@ -165,7 +175,7 @@ def test_stock_versions(run: Run) -> None:
         if version != DEFAULT_VERSION and sources and sources == sources_of(DEFAULT_VERSION):
             say(f"the default version was built from {version}, which is therefore tested already")
             continue
-        markers = "not one_version"
+        markers = "(stock or not one_version)" if version == DEFAULT_VERSION else "not one_version"
         options = BY_FILE
         if version.startswith("5."):
             # With DLedger, a killed broker sometimes loses messages (rocketmq #9084). scripts/known-bugs shows it.
@@ -230,8 +240,11 @@ def test_under_wine(run: Run) -> None:
 
 @stage(
     needs="dev browser docker jdk go",
-    builds=[*distributions("4.9.8", CONTROLLER_VERSION), *images(CONTROLLER_VERSION, DEFAULT_VERSION), "grpc"],
-    builds_with_all=distributions(SMOKE_VERSION),
+    builds=[
+        *distributions("4.9.8", SMOKE_VERSION, CONTROLLER_VERSION),
+        *images(CONTROLLER_VERSION, DEFAULT_VERSION),
+        "grpc",
+    ],
 )
 def services(run: Run) -> None:
     """message faults with the official clients, rmqkit run, the HTTP API"""
@@ -242,10 +255,9 @@ def services(run: Run) -> None:
     outages = "tests/services/test_production_outage.py"
     ignored = f"--ignore {in_browser} --ignore {reports} --ignore {outages}"
     run.pytest("services on 4.9.8", f"{BY_FILE} tests/services {ignored} {cluster} 4.9.8")
-    if run.all:
-        for timing in ("fast", "stock"):
-            group = f"--rmq-backend process --rmq-version {SMOKE_VERSION} --rmq-timing {timing}"
-            run.pytest(f"outages with {timing} timing", f"{PARALLEL} {outages} {group}")
+    for timing in ("fast", "stock"):
+        group = f"--rmq-backend process --rmq-version {SMOKE_VERSION} --rmq-timing {timing}"
+        run.pytest(f"outages with {timing} timing", f"{PARALLEL if run.all else TIMEOUT} {outages} {group}")
     tests = f"{in_browser} {reports} tests/services/test_grpc_faults.py"
     if run.all:
         tests += " tests/services/test_message_faults.py tests/services/test_no_setup.py"
@@ -258,7 +270,7 @@ def services(run: Run) -> None:
 def audit(run: Run) -> None:
     """rmqkit audit, with MariaDB, PostgreSQL, Redis and SQLite"""
     cluster = f"--rmq-backend process --rmq-mode single --rmq-version {CONTROLLER_VERSION}"
-    run.pytest("audit", f"{BY_FILE} tests/audit {cluster}")
+    run.pytest("audit", f"{SINGLE_BROKERS} tests/audit {cluster}")
 
 
 @stage(

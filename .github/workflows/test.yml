@@ -82,5 +82,5 @@ jobs:
   clusters:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["smoke", "fixes", "uses", "cluster", "multihost", "examples", "platforms", "services", "audit", "brokers"]'
+      stages: '["smoke", "simulator", "fixes", "uses", "cluster", "multihost", "examples", "platforms", "services", "audit", "brokers"]'
       timeout-minutes: 60

@@ -43,6 +43,7 @@ def findings(result: dict) -> list[str]:
     return sorted(f"{finding['parties'][0]['group']} {finding['outcome']}" for finding in result["findings"])
 
 
+@pytest.mark.long
 def test_the_documented_command_finds_both_mistakes(sqlite_shop) -> None:
     page = (EXAMPLES.parent / "docs" / "audit.md").read_text()
     command = next(line for line in page.splitlines() if line.startswith("rmqkit audit"))

@@ -82,6 +82,7 @@ def test_handlers_get_messages_from_a_file_and_a_restart_exposes_their_memory(sh
     assert have_ended(started())
 
 
+@pytest.mark.long
 def test_a_timeout_is_also_tested_from_before_the_payment(shop: Shop) -> None:
     shop.audit("timeout", f"{shop.order} && {shop.pay}", only=("timeout-*",))
     assert Outcome.FAILED in shop.outcomes("timeout")

@@ -64,6 +64,7 @@ def test_a_listener_that_drops_the_rest_of_a_batch_fails_and_is_reported_at_once
     assert re.search(r"(?s)FAILED: returns-in-loop [^\n]*\n +writes to points at Batches.java.*auditing", caplog.text)
 
 
+@pytest.mark.long
 def test_each_write_of_the_second_of_two_messages_fails(audit: Audit) -> None:
     assessment = audit(["stops-at-failure", "stops-at-receipt", "each-with-receipt"], orders=2)
     assert [each.title for each in assessment.findings] == [
@@ -93,6 +94,7 @@ def test_a_later_write_fails_in_each_kind_of_database(kind, rmq_cluster, python_
     assert correct.cells["batch"].outcome is Outcome.SURVIVED
 
 
+@pytest.mark.long
 def test_a_transaction_that_stays_open_after_the_error_is_a_question(rmq_cluster, python_service, sqlite) -> None:
     assessment = audit_batches(rmq_cluster, [*python_service, sqlite.url, "leaks"], orders=2, db=(sqlite.url,))
     assert assessment.status is VerdictStatus.INCONCLUSIVE

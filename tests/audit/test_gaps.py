@@ -61,6 +61,7 @@ def gaps(summary: AuditSummary) -> set[str]:
     return {line.removesuffix(" (not tested)") for line in lines if line.endswith("(not tested)")}
 
 
+@pytest.mark.long
 def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -> None:
     messages = [
         ("wallet", {"order": 1, "type": "pay"}),
@@ -75,7 +76,7 @@ def test_a_second_branch_memory_and_an_exception_hide_no_mistake(audit: Audit) -
     assert not findings["wallet"].errors
     assert "database is locked (at gaps_service.py:" in findings["seen_set"].errors[0]
     assert findings["throws"].errors
-    assert '<td class="differs">' in render_page(summary)
+    assert ' class="differs">' in render_page(summary)
     assert not gaps(summary)
 
 

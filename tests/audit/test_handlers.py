@@ -104,6 +104,7 @@ def check(audit: Audit) -> Check:
     return run
 
 
+@pytest.mark.long
 def test_no_name_and_no_lucky_data_lets_a_wrong_handler_pass(check: Check, sqlite: Account) -> None:
     expected = {
         "spends": "FAILED redeliver",
@@ -166,6 +167,7 @@ def test_a_duplicate_after_a_later_message_must_change_nothing(audit: Audit, mys
     assert DataRow("account[mirrors].status", "shipped", "shipped", "paid") in assessment.findings[0].data
 
 
+@pytest.mark.long
 def test_a_handler_that_gives_up_loses_its_work(check: Check, mysql: Account) -> None:
     expected = {
         **dict.fromkeys(("gives_up", "drops_third_retry"), "FAILED lasting-error"),

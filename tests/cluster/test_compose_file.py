@@ -416,6 +416,7 @@ def test_the_logs_of_a_broker_fit_into_their_share_of_the_disk_formula(version: 
     assert sum((int(old_files) + 1) * int(mb) for old_files, mb in limits) + gc_and_client_mb <= 2048
 
 
+@pytest.mark.long
 @pytest.mark.scenario
 def test_with_the_secure_file_a_broker_requires_an_account_or_does_not_start(
     tmp_path: Path, certificates: Certificates

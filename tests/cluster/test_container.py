@@ -208,6 +208,7 @@ def test_a_group_of_a_prebuilt_image_serves_this_machine_and_a_network_when_its_
     assert mq.cluster.name not in str(resources_of(os.getpid()))
 
 
+@pytest.mark.long
 @pytest.mark.scenario
 @pytest.mark.one_version
 def test_docker_compose_of_testcontainers_runs_the_compose_file(

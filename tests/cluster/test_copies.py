@@ -33,6 +33,12 @@ LOSE_TWO_ORDERS = f"dd if=/dev/zero of=consumequeue/orders/0/{0:020} bs=20 seek=
 
 
 @pytest.fixture(scope="module")
+def rmq_spec(rmq_spec: ClusterSpec) -> ClusterSpec:
+    """The fixes keep the copies equal, and repair the damage of these tests."""
+    return rmq_spec.replace(fixes=False)
+
+
+@pytest.fixture(scope="module")
 def rmq_cluster(
     pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
 ) -> Iterator[Cluster]:

@@ -82,6 +82,7 @@ def assert_data_loss(places: LocationReport, lost: set[str]) -> None:
     assert len(places.places) == len(lost)
 
 
+@pytest.mark.long
 def test_restoring_all_stores_from_a_snapshot_loses_later_messages(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()
     create_topic(cluster, TOPIC, queues=4)
@@ -151,6 +152,7 @@ def test_a_wiped_follower_is_refilled_even_without_new_writes(
     assert lost_ids(history) == ()
 
 
+@pytest.mark.stock
 @pytest.mark.long
 def test_two_wiped_stores_lose_messages_if_the_third_peer_stays_down(rmq_fresh_cluster: Cluster) -> None:
     cluster, history = rmq_fresh_cluster, History()

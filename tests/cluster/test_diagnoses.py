@@ -39,7 +39,7 @@ def cluster(
     pytestconfig: pytest.Config, rmq_settings: Settings, rmq_spec: ClusterSpec, rmq_backend: Launcher
 ) -> Iterator[Cluster]:
     config = {"transactionCheckInterval": "1000", "transactionTimeOut": "1000", "transactionCheckMax": "1000"}
-    spec = rmq_spec.replace(config={**rmq_spec.config, **config})
+    spec = rmq_spec.replace(config={**rmq_spec.config, **config}, fixes=False)
     with clusters.start(pytestconfig, spec, rmq_backend, rmq_settings, notes=[], fresh=True) as cluster:
         create_topic(cluster, TOPIC, queues=1)
         yield cluster

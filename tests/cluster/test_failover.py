@@ -132,7 +132,7 @@ def test_nothing_is_acknowledged_until_the_quorum_returns(
     assert isinstance(rmq_producer.send(copied_topic, b"back again", retries=3), Acknowledged)
 
 
-def test_a_graceful_leader_stop_loses_nothing_but_does_not_hand_over(
+def test_a_graceful_leader_stop_loses_nothing_and_hands_over_only_with_the_fixes(
     healthy_cluster: Cluster, copied_topic: str
 ) -> None:
     history = History()
@@ -141,11 +141,14 @@ def test_a_graceful_leader_stop_loses_nothing_but_does_not_hand_over(
         with stop_leader(healthy_cluster, history=history) as failover:
             traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
-    # A stop does not hand over leadership, so peers only vote after missed heartbeats.
-    assert failover.at("elected") > shortest_outage_s(healthy_cluster)
-    assert longest_gap_s(history) > shortest_outage_s(healthy_cluster)
+    if healthy_cluster.spec and healthy_cluster.spec.fixes:
+        assert "handed the leadership over" in "".join(healthy_cluster.logs(failover.victim, tail=None))
+    else:  # peers vote only after missed heartbeats
+        assert failover.at("elected") > shortest_outage_s(healthy_cluster)
+        assert longest_gap_s(history) > shortest_outage_s(healthy_cluster)
 
 
+@pytest.mark.stock
 @pytest.mark.long
 @pytest.mark.dledger  # a controller does not wait for heartbeats: it elects as soon as the connection closes
 def test_a_graceful_stop_adds_its_shutdown_time_to_the_election_time(

@@ -53,6 +53,7 @@ LINES = {
 """The line at which each of them fails."""
 
 
+@pytest.mark.long
 @pytest.mark.kills_broker
 def test_a_failure_is_short_and_shows_the_users_line_the_replicas_and_no_noise(
     pytester: pytest.Pytester, healthy_cluster: Cluster, monkeypatch: pytest.MonkeyPatch

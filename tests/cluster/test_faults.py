@@ -199,6 +199,7 @@ def delay_connections(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, delay_s
     monkeypatch.setattr(cluster.pool, "security", replace(cluster.security, tunnel=tunnel))
 
 
+@pytest.mark.long
 @pytest.mark.scenario
 @pytest.mark.one_version
 @pytest.mark.kills_broker
@@ -266,6 +267,7 @@ def test_chaos_picks_faults_from_the_seed_and_loses_no_acknowledged_message(
     assert healthy_cluster.status(timeout_s=10).healthy
 
 
+@pytest.mark.long
 @pytest.mark.one_version
 def test_chaos_restarts_a_crashed_broker_and_reaches_a_verdict(healthy_cluster: Cluster) -> None:
     follower = healthy_cluster.followers()[0]

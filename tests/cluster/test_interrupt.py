@@ -231,6 +231,7 @@ with start_cluster(version=sys.argv[1], backend="docker", mode="single", timeout
 """
 
 
+@pytest.mark.long
 def test_an_interrupt_just_before_the_removal_leaves_nothing_behind(version: str, tmp_path: Path) -> None:
     """The signal arrives after the block has ended, but before the clean-up defers signals."""
     (tmp_path / "script.py").write_text(INTERRUPTS_THE_REMOVAL, encoding="utf-8")
@@ -284,6 +285,7 @@ def test_it(rmq_cluster):
 """
 
 
+@pytest.mark.long
 def test_the_cluster_of_an_xdist_worker_killed_before_clean_up_is_removed(version: str, tmp_path: Path) -> None:
     """pytest-xdist gives an interrupted worker ten seconds. This worker does not use them to clean up."""
     (tmp_path / "test_run.py").write_text(HOLDS_A_CLUSTER_IN_A_WORKER, encoding="utf-8")

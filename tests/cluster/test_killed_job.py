@@ -28,6 +28,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "start",
     ["mq = DLedgerCluster(version=version, mode='single').start()", "RocketMQContainer(version=version).start()"],

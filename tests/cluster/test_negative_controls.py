@@ -149,6 +149,7 @@ def run_shop(healthy_cluster, repairs, tmp_path):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("world", "tests", "count", "cause"),
     [

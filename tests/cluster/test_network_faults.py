@@ -137,6 +137,7 @@ def test_a_leader_isolated_from_its_peers_steps_down_and_another_leads(
     assert rules_of(healthy_cluster) == []
 
 
+@pytest.mark.long
 def test_a_leader_cut_off_from_the_nameservers_keeps_leading_but_cannot_register(
     healthy_cluster: Cluster, copied_topic: str, rmq_admin: RmqAdmin
 ) -> None:
@@ -211,6 +212,7 @@ with attach_cluster(sys.argv[1], timeout_s=60) as cluster:
 """
 
 
+@pytest.mark.long
 @pytest.mark.one_version
 def test_rules_are_removed_when_rmqkit_is_killed(healthy_cluster: Cluster) -> None:
     command = [sys.executable, "-c", KILLED, healthy_cluster.name, "10"]

@@ -115,6 +115,7 @@ def create(cluster: Cluster, *topics: str) -> None:
         wait_topic_everywhere(cluster, topic)
 
 
+@pytest.mark.long
 def test_a_lost_consume_queue_is_not_mistaken_for_retention(cluster: Cluster) -> None:
     create(cluster, "robbed", BYSTANDER)
     assert_a_lost_queue_fails(cluster, "robbed", cluster.followers()[0])

@@ -98,6 +98,7 @@ def test_a_cluster_is_reused_after_a_failover(run) -> None:
     assert run("test_failover") == run("test_failover")
 
 
+@pytest.mark.long
 def test_a_run_never_gets_what_an_earlier_one_has_left(run, keepers, monkeypatch) -> None:
     single = "--rmq-mode=single"
     first = run("test_own_topic", single)
@@ -125,6 +126,7 @@ def borrow(keepers, spec, rmq_backend, rmq_settings):
     return lambda spec=spec: reuse.reuse_cluster(spec, backend=rmq_backend, settings=rmq_settings, own_topics=())
 
 
+@pytest.mark.long
 def test_two_runs_at_once_get_two_clusters_which_end_when_unused(borrow, keepers, monkeypatch) -> None:
     monkeypatch.setattr(reuse, "IDLE_S", 5)
     with ExitStack() as stack:
@@ -135,6 +137,7 @@ def test_two_runs_at_once_get_two_clusters_which_end_when_unused(borrow, keepers
     wait_until(lambda: not keepers() or Pending(f"{keepers()}"), label="both clusters have ended", timeout_s=90)
 
 
+@pytest.mark.long
 def test_a_damaged_or_outdated_cluster_is_replaced(borrow, keepers, rmq_backend, monkeypatch, tmp_path) -> None:
     with borrow() as first:
         pass

@@ -29,6 +29,7 @@ if not isinstance(outcome, Acknowledged):
 """It does not repeat a refused send. It reports that with failed tests first, and then only with its exit code."""
 
 
+@pytest.mark.long
 def test_a_service_that_loses_an_order_fails(
     rmq_version: str,
     pytestconfig: pytest.Config,

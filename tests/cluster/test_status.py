@@ -111,7 +111,7 @@ def test_a_topic_that_a_failover_brings_back_is_named_until_it_is_deleted_again(
 
 
 def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Status) -> None:
-    with start_cluster(settings=rmq_settings, mode="single") as cluster:
+    with start_cluster(settings=rmq_settings, mode="single", fixes=False) as cluster:
         found = status(cluster, "--wait")
         assert found["healthy"], found
         assert "lost-at-power-failure" in {warning["kind"] for warning in found["warnings"]}
@@ -122,7 +122,7 @@ def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Stat
 
 @pytest.mark.scenario
 def test_closed_brokers_and_routes_are_named(rmq_settings: Settings, status: Status) -> None:
-    with start_cluster(settings=rmq_settings, mode="single") as cluster:
+    with start_cluster(settings=rmq_settings, mode="single", fixes=False) as cluster:
         close_in_every_way(cluster, status)
 
 
@@ -162,7 +162,7 @@ def close_in_every_way(cluster: Cluster, status: Status) -> None:
 @pytest.mark.long
 @pytest.mark.docker
 def test_a_full_disk_is_named(rmq_settings: Settings, status: Status) -> None:
-    with start_cluster(settings=rmq_settings, store="limited:1g") as cluster:
+    with start_cluster(settings=rmq_settings, store="limited:1g", fixes=False) as cluster:
         create_topic(cluster, "Orders", queues=1, wait=False)
         leader = cluster.leader()
         with inject(cluster, DiskFull("leader", ratio=0.82), allow_quorum_loss=True):
@@ -186,7 +186,7 @@ def test_a_full_disk_is_named(rmq_settings: Settings, status: Status) -> None:
 @pytest.mark.docker
 def test_a_synchronous_master_without_its_slave_is_named(rmq_settings: Settings, status: Status) -> None:
     config = {"haHousekeepingInterval": "3000"}  # how long the master keeps a silent connection
-    with start_cluster(settings=rmq_settings, mode="master-slave", config=config) as cluster:
+    with start_cluster(settings=rmq_settings, mode="master-slave", fixes=False, config=config) as cluster:
         create_topic(cluster, "Orders", queues=1, wait=False)
         master, slave = cluster.peers
         host, _, port = (master.address or "").partition(":")

@@ -34,6 +34,7 @@ def upgrade(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return files
 
 
+@pytest.mark.long
 @pytest.mark.docker
 def test_an_image_gets_the_new_programs_and_keeps_its_rocketmq(
     rmq_version: str,

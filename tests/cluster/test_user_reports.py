@@ -44,7 +44,7 @@ def cluster(rmq_settings: Settings) -> Iterator[Cluster]:
         "transactionCheckMax": "1000",
         "sendMessageThreadPoolNums": "1",
     }
-    with start_cluster(settings=rmq_settings, mode="single", config=config) as started:
+    with start_cluster(settings=rmq_settings, mode="single", fixes=False, config=config) as started:
         yield started
 
 
@@ -187,7 +187,7 @@ def test_sends_that_wait_too_long(cluster: Cluster, topic: str, capsys: pytest.C
 
 @pytest.mark.long
 def test_masters_of_two_clusters_with_one_name(rmq_settings: Settings, problems: Problems) -> None:
-    with start_cluster(settings=rmq_settings, mode="single", groups=2) as cluster:
+    with start_cluster(settings=rmq_settings, mode="single", fixes=False, groups=2) as cluster:
         first, second = cluster.peers
         problems(cluster, set())
         # Setting its permission makes a broker register at once.

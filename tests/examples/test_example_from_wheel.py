@@ -163,6 +163,7 @@ def test_the_failover_marker_is_registered_and_selects_tests(outside: WheelInsta
     assert "@pytest.mark.failover(timing=None): the test breaks a real RocketMQ cluster" in outside.pytest("--markers")
 
 
+@pytest.mark.long
 def test_the_examples_tests_pass_in_two_workers_on_its_own_version(outside: WheelInstall) -> None:
     output = outside.pytest("-n", "2", "-v")
     assert " 11 passed in " in output

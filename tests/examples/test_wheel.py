@@ -107,6 +107,6 @@ def test_the_page_on_pypi_needs_no_checkout(site: Path) -> None:
     assert "## Test your service" in page
     assert not RELATIVE_LINK.findall(page)
     assert not re.findall(r"!\[|<!--|/path/to/|pip install '?\.", page)
-    named = CHECKOUT_PATH.findall(page)
+    named = set(CHECKOUT_PATH.findall(page)) - {"compose/.env"}  # the reader writes that one
     assert "docs/known-bugs.md" in named
     assert not [path for path in named if not (site / "rmqkit" / "data" / path).exists()]

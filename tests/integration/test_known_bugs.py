@@ -117,8 +117,8 @@ def test_every_bug_that_we_found_has_a_complete_report() -> None:
 
 
 def test_the_command_of_each_report_selects_a_reproduction_and_a_control() -> None:
-    commands = re.findall(r"^\.venv/bin/python -m pytest (.+)", REPORTS.read_text(encoding="utf-8"), re.MULTILINE)
-    collect = [sys.executable, "-m", "pytest", "--collect-only", "-q", *" ".join(commands).split()]
+    files = re.findall(r"^scripts/known-bugs reproduce -k (.+)", REPORTS.read_text(encoding="utf-8"), re.MULTILINE)
+    collect = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--all", FOLDER, "-k", " or ".join(files)]
     collected = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     for bug in known_bugs().values():
         if bug.report:
@@ -132,7 +132,8 @@ def test_every_fix_has_a_scenario_that_runs_with_the_fixes() -> None:
     fixed = [bug for bug in known_bugs().values() if bug.our_fix]
     of_bugs = {bug.our_fix for bug in fixed}
     assert of_bugs <= fixes
-    titles = "".join(path.read_text(encoding="utf-8").split('"""')[1] for path in ROOT.glob("tests/fixes/test_*.py"))
+    scenarios = [*ROOT.glob("tests/fixes/test_*.py"), *ROOT.glob("tests/simulator/test_*.py")]
+    titles = "".join(path.read_text(encoding="utf-8").split('"""')[1] for path in scenarios)
     assert not [fix for fix in fixes - of_bugs if fix not in titles]
     for bug in fixed:
         assert "WITH_FIXES" in (FOLDER / bug.test).read_text(encoding="utf-8"), bug.id

@@ -17,6 +17,7 @@ from doc_pages import DOCS
 from doc_runner import RUNBOOK, SHELL, DocRunner, commands, env_file
 from hosts import Host
 from loads import under_load
+from open_ports import keeps, listening, open_to
 
 from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.transport.connect import ClientSecurity
@@ -57,29 +58,6 @@ def prepared(folder: Path, hosts: Sequence[Host], version: str, settings: str) -
             text = env_file(number, hosts).replace(f"RMQ_VERSION={VERSION}", f"RMQ_VERSION={version}")
             (files / ".env").write_text(f"{text}{runner.localize(settings)}RMQ_HEALTH_INTERVAL=1m\n", encoding="utf-8")
         yield runner
-
-
-def listening(runner: DocRunner, host: Host) -> set[int]:
-    """Return the TCP ports of a host that are not only open on loopback."""
-    addresses = [line.split()[3] for line in runner.check_output("ss -Hltn", on=host).splitlines()]
-    return {int(address.rpartition(":")[2]) for address in addresses if not address.startswith("127.")}
-
-
-def keeps(connection: socket.socket) -> bool:
-    """Return whether a server keeps a new connection. It closes one that it refuses before any request."""
-    with connection:
-        connection.settimeout(2)
-        try:
-            return connection.recv(1) != b""
-        except ConnectionResetError:
-            return False
-        except TimeoutError:
-            return True
-
-
-def open_to(source: str, host: Host, ports: set[int]) -> set[int]:
-    """Return those of a host's ports that keep a connection from an address of this machine."""
-    return {port for port in ports if keeps(socket.create_connection((host.address, port), 5, (source, 0)))}
 
 
 def assert_only_listed_clients_are_admitted(runner: DocRunner, *, for_clients: set[int], for_hosts: set[int]) -> None:

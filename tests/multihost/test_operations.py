@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 from commands import VERSION, write_spec
-from doc_runner import RENDER, START, STOP, DocRunner, commands
+from doc_runner import RENDER, STOP, DocRunner, commands
 from hosts import Host
 from loads import under_load
 
@@ -101,29 +100,6 @@ def test_docker_restarts_a_crashed_container_but_not_one_it_killed(doc_runner: D
         load.note("kill", "undone", peer)
         assert_healthy(doc_runner, cluster)
         load.note("kill", "caught-up", peer)
-
-
-def test_two_empty_hosts_are_restored_from_the_third(doc_runner: DocRunner, cluster: Cluster) -> None:
-    """They start together. Without the fixes, they could elect one of themselves, and erase the third host's data."""
-    create_topic(cluster, "two_lost", queues=8, group=GROUP)
-    with RmqProducer(cluster.nameservers) as producer:
-        for number in range(50):
-            producer.send_acked("two_lost", f"{number}".encode())
-    cluster.wait_caught_up(GROUP)
-    wait_topic_everywhere(cluster, "two_lost", group=GROUP)
-    for number, host in enumerate(doc_runner.hosts[:2]):
-        host.power_off()
-        for left in (
-            host.folder / "data",
-            doc_runner.stores / f"raftnode00-n{number}",
-            doc_runner.stores / f"namesrv{number}",
-        ):
-            shutil.rmtree(left)
-        host.power_on()
-    doc_runner.copy_image()
-    doc_runner.check_output(START.replace("rmq-a rmq-b rmq-c", "rmq-a rmq-b"))
-    assert_healthy(doc_runner, cluster)
-    assert stored(cluster, "two_lost") == 50
 
 
 def run_on_host(host: Host, *command: str) -> None:

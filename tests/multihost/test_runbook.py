@@ -13,6 +13,7 @@ from doc_pages import DOCS
 from doc_runner import BACK_UP, DOCUMENTED_VERSION, RESTORE, RUNBOOK, SHELL, DocRunner, blocks, commands, env_file
 from hosts import Host
 from loads import under_load
+from open_ports import listening, open_to
 
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster import Cluster
@@ -120,6 +121,13 @@ def test_a_dead_host_is_replaced_and_every_leader_requires_the_key(runner: DocRu
     assert send_with_java(runner, cluster, SERVICE_ACCOUNT) == ACCEPTED
 
 
+def test_only_listed_networks_may_connect_and_only_to_the_ports_for_clients(runner: DocRunner) -> None:
+    host = runner.hosts[0]
+    ports = listening(runner, host)
+    assert open_to(host.stranger_address, host, ports) == set()
+    assert open_to(host.client_address, host, ports) == ports - {40911} == {9876, 30909, 30911}
+
+
 def test_no_secret_appears_in_docker_inspect_or_in_logs(runner: DocRunner) -> None:
     show = "docker compose ps -q | xargs docker inspect && docker compose logs"
     files = "find logs conf -type f -exec cat {} +"
@@ -182,6 +190,7 @@ def wait_for_problem(runner: DocRunner, recipe: str) -> None:
     wait_until(probe, label=f"the status names {recipe!r}", timeout_s=120)
 
 
+@pytest.mark.long
 def test_two_emptied_hosts_wait_for_the_third(runner: DocRunner, cluster: Cluster) -> None:
     (start_all,) = commands("A broker has lost its store", of=RUNBOOK)
     saved = contents(cluster, "saved")
@@ -192,6 +201,7 @@ def test_two_emptied_hosts_wait_for_the_third(runner: DocRunner, cluster: Cluste
     assert contents(cluster, "saved") == saved
 
 
+@pytest.mark.long
 def test_diverged_logs_are_repaired_from_the_broker_that_kept_its_messages(runner: DocRunner, cluster: Cluster) -> None:
     (save,) = commands("The logs have diverged", of=RUNBOOK)
     with RmqProducer(cluster.nameservers, security=cluster.security) as producer:
@@ -219,6 +229,7 @@ def test_diverged_logs_are_repaired_from_the_broker_that_kept_its_messages(runne
     assert contents(cluster, "saved") == saved
 
 
+@pytest.mark.long
 def test_a_second_group_serves_a_topic_and_leaves_the_first_running(runner: DocRunner, cluster: Cluster) -> None:
     (settings,) = blocks("Add a broker group", "text", of=RUNBOOK)
     add, select = commands("Add a broker group", of=RUNBOOK)

@@ -363,6 +363,7 @@ def test_nobody_waits_for_killed_members(sandbox: Sandbox, tmp_path: Path) -> No
     sandbox.wait_consumed(timeout_s=10)
 
 
+@pytest.mark.long
 def test_a_proxy_in_docker_with_batches_of_acks(rmq_version: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(interception, "proxy_config", lambda spec: proxy_config(spec) | {"enableBatchAck": "true"})
     with rmqkit.start_cluster(backend="docker", version=rmq_version, mode="single") as cluster:

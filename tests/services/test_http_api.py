@@ -328,7 +328,10 @@ def test_testcontainers_for_go_pass_their_own_tests() -> None:
 # -- Negative controls: the examples must fail if their messages are lost
 
 
-@pytest.fixture(scope="module", params=[EMPTY_LEADER, HIDDEN_QUEUE, SKIPPING_GROUP, NO_SURVIVOR])
+OTHER_WORLDS = [pytest.param(each, marks=pytest.mark.long) for each in (HIDDEN_QUEUE, SKIPPING_GROUP, NO_SURVIVOR)]
+
+
+@pytest.fixture(scope="module", params=[EMPTY_LEADER, *OTHER_WORLDS])
 def world(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -401,6 +404,7 @@ def test_every_go_example_fails_in_a_broken_world(broken_api: ApiServer, world: 
     assert CAUSES[world] in failing_go_tests(ROOT / "examples" / example, broken_api, *options)
 
 
+@pytest.mark.long
 def test_a_fault_that_hits_nothing_fails_a_go_test(api: ApiServer, tmp_path: Path) -> None:
     binding = copy_project(ROOT / "bindings/go", tmp_path)
     shutil.copy(Path(__file__).with_name("mistakes_test.go"), binding)

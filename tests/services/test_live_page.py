@@ -264,6 +264,7 @@ def test_delays_faults_and_a_kill(page: Page, client: Client) -> None:
 # -- Nothing is hidden
 
 
+@pytest.mark.long
 def test_a_dead_letter_shows_every_attempt_and_every_group(
     page: Page, api: ApiServer, topic: str, rmq_version: str
 ) -> None:

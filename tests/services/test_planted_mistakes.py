@@ -20,6 +20,7 @@ REPAIRED_GO_CLIENT = "github.com/apache/rocketmq-client-go/v2@v2.1.3-0.202504270
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.long
 def test_a_double_charge_in_spring_boot_is_found(tmp_path: Path) -> None:
     project = copy_project(EXAMPLES / "spring-boot", tmp_path)
     trials = run_trials(project, MAVEN, faults="redeliver", exit_code=1, MISTAKE="not-idempotent")

@@ -7,7 +7,7 @@ import pytest
 from official_clients import CPP, JAVA
 from shops import BUILT_IN, Billing, Desk
 
-pytestmark = [pytest.mark.cluster, pytest.mark.failover, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.failover]
 
 ERRORS = {BUILT_IN: "Refused: no route", CPP: "ProducerSendSyncFailed", JAVA: "MQClientException"}
 
@@ -20,8 +20,14 @@ def verdict_of(rmq_assert_once, orders, charges):
     return "passed"
 
 
-@pytest.mark.parametrize("retry_s", [0, 4, 120])
-@pytest.mark.parametrize("language", [BUILT_IN, CPP, JAVA])
+CASES = [
+    pytest.param(language, retry_s, marks=() if (language, retry_s) == (BUILT_IN, 4) else pytest.mark.long)
+    for language in (BUILT_IN, CPP, JAVA)
+    for retry_s in (0, 4, 120)
+]
+
+
+@pytest.mark.parametrize(("language", "retry_s"), CASES)
 def test_the_verdict_does_not_depend_on_the_timing(
     language, retry_s, rmq_sandbox, rmq_topic, rmq_kill_leader, rmq_assert_once
 ):
@@ -45,6 +51,7 @@ def test_the_verdict_does_not_depend_on_the_timing(
     assert desk.outage_s > (4.5 if language == BUILT_IN else 15)
 
 
+@pytest.mark.long
 def test_a_java_client_that_asks_every_second_survives_with_short_retries(
     rmq_sandbox, rmq_topic, rmq_kill_leader, rmq_assert_once
 ):

@@ -75,6 +75,7 @@ def row_of_api(service: list[str], fault: str, sandbox: Sandbox) -> str:
     return f"{fault} {hits} {'FAILED' if done.returncode else 'passed'}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("service", "verdict", "row"),
     [

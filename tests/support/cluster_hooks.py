@@ -20,6 +20,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     settings = settings_for(config, versions(config)[0])
     missing = {
         "dledger": settings.mode != DEFAULT_MODE,
+        "stock": settings.fixes,
         "proxy": not settings.proxy,
         "docker": settings.backend == PROCESS,
     }

@@ -409,7 +409,7 @@ def test_every_mention_of_a_page_leads_to_a_page_and_a_heading() -> None:
 
 def test_a_waiting_broker_names_a_heading_of_the_runbook() -> None:
     java = "".join(file.read_text(encoding="utf-8") for file in source_files() if file.suffix == ".java")
-    headings = re.findall(r'Broker\.waits\(.*"(.*)"\);', java)
+    headings = re.findall(r'raft\.waits\(.*"(.*)"\);', java)
     assert headings
     assert not [wrong for heading in headings for wrong in wrong_mentions(f'"{heading}" in docs/runbook.md')]
 
@@ -517,3 +517,22 @@ def test_a_mistake_in_a_document_is_reported(text: str, expected: str) -> None:
 def test_a_mention_that_leads_nowhere_is_reported(text: str, expected: str) -> None:
     (found,) = wrong_mentions(text)
     assert expected in found
+
+
+def pages_without_tests(table: str) -> list[str]:
+    """Return the pages whose row is missing, or names a file that does not exist or has only long tests."""
+
+    def always_runs(name: str) -> bool:
+        file = ROOT / "tests" / name
+        return file.is_file() and not re.search(r"(?m)^pytestmark = .*long", file.read_text(encoding="utf-8"))
+
+    rows = re.findall(r"(?m)^\| (`.*`) \| (`.*`) \|$", table)
+    tested = "".join(pages for pages, tests in rows if all(map(always_runs, re.findall(r"`(.*?)`", tests))))
+    return [page.name for page in DOCS.glob("*.md") if ".zh-CN." not in page.name and f"`{page.name}`" not in tested]
+
+
+def test_every_page_has_tests_that_always_run() -> None:
+    table = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8").partition("| Page | Tests that always run |")[2]
+    assert pages_without_tests(table) == []
+    for only_long_or_missing in ("multihost/test_migration.py", "services/test_nothing.py"):
+        assert pages_without_tests(table.replace("services/test_run_command.py", only_long_or_missing)) == ["run.md"]

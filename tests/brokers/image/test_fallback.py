@@ -47,6 +47,7 @@ def test_the_release_is_fetched_if_the_host_has_no_such_branch(test_tag: Callabl
     assert facts["note"].startswith(WARNING + reason)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("missing_jar", "reason"),
     [

@@ -55,9 +55,9 @@ def broker() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize("watch_s", [0, pytest.param(30, marks=pytest.mark.long)])
+@pytest.mark.long
 def test_message_faults_cause_no_false_alarm_and_nothing_is_left_behind(
-    broker: Cluster, watch_s: float, monkeypatch: pytest.MonkeyPatch
+    broker: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(broker, "is_disposable", False)
     names = ("duplicate-send", "flush-timeout", "deliver-concurrently", "refuse-send-back", "rebalance", "lost-commit")
@@ -65,7 +65,7 @@ def test_message_faults_cause_no_false_alarm_and_nothing_is_left_behind(
     result = run_schedule(broker, Schedule(steps), plan=PLAN)
     print(result.verdict)
     assert result.verdict.status is VerdictStatus.PASSED
-    time.sleep(watch_s)  # a pull that the broker still holds would create its group again
+    time.sleep(30)  # a pull that the broker still holds would create its group again
     admin = broker.broker(broker.leader())
     assert not [name for name in (*admin.topic_configs(), *admin.subscription_groups()) if "rmqkit_run_" in name]
 

@@ -53,6 +53,7 @@ def test_lost_answers_to_the_java_client_cause_no_false_alarm(tmp_path: Path) ->
     passed(plan, Schedule((step,)), tmp_path)
 
 
+@pytest.mark.long
 def test_copies_from_hidden_retries_are_only_counted(tmp_path: Path) -> None:
     step = Step(create_fault("flush-timeout", times=0), gap_s=0, hold_s=2)
     assert passed(replace(NATIVE, mode="single"), Schedule((step,)), tmp_path)["plain"]["duplicated"]

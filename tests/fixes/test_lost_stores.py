@@ -151,9 +151,10 @@ def test_a_refilled_broker_gives_no_second_vote_in_its_leaders_term(agents, agen
         group.start(emptied)
         group.catch_up()
         eventually("the refill has ended", lambda: not any(group.store(emptied).glob("*/rmqkit.refilling")))
-        group.kill(emptied)
-        group.start(emptied)
         assert grants_vote(group, emptied, rival, term) == (agent == FORGETFUL)
+        # After a restart, this keeps it from voting for itself.
+        (stored,) = group.store(emptied).glob("dledger-*/currterm")
+        assert ("not-known" in stored.read_text()) == (agent == NOW)
 
 
 @failed_in_the_last_release("has deleted committed")

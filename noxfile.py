@@ -136,7 +136,9 @@ def simulator(run: Run) -> None:
 def fixes(run: Run) -> None:
     """every scenario of rmqkit's fixes; with --all, their negative controls and more orders of an upgrade"""
     run.pytest("fixes", f"{PARALLEL} tests/fixes --rmq-backend process --rmq-version {FIXED_VERSION}")
-    run.pytest("known bugs with the fixes", f"{PARALLEL} --all tests/brokers/known_bugs -k +fixes")
+    # tests/fixes covers the fixes of the other bugs.
+    cases = "+fixes" if run.all else "+fixes and (never_rejoins or one_entry_per_second or open_transaction)"
+    run.pytest("known bugs with the fixes", f"{PARALLEL} --all tests/brokers/known_bugs -k '{cases}'")
 
 
 @stage(needs="dev docker root", builds=images(DEFAULT_VERSION, FIXED_VERSION))

@@ -81,6 +81,7 @@ def python_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]
     return [sys.executable, str(Path(__file__).with_name("batch_service.py"))]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", ["sqlite", *(pytest.param(each, marks=pytest.mark.long) for each in ("postgresql", "redis_db"))]
 )

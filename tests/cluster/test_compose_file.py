@@ -272,6 +272,7 @@ def test_a_store_can_be_a_host_folder() -> None:
     assert "n0-data" not in read["volumes"]
 
 
+@pytest.mark.long
 def test_up_starts_a_cluster_on_the_default_ports_and_messages_survive_down() -> None:
     with exclusive_ports(STOCK.ports()), project(**QUICK_START) as running, ChannelPool() as pool:
         running.up()

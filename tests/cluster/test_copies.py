@@ -211,6 +211,7 @@ def test_a_leader_with_a_gap_is_named(rmq_fresh_cluster: Cluster, status: Status
     assert f"repair {sound} " not in text
 
 
+@pytest.mark.long
 def test_damage_from_a_power_failure_is_named_and_repaired(healthy_cluster: Cluster, status: Status) -> None:
     """This test comes last, because it leaves the cluster damaged."""
     cluster = healthy_cluster

@@ -133,6 +133,7 @@ MOMENTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("interrupt", "moment"),
     [

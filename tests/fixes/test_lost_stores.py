@@ -79,6 +79,7 @@ def test_two_empty_brokers_wait_for_the_third(group):
     assert group.read(group.master(pair), "Orders") == sent
 
 
+@pytest.mark.long
 @failed_in_the_last_release("helped to elect")
 def test_an_empty_broker_does_not_elect_a_lagging_one(group):
     holder, old, new = lose_a_holder_of_the_newest_messages(group)
@@ -86,6 +87,7 @@ def test_an_empty_broker_does_not_elect_a_lagging_one(group):
     group.assert_all_have("Orders", old + new)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("helped to elect")
 def test_the_group_goes_on_with_the_best_log_once_the_last_host_is_replaced(group):
     holder, old, _lost_with_both_disks = lose_a_holder_of_the_newest_messages(group)
@@ -194,6 +196,7 @@ def log_start(group, peer):
         return file.read(1 << 20)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("still on the disk", timing="stock")
 def test_truncated_entries_are_erased(group):
     old_leader, *others = group.roles()
@@ -212,6 +215,7 @@ def test_truncated_entries_are_erased(group):
     group.assert_all_have("Orders", sent)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("an older term")
 def test_a_master_has_committed_an_entry_of_its_own_term(group):
     old_leader, *others = group.roles()
@@ -246,6 +250,7 @@ def test_a_torn_entry_before_an_intact_one_is_dropped(group):
     group.assert_all_have("Orders", sent + group.send("Orders", "new"))
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_a_busy_leader_refills_an_empty_follower_whose_answer_was_late(agents):
     """For a follower that gets one entry at a time."""

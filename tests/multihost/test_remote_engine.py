@@ -34,6 +34,7 @@ def service(tmp_path: Path) -> Path:
     return copy_project(ROOT / "examples" / "python", tmp_path)
 
 
+@pytest.mark.long
 def test_the_example_failover_test_passes_with_docker_host(engine: Host, service: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *OPTIONS],

@@ -1,10 +1,10 @@
 module shop
 
-go 1.21
+go 1.27
 
 require (
 	github.com/apache/rocketmq-client-go/v2 v2.1.2
-	github.com/google/uuid v1.3.0
+	github.com/google/uuid v1.6.0
 )
 
 require (

@@ -1,6 +1,6 @@
 module defaults
 
-go 1.21
+go 1.27
 
 require github.com/apache/rocketmq-clients/golang/v5 v5.1.2
 

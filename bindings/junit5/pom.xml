@@ -7,8 +7,7 @@
   <description>A JUnit 5 extension and a Testcontainers module for rmqkit. See docs/serve.md.</description>
 
   <properties>
-    <maven.compiler.source>1.8</maven.compiler.source>
-    <maven.compiler.target>1.8</maven.compiler.target>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
 
@@ -16,20 +15,20 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter-api</artifactId>
-      <version>5.8.2</version>
+      <version>6.1.3</version>
       <scope>provided</scope>
     </dependency>
     <!-- Not Jackson or Gson: on the class path, they change how Spring Boot configures the service under test. -->
     <dependency>
       <groupId>com.grack</groupId>
       <artifactId>nanojson</artifactId>
-      <version>1.9</version>
+      <version>1.10</version>
     </dependency>
     <!-- Only for RmqkitContainer, whose users bring their own version. -->
     <dependency>
       <groupId>org.testcontainers</groupId>
       <artifactId>testcontainers</artifactId>
-      <version>1.21.4</version>
+      <version>2.0.5</version>
       <optional>true</optional>
     </dependency>
   </dependencies>

@@ -21,9 +21,11 @@
   <properties>
     <!-- The jars of 4.9.8 are not published. The launcher must also compile with 4.5.1 and 5.5.1. -->
     <rocketmq.version>4.9.7</rocketmq.version>
-    <!-- Not "release", which hides sun.misc.Unsafe. -->
+    <!-- The code runs inside RocketMQ, whose image has Java 8. Not "release", which hides sun.misc.Unsafe. -->
     <maven.compiler.source>8</maven.compiler.source>
     <maven.compiler.target>8</maven.compiler.target>
+    <maven.compiler.testSource>25</maven.compiler.testSource>
+    <maven.compiler.testTarget>25</maven.compiler.testTarget>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- A module can turn off warnings with these two. -->
     <lint.exceptions></lint.exceptions>
@@ -40,7 +42,7 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.13.4</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -51,7 +53,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.1</version>
+        <version>3.16.0</version>
         <configuration>
           <fork>true</fork>
           <showWarnings>true</showWarnings>
@@ -61,9 +63,11 @@
             <arg>-Xlint:all,-options,-path,-classfile,-processing${lint.exceptions}</arg>
             <arg>-XDignore.symbol.file</arg>
             <arg>-XDcompilePolicy=simple</arg>
+            <arg>-XDaddTypeAnnotationsToSymbol=true</arg>
             <arg>--should-stop=ifError=FLOW</arg>
-            <!-- Callbacks on futures are normal in DLedger, and RocketMQ reads its files in the default charset. -->
-            <arg>-Xplugin:ErrorProne -Xep:FutureReturnValueIgnored:OFF -Xep:DefaultCharset:OFF ${errorprone.exceptions}</arg>
+            <!-- Callbacks on futures are normal in DLedger, RocketMQ reads its files in the default charset,
+                 and threads, files and connections are compared by identity. -->
+            <arg>-Xplugin:ErrorProne -Xep:FutureReturnValueIgnored:OFF -Xep:DefaultCharset:OFF -Xep:ReferenceEquality:OFF ${errorprone.exceptions}</arg>
             <arg>-J-XX:TieredStopAtLevel=1</arg>
             <arg>-J--add-exports=jdk.compiler/com.sun.tools.javac.api=ALL-UNNAMED</arg>
             <arg>-J--add-exports=jdk.compiler/com.sun.tools.javac.file=ALL-UNNAMED</arg>
@@ -80,15 +84,14 @@
             <path>
               <groupId>com.google.errorprone</groupId>
               <artifactId>error_prone_core</artifactId>
-              <!-- The last version that runs on Java 17. -->
-              <version>2.42.0</version>
+              <version>2.54.0</version>
             </path>
           </annotationProcessorPaths>
         </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.4</version>
+        <version>3.7.0</version>
       </plugin>
     </plugins>
   </build>

@@ -19,7 +19,7 @@
       <!-- The version in ../fixes/byte-buddy.sha256. -->
       <groupId>net.bytebuddy</groupId>
       <artifactId>byte-buddy</artifactId>
-      <version>1.18.17</version>
+      <version>1.18.18</version>
     </dependency>
   </dependencies>
 </project>

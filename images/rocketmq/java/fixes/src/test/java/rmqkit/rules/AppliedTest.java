@@ -28,30 +28,14 @@ class AppliedTest {
             boolean expected = Boolean.parseBoolean(word[word.length - 1]);
             MetadataRecord change = MetadataRecord.ofChanges(term, new TreeMap<>()).get(0);
             switch (word[0]) {
-                case "leads":
-                    applied.leads(term);
-                    break;
-                case "matches":
-                    applied.matches(term);
-                    break;
-                case "saved":
-                    applied.saved(Long.parseLong(word[2]));
-                    break;
-                case "change":
-                    applied.dispatched(change, Long.parseLong(word[2]));
-                    break;
-                case "snapshot":
-                    applied.dispatched(MetadataRecord.ofSnapshot(term, new TreeMap<>()).get(0), Long.parseLong(word[2]));
-                    break;
-                case "news":
-                    assertEquals(expected, applied.isNews(change, Long.parseLong(word[2])), step);
-                    break;
-                case "copies":
-                case "empty":
-                    assertEquals(expected, applied.needsCopy(term, word[0].equals("empty")), step);
-                    break;
-                default:
-                    throw new IllegalArgumentException(step);
+                case "leads" -> applied.leads(term);
+                case "matches" -> applied.matches(term);
+                case "saved" -> applied.saved(Long.parseLong(word[2]));
+                case "change" -> applied.dispatched(change, Long.parseLong(word[2]));
+                case "snapshot" -> applied.dispatched(MetadataRecord.ofSnapshot(term, new TreeMap<>()).get(0), Long.parseLong(word[2]));
+                case "news" -> assertEquals(expected, applied.isNews(change, Long.parseLong(word[2])), step);
+                case "copies", "empty" -> assertEquals(expected, applied.needsCopy(term, word[0].equals("empty")), step);
+                default -> throw new IllegalArgumentException(step);
             }
         }
     }

@@ -32,26 +32,13 @@ class RefillTest {
             String[] word = step.split(" ", -1);
             boolean expected = Boolean.parseBoolean(word[word.length - 1]);
             switch (word[0]) {
-                case "term":
-                    refill.heardTerm(word[1], Long.parseLong(word[2]));
-                    break;
-                case "asks":
-                    refill.heardCandidate(word[1], Long.parseLong(word[2]), log(word[3]));
-                    break;
-                case "vote":
-                    assertEquals(expected, refill.mayVoteFor(Long.parseLong(word[1]), log(word[2])), step);
-                    break;
-                case "voted":
-                    assertEquals(expected, refill.mayHaveVotedIn(Long.parseLong(word[1])), step);
-                    break;
-                case "follow":
-                    assertEquals(expected, refill.mayFollow(Long.parseLong(word[1])), step);
-                    break;
-                case "copied":
-                    assertEquals(expected, refill.hasCaughtUp(Long.parseLong(word[1]), Long.parseLong(word[2]), log(word[3])), step);
-                    break;
-                default:
-                    throw new IllegalArgumentException(step);
+                case "term" -> refill.heardTerm(word[1], Long.parseLong(word[2]));
+                case "asks" -> refill.heardCandidate(word[1], Long.parseLong(word[2]), log(word[3]));
+                case "vote" -> assertEquals(expected, refill.mayVoteFor(Long.parseLong(word[1]), log(word[2])), step);
+                case "voted" -> assertEquals(expected, refill.mayHaveVotedIn(Long.parseLong(word[1])), step);
+                case "follow" -> assertEquals(expected, refill.mayFollow(Long.parseLong(word[1])), step);
+                case "copied" -> assertEquals(expected, refill.hasCaughtUp(Long.parseLong(word[1]), Long.parseLong(word[2]), log(word[3])), step);
+                default -> throw new IllegalArgumentException(step);
             }
         }
     }

@@ -38,26 +38,19 @@ class SharedSettingsTest {
         for (String step : steps.split("; ", -1)) {
             String[] word = step.split(" ", -1);
             switch (word[0]) {
-                case "starts":
+                case "starts" -> {
                     SharedSettings restarted = new SharedSettings(map("hours=" + word[1]));
                     restarted.load(broker.overrides(), broker.replaced());
                     broker = restarted;
-                    break;
-                case "request":
+                }
+                case "request" -> {
                     leader.change("hours", "240", 1); // the clock has not advanced
                     leader.overrides().forEach(broker::restore);
-                    break;
-                case "snapshot":
-                    leader.overrides().forEach(broker::restore);
-                    break;
-                case "forgets":
-                    broker.restore("hours", null);
-                    break;
-                case "leads":
-                    broker.dropEdited();
-                    break;
-                default:
-                    assertEquals(map("hours=" + word[1]), broker.values(), step);
+                }
+                case "snapshot" -> leader.overrides().forEach(broker::restore);
+                case "forgets" -> broker.restore("hours", null);
+                case "leads" -> broker.dropEdited();
+                default -> assertEquals(map("hours=" + word[1]), broker.values(), step);
             }
         }
     }

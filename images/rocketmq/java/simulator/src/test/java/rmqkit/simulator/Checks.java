@@ -43,7 +43,7 @@ final class Checks {
         if (replica == null) {
             return;
         }
-        Seen seen = seenOf.computeIfAbsent(life, unused -> new Seen());
+        Seen seen = seenOf.computeIfAbsent(life, _ -> new Seen());
         long ledTerm = replica.leads() ? replica.term() : -1;
         if (ledTerm >= 0 && ledTerm != seen.ledTerm) {
             checkNewLeader(life, ledTerm);

@@ -141,7 +141,7 @@ final class Disk {
         }
 
         private Content contentOf(Path path) {
-            return files.computeIfAbsent(root.relativize(path), unused -> new Content());
+            return files.computeIfAbsent(root.relativize(path), _ -> new Content());
         }
 
         /** Returns the end of the sync. It covers only what was written before its beginning. */

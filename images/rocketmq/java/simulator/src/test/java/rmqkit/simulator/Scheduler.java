@@ -117,7 +117,7 @@ public final class Scheduler {
 
     /** Lets other steps run for a while, unless this one holds a monitor, at which they would really block. */
     void stall(long time) {
-        long[] thread = {Thread.currentThread().getId()};
+        long[] thread = {Thread.currentThread().threadId()};
         if (ManagementFactory.getThreadMXBean().getThreadInfo(thread, true, false)[0].getLockedMonitors().length == 0) {
             await(() -> false, time);
         }

@@ -63,7 +63,7 @@ def check_types(run: Run) -> None:
     files = run.work / "modules"
     files.write_text(output_of("grep", "-rlE", f"^ *(import|from) ({modules})( |$)", "--include=*.py", "rmqkit"))
     options = ["--config-file=", "--follow-imports", "skip", "--no-site-packages", "--ignore-missing-imports"]
-    options += ["--python-version", "3.13", "--disable-error-code", "has-type", f"@{files}"]
+    options += ["--python-version", "3.15", "--disable-error-code", "has-type", f"@{files}"]
     for platform in ("win32", "darwin"):
         cache = VENV / f"mypy-{platform}"
         run.check(f"mypy for {platform}", BIN / "mypy", "--platform", platform, "--cache-dir", cache, *options)

@@ -2,7 +2,7 @@
 
     python benchmarks/interceptor.py --version 4.9.8 --rounds 3
 
-Both use the official Java client in processes of its own, and a DLedger group of plain processes. Needs JDK 17.
+Both use the official Java client in processes of its own, and a DLedger group of plain processes. Needs JDK 25.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     python benchmarks/serve_memory.py
 
 Each message is sent, received and committed, while the API is polled as by the page. The memory is the resident size of
-the Python process; the broker has a fixed heap. Needs JDK 17. Exits with 1 if the memory has more than doubled.
+the Python process; the broker has a fixed heap. Needs JDK 25. Exits with 1 if the memory has more than doubled.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     python benchmarks/service_tests.py --version 4.9.7 --rounds 10
 
 ``--rounds`` is the number of tests. The service uses the official Java client, whose processes each test starts anew.
-A test's time includes its wait for the broker that the test before it killed. Needs JDK 17.
+A test's time includes its wait for the broker that the test before it killed. Needs JDK 25.
 """
 
 from __future__ import annotations

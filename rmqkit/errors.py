@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from pathlib import Path
@@ -299,15 +298,6 @@ class StoppedError(RmqkitError):
 
 class FaultError(RmqkitError):
     """A supported fault could not be injected, had no effect, or could not be reverted."""
-
-
-def check_platform() -> None:
-    """Raise MachineError if the clock is too coarse to tell the order of events."""
-    if sys.platform == "win32" and sys.version_info < (3, 13):
-        raise MachineError(
-            "on Windows, rmqkit needs Python 3.13 or later, because the clock of older versions ticks only every 16 ms",
-            hint="install a later Python, or use uvx --python 3.13",
-        )
 
 
 def cannot_here(action: object, reason: str) -> NotSupportedError:

@@ -5,11 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from rmqkit.errors import UsageError, WaitTimeoutError, error_summary
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +64,7 @@ def reject_async(result: object) -> None:
         )
 
 
-def wait_until(
+def wait_until[T](
     probe: Callable[[], T | Pending],
     *,
     label: str,

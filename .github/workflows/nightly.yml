@@ -17,6 +17,8 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.15"}
       - id: list
         shell: bash
         run: bash scripts/test --list | jq -Rnr '"stages=\([inputs | split(" ")[0]])"' >>"$GITHUB_OUTPUT"
@@ -36,7 +38,7 @@ jobs:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.14"}
+        with: {python-version: "3.15"}
       # Without the lock file, so that this job also notices a new release of a dependency that breaks rmqkit.
       - run: pip install '.[report]'
       # Each run chooses a new seed, and prints the command that repeats it.

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.14"}
+        with: {python-version: "3.15"}
       - run: pip install --constraint requirements-dev.txt build twine
       # This builds the wheel from the source distribution, and so checks that the latter is complete.
       - run: python -m build
@@ -36,7 +36,7 @@ jobs:
       - uses: actions/download-artifact@v8
         with: {name: dist, path: dist}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.14"}
+        with: {python-version: "3.15"}
       - run: pip install "$(echo dist/*.whl)[embedded,report]"
       - name: Check that the tag names this version
         run: test "$(rmqkit --version)" = "rmqkit ${GITHUB_REF_NAME#v}" && test -f "dist/rmqkit-${GITHUB_REF_NAME#v}.tar.gz"

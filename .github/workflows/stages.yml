@@ -36,6 +36,12 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.15"}
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: "25"}
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.27"}
       # scripts/kubernetes needs cgroup v1. The runners have cgroup v2, and come with kind and kubectl.
       - if: matrix.stage == 'kubernetes'
         run: |
@@ -48,7 +54,7 @@ jobs:
           "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
       # Some stages create network namespaces, which needs root.
-      - run: sudo -E scripts/test --install-engine ${{ inputs.all && '--all' || '' }} "$STAGE"
+      - run: sudo -E env "PATH=$PATH" scripts/test --install-engine ${{ inputs.all && '--all' || '' }} "$STAGE"
       # The files belong to root, and upload-artifact rejects some characters in file names.
       - if: failure()
         run: test ! -d rmqkit-runs || sudo tar -czf rmqkit-runs.tar.gz rmqkit-runs

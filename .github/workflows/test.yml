@@ -20,6 +20,10 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.15"}
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: "25"}
       - run: scripts/test lint
       # actionlint has no wheel, so it is not among the development dependencies.
       - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
@@ -31,12 +35,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.15"]
         dependencies: [locked]
         stages: [unit integration]
         include:
           # Only a real cluster shows whether the oldest docker and testcontainers work.
-          - {python: "3.11", dependencies: lowest, stages: 'unit integration cluster -- -m "not scenario"'}
+          - {python: "3.15", dependencies: lowest, stages: 'unit integration cluster -- -m "not scenario"'}
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
@@ -56,14 +60,14 @@ jobs:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: python -m pip install --constraint requirements-dev.txt pip
       - run: python -m pip install --constraint requirements-dev.txt --editable . --group dev uv
       - run: >-
           python -m pytest tests/smoke tests/platforms/windows
           tests/integration/test_portability.py tests/integration/test_system.py --all
           --rmq-backend process --rmq-version 4.9.7 --rmq-timeout 180
-      - run: uvx --python 3.13 --from ".[embedded]" rmqkit drill
+      - run: uvx --python 3.15 --from ".[embedded]" rmqkit drill
 
   macos:
     runs-on: macos-15
@@ -72,12 +76,12 @@ jobs:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       # /bin/bash is the system's bash 3.2.
       - run: /bin/bash scripts/drill
       - run: /bin/bash scripts/test --all
       - run: pip install uv
-      - run: uvx --python 3.13 --from ".[embedded]" rmqkit drill
+      - run: uvx --python 3.15 --from ".[embedded]" rmqkit drill
 
   clusters:
     uses: ./.github/workflows/stages.yml

@@ -2,8 +2,8 @@
 #     docker build -f images/serve/Dockerfile -t rmqkit/serve .
 # Works with BuildKit of Docker Engine 20.10 and later: no frontend line, no heredocs, no COPY --link.
 
-# Without a registry, scripts/make-base-image creates rmqkit/base-debian:trixie.
-ARG BASE_IMAGE=debian:trixie-slim
+# Without a registry, scripts/make-base-image --python creates rmqkit/base-python:3.15.
+ARG BASE_IMAGE=python:3.15-slim-trixie
 # A release that is listed in images/rocketmq/jars.
 ARG VERSION=5.5.1
 
@@ -11,7 +11,7 @@ FROM ${BASE_IMAGE} AS base
 RUN --mount=type=secret,id=ca_bundle set -eu; export DEBIAN_FRONTEND=noninteractive; \
     ca=; [ ! -s /run/secrets/ca_bundle ] || ca=-oAcquire::https::CAInfo=/run/secrets/ca_bundle; \
     apt-get -qq $ca update; \
-    apt-get -qq $ca install -y --no-install-recommends ca-certificates python3-venv tini >/dev/null; \
+    apt-get -qq $ca install -y --no-install-recommends ca-certificates tini >/dev/null; \
     rm -rf /var/lib/apt/lists/* /var/cache/apt/*; \
     useradd --uid 1100 --create-home rmqkit
 ENV LANG=C.UTF-8 PATH=/opt/venv/bin:$PATH PYTHONPATH=/opt/rmqkit RMQKIT_CACHE=/var/cache/rmqkit RMQKIT_BACKEND=process
@@ -22,8 +22,9 @@ ARG PIP_INDEX_URL
 COPY pyproject.toml requirements-dev.txt /opt/rmqkit/
 RUN --mount=type=secret,id=ca_bundle set -eu; cd /opt/rmqkit; \
     [ ! -s /run/secrets/ca_bundle ] || export PIP_CERT=/run/secrets/ca_bundle SSL_CERT_FILE=/run/secrets/ca_bundle; \
-    python3 -m venv --without-pip /opt/venv; \
-    python "$(ls /usr/share/python-wheels/pip-*.whl)/pip" install --quiet --no-cache-dir --target /tmp/uv uv; \
+    python3.15 -m venv --without-pip /opt/venv; \
+    python3.15 -m venv /tmp/uv; \
+    /tmp/uv/bin/pip install --quiet --no-cache-dir uv; \
     /tmp/uv/bin/uv pip install --quiet --no-cache --python /opt/venv ${PIP_INDEX_URL:+--default-index "$PIP_INDEX_URL"} \
         --requirement pyproject.toml --extra api --extra embedded --constraint requirements-dev.txt; \
     rm -rf /tmp/uv

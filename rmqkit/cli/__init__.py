@@ -14,7 +14,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from rmqkit.cli.commands import HELP_OPTIONS, help_page
 from rmqkit.cli.output import EXIT_BUG, EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE, LossyStream, show
 from rmqkit.cli.progress import showing_progress
-from rmqkit.errors import RmqkitError, check_platform
+from rmqkit.errors import RmqkitError
 from rmqkit.system.signals import signals_deferred
 
 logger = logging.getLogger(__name__)
@@ -41,7 +41,6 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _run(arguments: list[str]) -> int:
     try:
-        check_platform()
         if len(arguments) == 1 and arguments[0] in HELP_OPTIONS:
             show([help_page()])
             return EXIT_OK

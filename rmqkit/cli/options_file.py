@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import typer
 
@@ -29,8 +29,6 @@ OPTIONS_FILE: Final = "rmqkit.toml"
 _USE_OPTION: Final = "give it on the command line instead"
 _ADDRESS_VARIABLE: Final = re.compile(r"NAME[_.-]?SE?RV|MQ.*(ADDR|SERVER|HOST|URL|ENDPOINT)", re.IGNORECASE)
 """In another variable, such as PATH or LD_PRELOAD, an address could name a file of the project."""
-
-Plan = TypeVar("Plan", TrialPlan, AuditPlan, SandboxPlan)
 
 
 def read_options_file(*, new_cluster: bool) -> dict[str, Any]:
@@ -60,7 +58,9 @@ def read_options_file(*, new_cluster: bool) -> dict[str, Any]:
     return fields
 
 
-def with_file_options(plan: Plan, from_file: Mapping[str, Any], context: typer.Context) -> Plan:
+def with_file_options[Plan: (TrialPlan, AuditPlan, SandboxPlan)](
+    plan: Plan, from_file: Mapping[str, Any], context: typer.Context
+) -> Plan:
     """Return a plan with the fields of the file that the command line has not set."""
     fields = {}
     for name in from_file.keys() & declared_options(type(plan)):

@@ -80,5 +80,5 @@ def _recorded_locations(saved: SavedRun) -> LocationReport | None:
     """Return where the run found its lost messages, or None if it did not search for any."""
     try:
         return LocationReport.from_dict(saved.summary["lost"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None

@@ -494,7 +494,7 @@ class Capabilities:
             try:
                 facts = self._fetch_facts(address)
                 self._facts[address] = facts
-            except (TransportError, RemoteError, WireError):
+            except TransportError, RemoteError, WireError:
                 return None
         return facts
 

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import TypeAlias
 
 from rmqkit.client.protocol.codes import ResponseCode
 from rmqkit.client.request import ACCESS_ERRORS
@@ -108,7 +107,7 @@ class OutcomeUnknown(_NotAcknowledged):
     __slots__ = ()
 
 
-SendOutcome: TypeAlias = Acknowledged | Refused | OutcomeUnknown
+SendOutcome = Acknowledged | Refused | OutcomeUnknown
 
 
 def combine_failures(message_id: str, attempts: Sequence[Attempt], *, latency_ms: float) -> Refused | OutcomeUnknown:

@@ -175,7 +175,7 @@ def classify_outcomes(
                     zip(message_ids, ids, strict=True), start=first
                 )
             ]
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             reason = f"the broker answered success without queueId, queueOffset and {len(message_ids)} msgId"
             attempt = replace(attempt, outcome=Outcome.UNKNOWN, reason=reason)
     return [combine_failures(message_id, (attempt,), latency_ms=latency_ms) for message_id in message_ids]

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import IntEnum
 from functools import partial
-from typing import TypeVar
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.message import MessageQueue
@@ -34,8 +33,6 @@ from rmqkit.errors import (
     UsageError,
 )
 from rmqkit.waiting import Deadline, Pending, wait_until
-
-T = TypeVar("T")
 
 COPY_TIMEOUT_S = 3.0
 """How long :func:`retry_until_copied` repeats a request."""
@@ -181,7 +178,7 @@ def parse_pull_result(address: str, answer: Command) -> PullResult:
     )
 
 
-def retry_until_copied(fetch: Callable[[], T], *, deadline: Deadline | None = None) -> T:
+def retry_until_copied[T](fetch: Callable[[], T], *, deadline: Deadline | None = None) -> T:
     """Return the result of ``fetch``, repeating it while the peer lacks the topic or the group, by default for 3 s.
 
     A follower of 5.3.2 to 5.4.0 has no topics for half a second whenever it copies them from its leader, every 10 s

@@ -6,15 +6,12 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TypeVar
 
 from rmqkit.client.protocol.codes import RequestCode, ResponseCode, request_name, response_name
 from rmqkit.client.protocol.frames import Command
 from rmqkit.client.transport.channel import Ticket
 from rmqkit.client.transport.pool import ChannelPool, Requester
 from rmqkit.errors import RemoteError, RmqkitError, TransportError, WireError
-
-K = TypeVar("K")
 
 # Brokers answer an access control error with code 1; the remark is the exception's name and message
 # (NettyRemotingAbstract). The messages are the same in PlainPermissionLoader (4.5.1) and in PlainPermissionManager and
@@ -116,7 +113,7 @@ class ServerClient:
         )
 
 
-def request_all(
+def request_all[K](
     pool: ChannelPool, requests: Mapping[K, tuple[str, Command]], *, timeout_s: float
 ) -> dict[K, Ticket | RmqkitError]:
     """Send all requests before waiting for the first answer. Returns each request's ticket or error.
@@ -148,7 +145,7 @@ def request_all(
     return results
 
 
-def ask_each(
+def ask_each[K](
     pool: ChannelPool,
     address: str,
     code: RequestCode,

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from rmqkit.cluster.spec.versions import unavailable_reason
 from rmqkit.errors import ImageError, RmqkitError, UsageError, without_secrets
@@ -27,8 +27,6 @@ from rmqkit.system.processes import GuardedProcess
 
 logger = logging.getLogger(__name__)
 
-
-E = TypeVar("E", bound=RmqkitError)
 
 BUILD_INFO_PATH = "/opt/rocketmq/BUILD-INFO.json"
 
@@ -217,7 +215,7 @@ def check_git_ref(request: BuildRequest) -> None:
     command = ["git", "ls-remote", "--heads", "--tags", url]
     try:
         result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=20, check=False)
-    except (FileNotFoundError, subprocess.TimeoutExpired):
+    except FileNotFoundError, subprocess.TimeoutExpired:
         return
     if result.returncode != 0:
         first_line = (result.stderr.strip() or "no answer").splitlines()[0]
@@ -309,7 +307,7 @@ def failure_hint(output: str) -> str:
     return next((hint for pattern, hint in _HINTS.items() if re.search(pattern, output)), "")
 
 
-def build_failure(kind: type[E], what: str, lines: Sequence[str], *, log: Path) -> E:
+def build_failure[E: RmqkitError](kind: type[E], what: str, lines: Sequence[str], *, log: Path) -> E:
     """Return the error for a failed build, with the lines that explain it and a suitable hint."""
     hint = failure_hint("\n".join(lines))
     return kind(f"building {what} failed; the whole log: {log}", details=failure_causes(lines), hint=hint)

@@ -17,7 +17,7 @@ from rmqkit.client.nameserver import NameServerClient
 from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, split_addresses
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster.backends import features
-from rmqkit.cluster.backends.backend import Backend, ComposeProjects, Feature, Launcher, ProcessState, Role_co
+from rmqkit.cluster.backends.backend import Backend, ComposeProjects, Feature, Launcher, ProcessState
 from rmqkit.cluster.backends.choice import docker_backend
 from rmqkit.cluster.build import BuildInfo, image_name
 from rmqkit.cluster.peers import Peer, PeerSet, Project, discover, find_project, from_spec
@@ -313,7 +313,7 @@ class Cluster:
         process_ids = [self._process_ids[service] for service in services if service in self._process_ids]
         return self.backend.unsupported_reason(feature, self.name, *process_ids)
 
-    def require(self, feature: Feature[Role_co], *, to: str) -> Role_co:
+    def require[Role: Backend](self, feature: Feature[Role], *, to: str) -> Role:
         """Return the backend in the role that a feature needs. ``to`` is the purpose, such as "copy a store".
 
         Raises NotSupportedError with the :meth:`unsupported_reason`.

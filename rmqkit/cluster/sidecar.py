@@ -294,8 +294,6 @@ def copy_store(cluster: Cluster, peer: Peer, folder: Path) -> Path:
 
 def unpack(archive: tarfile.TarFile, folder: Path) -> None:
     """Extract only files and folders, without their owners and modes. Raises TarError for a path outside ``folder``."""
-    # Extraction filters only exist from Python 3.11.4 on, and Debian 12 has 3.11.2.
-    archive.extraction_filter = lambda member, _: member
     for member in archive:
         if not (folder / member.name).resolve().is_relative_to(folder.resolve()):
             raise tarfile.TarError(f"{member.name} is outside the folder")

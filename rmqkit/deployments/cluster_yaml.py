@@ -232,7 +232,7 @@ class _File:
     kubernetes: Annotated[KubernetesSettings, _CHECKED] = field(default_factory=KubernetesSettings)
 
     def to_deployment(self) -> Deployment:
-        values = vars(self) | {
+        values: dict[str, Any] = vars(self) | {
             "hosts": tuple(self.hosts),
             "groups": tuple(self.groups),
             "acl": AclSpec(**asdict(self.acl)) if self.acl else None,

@@ -291,7 +291,7 @@ def _read_checksums(folder: Path) -> dict[str, object]:
         return {}
     try:
         checksums = parse_json(read_text(path, limit_mb=SETTINGS_MB, hint=""))
-    except (ValueError, UsageError):
+    except ValueError, UsageError:
         return {}
     return checksums if isinstance(checksums, dict) else {}
 

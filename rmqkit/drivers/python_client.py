@@ -114,7 +114,7 @@ class ClientProcess(LineProcess):
         """Send ``ping`` or ``close``, and return whether the process answers. If not, it is stopped or stuck."""
         try:
             self.send({"op": op}).result(timeout_s)
-        except (TimeoutError, ProcessEndedError, NotWrittenError):
+        except TimeoutError, ProcessEndedError, NotWrittenError:
             return False
         return True
 

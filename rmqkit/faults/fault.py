@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from random import Random
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self
 
 from rmqkit.cluster.backends import features
 from rmqkit.cluster.backends.backend import Backend, Feature
@@ -18,7 +18,6 @@ from rmqkit.errors import NotFoundError, RmqkitError, UsageError, plural
 from rmqkit.history.traffic import Traffic
 from rmqkit.system.signals import signals_deferred
 
-T = TypeVar("T")
 Features = tuple[Feature[Backend], ...]
 
 
@@ -396,7 +395,7 @@ def ensure_reverted(revert: Callable[[], object], *, what: str) -> Iterator[None
         revert()
 
 
-def apply_to_all(items: Iterable[T], apply: Callable[[T], None], revert: Callable[[T], None]) -> Revert:
+def apply_to_all[T](items: Iterable[T], apply: Callable[[T], None], revert: Callable[[T], None]) -> Revert:
     """Call ``apply`` for each item. Returns a function that reverts all items in reverse order.
 
     An item that fails is reverted together with the earlier items, because the backend may have applied the change even

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import product
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from rmqkit.client.broker import BrokerClient
 from rmqkit.client.nameserver import NameServerClient
@@ -45,7 +45,6 @@ from rmqkit.waiting import Pending, throttled, wait_until
 logger = logging.getLogger(__name__)
 
 
-T = TypeVar("T")
 WATCH_INTERVAL_S = 0.02
 _MIN_POLL_TIMEOUT_S = 0.5
 _MAX_POLL_TIMEOUT_S = 4.0
@@ -132,7 +131,7 @@ class ElectionWatcher:
         broker = NameServerClient(self._pool, nameserver, timeout_s=timeout_s).cluster_info().brokers.get(self._group)
         return broker.addresses.get(0) if broker is not None else None
 
-    def _watch(self, name: str, ask: Callable[[float], T], answers: dict[str, T], *, forget: bool = False) -> None:
+    def _watch[T](self, name: str, ask: Callable[[float], T], answers: dict[str, T], *, forget: bool = False) -> None:
         """Poll one process in a new thread. If a poll fails, its previous answer stays valid, unless ``forget``."""
 
         def record(answer: dict[str, T]) -> None:
@@ -144,7 +143,7 @@ class ElectionWatcher:
         self._threads.append(thread)
         thread.start()
 
-    def _poll(self, name: str, ask: Callable[[float], T], record: Callable[[dict[str, T]], None]) -> None:
+    def _poll[T](self, name: str, ask: Callable[[float], T], record: Callable[[dict[str, T]], None]) -> None:
         """Record the answers of one process, and report the steps that they complete, with the precision of a poll."""
         answered_ns = time.monotonic_ns()
         timeout_s = _MIN_POLL_TIMEOUT_S
@@ -365,7 +364,7 @@ class FaultBlock:
         await _finish_in_thread(lambda: self.__exit__(*error))
 
 
-async def _finish_in_thread(function: Callable[[], T]) -> T:
+async def _finish_in_thread[T](function: Callable[[], T]) -> T:
     """Like ``asyncio.to_thread``, but a cancelled task waits for the function, so that no fault outlasts its test."""
     with ThreadPoolExecutor(1, thread_name_prefix="rmqkit-fault") as pool:
         return await asyncio.shield(asyncio.wrap_future(pool.submit(function)))

@@ -10,7 +10,7 @@ from difflib import get_close_matches
 from functools import cache
 from importlib.metadata import entry_points
 from random import Random
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import disk_clock, network, pods, process
@@ -18,8 +18,6 @@ from rmqkit.faults.fault import Fault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
 from rmqkit.fields import changed_fields, model_of, read_fields
 from rmqkit.history.traffic import Traffic
-
-FaultClass = TypeVar("FaultClass", bound=type[Fault])
 
 ALL_FAULTS: Final = "all"
 ENTRY_POINT_GROUP: Final = "rmqkit.faults"
@@ -44,7 +42,7 @@ def _registry() -> dict[str, type[Fault]]:
     return found
 
 
-def register_fault(fault: FaultClass) -> FaultClass:
+def register_fault[FaultClass: type[Fault]](fault: FaultClass) -> FaultClass:
     """Make a fault class available by its ``kind``, wherever faults are named. Use this as a decorator.
 
     Raises UsageError if the class is no dataclass, or if its ``kind`` is invalid or taken.

@@ -31,7 +31,7 @@ from enum import Enum, IntEnum
 from functools import cache, lru_cache
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, get_type_hints
 from uuid import uuid4
 
 from rmqkit.errors import MachineError, UsageError
@@ -46,7 +46,6 @@ PART_ROWS = 1 << 16
 _DEFAULT_MEMORY = "600MB"
 """The memory of each DuckDB instance. DuckDB writes what does not fit to a temporary folder, if it can."""
 
-Record = TypeVar("Record")
 
 _SPLIT_IDS = """(
   SELECT *, CASE WHEN hex <> '' THEN hex || left(message_id, -16)
@@ -134,7 +133,7 @@ class Part:
     sha256: str
 
 
-class Table(Generic[Record]):
+class Table[Record]:
     """All records of one type: a dataclass of ``str``, ``int``, ``bool``, ``StrEnum``, and ``IntEnum`` from 0 on.
 
     Any number of threads may append and read at the same time.
@@ -284,7 +283,7 @@ class Table(Generic[Record]):
             return na.c_array(values if "".join(values).isascii() else map(escape_surrogates, values), na.string())
 
         try:
-            columns = list(map(column, self._types.values(), zip(*rows, strict=True)))
+            columns = list(map(column, self._types.values(), zip(*rows, strict=True), strict=False))
         except (OverflowError, TypeError) as error:
             raise UsageError(
                 f"a record of the history's {self.name} has a value that does not fit its column: {error}",
@@ -375,7 +374,7 @@ def reading_files() -> Iterator[None]:
 
     try:
         yield
-    except (duckdb.IOException, duckdb.OutOfMemoryException):
+    except duckdb.IOException, duckdb.OutOfMemoryException:
         raise
     except duckdb.Error as error:
         what = " ".join(str(error).split())[:200]

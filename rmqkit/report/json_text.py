@@ -15,7 +15,7 @@ def indent_json(text: str) -> str:
     """Return JSON with one value on each line, and other text unchanged."""
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     parts = []
     depth = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pydantic import TypeAdapter
 
@@ -25,7 +25,7 @@ from rmqkit.services.judgement import assess
 from rmqkit.services.results import TrialResults, read_results
 from rmqkit.services.runner import MAX_TRACES, OUTPUT
 
-ServiceResults: TypeAlias = TrialResults | AuditSummary
+type ServiceResults = TrialResults | AuditSummary
 _COMMANDS: Final = {TrialResults: "run", AuditSummary: "audit"}
 
 

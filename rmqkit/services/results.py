@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -17,8 +17,6 @@ from rmqkit.errors import UsageError, installed_paths, plural
 from rmqkit.faults.fault import Category
 from rmqkit.faults.registry import FaultChoice
 from rmqkit.history.traffic import Traffic
-
-T = TypeVar("T")
 
 PASSED: Final = VerdictStatus.PASSED
 FAILED: Final = VerdictStatus.FAILED
@@ -288,7 +286,7 @@ class TrialResults:
 _JSON: Final = TypeAdapter(TrialResults)
 
 
-def read_results(adapter: TypeAdapter[T], data: object) -> T:
+def read_results[T](adapter: TypeAdapter[T], data: object) -> T:
     """Read saved results. Raises UsageError."""
     try:
         return adapter.validate_python(data)

@@ -168,7 +168,7 @@ else:
             """Send a signal to the command's process group, and return whether it has members."""
             try:
                 os.killpg(self.command.pid, number)
-            except (ProcessLookupError, PermissionError):  # macOS raises the latter for zombies
+            except ProcessLookupError, PermissionError:  # macOS raises the latter for zombies
                 return False
             return True
 

@@ -35,7 +35,7 @@ die() {
 # macOS has bash 3.2 and the BSD tools.
 SYSTEM=$(uname -s)
 [ "$SYSTEM" = Linux ] || [ "$SYSTEM" = Darwin ] || die "the scripts in scripts/ need Linux or macOS" \
-    'run uvx --python 3.13 --from ".[embedded]" rmqkit drill (docs/install.md)'
+    'run uvx --python 3.15 --from ".[embedded]" rmqkit drill (docs/install.md)'
 
 # timed LABEL COMMAND...: runs a command and prints how long it took, unless it took only a moment.
 timed() {
@@ -94,22 +94,19 @@ run_interruptible() {
 
 # ---- Python -------------------------------------------------------------------------------------------------------
 
-# Sets $PYTHON to Python 3.11 or later. Installs it if it is missing and installing is allowed.
+# Sets $PYTHON to Python 3.15 or later.
 find_python() {
-    local advice
     _python_found && return
-    [ -z "${RMQKIT_PYTHON:-}" ] || die "RMQKIT_PYTHON=$RMQKIT_PYTHON is not Python 3.11 or later" "correct it, or unset it"
-    advice=$(_engine_may_install "Python 3.11 or later") || die "no Python 3.11 or later in the PATH" "$advice"
-    _engine_apt python3 python3-venv
-    _python_found || die "no Python 3.11 or later in the PATH, and the system's Python is too old: $(python3 --version 2>&1)" \
-        "install a later one and name it: RMQKIT_PYTHON=/path/to/python3"
+    [ -z "${RMQKIT_PYTHON:-}" ] || die "RMQKIT_PYTHON=$RMQKIT_PYTHON is not Python 3.15 or later" "correct it, or unset it"
+    die "no Python 3.15 or later in the PATH" \
+        "install it, for example with uv python install 3.15, or name it: RMQKIT_PYTHON=/path/to/python3"
 }
 
 _python_found() {
-    local candidate candidates=(python3 python3.14 python3.13 python3.12 python3.11)
+    local candidate candidates=(python3 python3.15)
     [ -z "${RMQKIT_PYTHON:-}" ] || candidates=("$RMQKIT_PYTHON")
     for candidate in "${candidates[@]}"; do
-        if "$candidate" -c 'import sys; raise SystemExit(sys.version_info < (3, 11))' 2>/dev/null; then
+        if "$candidate" -c 'import sys; raise SystemExit(sys.version_info < (3, 15))' 2>/dev/null; then
             PYTHON=$candidate
             return
         fi

@@ -1,6 +1,7 @@
 """Provides what the stages need. The steps that ``scripts/drill`` needs too are shell functions in ``scripts/lib``."""
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -62,27 +63,16 @@ def stop_engine(engine_state: Path) -> None:
 
 
 def _provide_jdk() -> None:
-    """rmqkit itself checks whether the JDK suits a RocketMQ version."""
-    has_jdk = os.environ.get("RMQKIT_JAVA") or os.environ.get("JAVA_HOME") or _has("javac")
-    if not has_jdk or not _has("mvn"):
-        _set_up("a JDK (8 to 21) and Maven", "packages_install", "default-jdk-headless", "maven")
+    """rmqkit finds the older JDK that RocketMQ needs by itself, and says so if there is none."""
+    release = re.match(r"javac (\d+)", output_of("javac", "--version")) if _has("javac") else None
+    if release is None or int(release[1]) < 25 or not _has("mvn"):
+        refuse("the Java projects need JDK 25 and Maven", "put them first in the PATH")
 
 
 def _provide_go() -> None:
-    """Put a Go in the PATH that is new enough for ``bindings/go``, and so for all tests in Go."""
-    if not _has("go"):
-        _set_up("Go", "packages_install", "golang-go")
-    if output_of("go", "-C", ROOT / "bindings/go", "list", "-m"):
-        return
-    # Since 1.21, Go downloads a newer Go as a module. Do the same for an older one, such as 1.19 of Debian 12.
-    system, processor, modules = output_of("go", "env", "GOHOSTOS", "GOHOSTARCH", "GOMODCACHE").splitlines()
-    toolchain = f"golang.org/toolchain@v0.0.1-go1.24.13.{system}-{processor}"
-    if execute("Go", "go", "mod", "download", toolchain) != 0:
-        refuse("Go is too old, and could not download a newer Go", "put Go 1.23 or later first in the PATH")
-    root = Path(modules, toolchain)
-    execute("Go", "chmod", "-R", "a+x", root / "bin", root / "pkg/tool")  # a module has no file modes
-    os.environ["GOROOT"] = str(root)
-    os.environ["PATH"] = f"{root}/bin:{os.environ['PATH']}"
+    """A Go from 1.21 on downloads the version that ``bindings/go`` names, unless its settings forbid that."""
+    if not _has("go") or not output_of("go", "-C", ROOT / "bindings/go", "list", "-m"):
+        refuse("the tests in Go need Go 1.27 or later", "put it first in the PATH")
 
 
 def _provide_databases() -> None:

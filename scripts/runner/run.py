@@ -170,7 +170,7 @@ class Run:
 def _elements(report: Path, tag: str) -> list[ET.Element]:
     try:
         return list(ET.parse(report).iter(tag))  # noqa: S314 - pytest has just written it
-    except (OSError, ET.ParseError):
+    except OSError, ET.ParseError:
         return []
 
 

@@ -189,8 +189,8 @@ def _options(*arguments: str) -> argparse.Namespace:
         "--others": "run the stages that need more than Python, as .ci/run does",
         "--all": "include the long tests; without a stage, run every stage, which takes hours",
         "--coverage": "list the lines of rmqkit that the chosen stages did not run",
-        "--install-engine": "install Docker Engine, Compose, a JDK, Maven, Go, Chromium and database servers if a "
-        "stage needs them (root, Debian or Ubuntu). Default for root if CI=true",
+        "--install-engine": "install Docker Engine, Compose, Chromium and database servers if a stage needs them "
+        "(root, Debian or Ubuntu). Default for root if CI=true",
         "--list": "list the stages",
     }.items():
         parser.add_argument(option, action="store_true", help=text)

@@ -39,7 +39,7 @@ def listen(name: str) -> None:
             for position, message in enumerate(messages):
                 try:
                     credit(name, json.loads(message.body)["order"])
-                except (sqlite3.OperationalError, sa.exc.OperationalError, redis.RedisError):
+                except sqlite3.OperationalError, sa.exc.OperationalError, redis.RedisError:
                     if name != "drops" or position == 0:
                         for each in messages[position:]:
                             consumer.send_back(each)

@@ -113,7 +113,7 @@ def attempt(shop: str, action: str, order: str) -> bool:
     try:
         with engine.begin() as connection:
             getattr(Shop(shop, order, connection), action)()
-    except (LookupError, sa.exc.DBAPIError):
+    except LookupError, sa.exc.DBAPIError:
         traceback.print_exc(limit=0)
         return False
     finally:

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cli.output import EXIT_MACHINE
 from rmqkit.cluster.backends import choice, docker
 from rmqkit.errors import EngineError
 from rmqkit.resources import start_time
@@ -62,13 +61,6 @@ def run_without_unix(code: str, folder: Path) -> subprocess.CompletedProcess[str
     """Run code in a Python that lacks the modules and names that Windows lacks."""
     command = [sys.executable, "-c", WITHOUT_UNIX + code]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-
-
-def test_on_windows_a_python_with_a_coarse_clock_is_refused(tmp_path: Path) -> None:
-    code = "from rmqkit.cli import main; sys.platform = 'win32'; sys.version_info = (3, 12); sys.exit(main(['status']))"
-    done = run_without_unix(code, tmp_path)
-    assert "needs Python 3.13" in done.stderr
-    assert done.returncode == EXIT_MACHINE
 
 
 def test_on_windows_the_plugin_does_not_disturb_other_tests(tmp_path: Path) -> None:

@@ -18,7 +18,6 @@ done
 """
 OLD_PYTHON = '#!/bin/sh\n[ "$1" = --version ] && echo Python 3.9.2\n'
 DOCKERD = "#!/bin/sh\n"
-PYTHONS = ("python3", "python3.11", "python3.12", "python3.13", "python3.14")
 
 Packages = Mapping[str, Mapping[str, str]]
 
@@ -61,33 +60,15 @@ def test_installing_an_engine_includes_the_docker_command(
     assert [note for note in machine.notes if note.startswith("installed")] == [*asked, *more]
 
 
-@pytest.mark.parametrize("allowed", [{"INSTALL_ENGINE": "1"}, {"CI": "true"}], ids=str)
-def test_python_is_installed_if_missing(debian: Callable[[Packages], Machine], allowed: dict[str, str]) -> None:
-    machine = debian({"python3": {"python3": STUBS["python3"]}})
-    path = machine.path_without(*PYTHONS)
-    done = machine.with_setup("timed x venv_ensure", PATH=path, RMQKIT_PYTHON="", **allowed)
-    assert done.returncode == 0, done.stderr
-    assert machine.notes == ["installed python3", "installed python3-venv", "pip"]
-
-
-@pytest.mark.parametrize(
-    ("allowed", "installed", "expected"),
-    [
-        ({}, [], "run again with --install-engine"),
-        ({"CI": "true"}, ["installed python3", "installed python3-venv"], "Python 3.9.2"),
-    ],
-    ids=["may install nothing", "its own is too old"],
-)
-def test_an_unsuitable_python_ends_the_setup(
-    debian: Callable[[Packages], Machine], allowed: dict[str, str], installed: list[str], expected: str
-) -> None:
-    machine = debian({"python3": {"python3": OLD_PYTHON}})
-    path = machine.path_without(*PYTHONS)
-    done = machine.with_setup("timed x venv_ensure || exit 9", PATH=path, RMQKIT_PYTHON="", **allowed)
+def test_an_old_python_ends_the_setup(tmp_path: Path) -> None:
+    machine = Machine(tmp_path)
+    machine.program(machine.stubs / "python3", OLD_PYTHON)
+    done = machine.with_setup(
+        "timed x venv_ensure || exit 9", PATH=machine.path_without("python3.15"), RMQKIT_PYTHON=""
+    )
     assert done.returncode == 4, done.stderr
-    assert "no Python 3.11 or later in the PATH" in done.stderr
-    assert expected in done.stderr
-    assert machine.notes == installed
+    assert "no Python 3.15 or later in the PATH" in done.stderr
+    assert machine.notes == []
 
 
 WITHOUT_ENSUREPIP = """#!/bin/bash

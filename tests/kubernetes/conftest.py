@@ -11,6 +11,7 @@ from pathlib import Path
 
 import kube
 import pytest
+from serve_image import python_base_options
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -48,10 +49,7 @@ def job_image(tmp_path_factory: pytest.TempPathFactory) -> str:
     bundle = Path(os.environ.get("RMQKIT_CA_BUNDLE", "/etc/ssl/certs/ca-certificates.crt"))
     options = [f"--secret=id=ca_bundle,src={bundle}"] if bundle.exists() else []
     options += [f"--build-arg={name}" for name in ("http_proxy", "https_proxy", "PIP_INDEX_URL") if name in os.environ]
-    # scripts/make-base-image builds this image where no registry answers.
-    local_base = "rmqkit/base-debian:trixie"
-    if kube.run("docker", "images", "--quiet", local_base):
-        options.append(f"--build-arg=BASE={local_base}")
+    options += python_base_options()
     image = f"rmqkit/test-job:{os.getpid()}"
     try:
         kube.run("env", "DOCKER_BUILDKIT=1", "docker", "build", *options, "--tag", image, folder)

@@ -1,10 +1,7 @@
 # The image of the fixture job_image. The dependencies have their own layer, so a change to rmqkit rebuilds little.
-ARG BASE=debian:trixie-slim
-FROM ${BASE}
-RUN --mount=type=secret,id=ca_bundle,target=/run/ca,mode=0444 \
-    options=-oAcquire::Check-Valid-Until=false; [ ! -s /run/ca ] || options="$options -oAcquire::https::CAInfo=/run/ca"; \
-    apt-get -qq $options update && apt-get -qq $options install --no-install-recommends python3-venv >/dev/null && \
-    apt-get clean && rm -rf /var/lib/apt/lists/* && python3 -m venv /opt/venv
+ARG BASE_IMAGE=python:3.15-slim-trixie
+FROM ${BASE_IMAGE}
+RUN python3.15 -m venv /opt/venv
 ENV PATH=/opt/venv/bin:$PATH PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 HOME=/tmp
 ARG PIP_INDEX_URL
 COPY requirements*.txt /opt/

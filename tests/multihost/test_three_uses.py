@@ -21,7 +21,7 @@ from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).resolve().parents[2]
-SERVICE_REQUIREMENTS = "fastapi==0.110.0 'duckdb<2' testcontainers==4.8.2"
+SERVICE_REQUIREMENTS = "fastapi==0.110.0 testcontainers==4.8.2"
 
 
 def readme_block(containing: str) -> str:

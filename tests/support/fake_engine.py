@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import IO, Any, cast
+from typing import IO, Any, cast, override
 
 from scripted_group import NAMESRV, ScriptedGroup
-from typing_extensions import override
 
 from rmqkit.cluster.backends.backend import ComposeProjects, Containers, Launcher, ProcessState, SidecarSpec
 from rmqkit.cluster.cluster import Cluster

@@ -11,16 +11,21 @@ from rmqkit.settings import Settings
 
 ROOT = Path(__file__).parents[2]
 IMAGE = "rmqkit/serve"
-LOCAL_BASE = "rmqkit/base-debian:trixie"
+
+
+def python_base_options() -> list[str]:
+    """Where no registry answers, the base images were made locally. Make the one with Python, too, and choose it."""
+    if not subprocess.check_output(["docker", "images", "--quiet", "rmqkit/base-debian:trixie"]):
+        return []
+    subprocess.run([ROOT / "scripts/make-base-image", "--python"], check=True)
+    return ["--build-arg=BASE_IMAGE=rmqkit/base-python:3.15"]
 
 
 @cache
 def serve_image() -> str:
     """Build the image with this machine's mirrors and certificates, and return its tag."""
     settings = Settings.read(environ=os.environ)
-    command = ["docker", "build", "-f", "images/serve/Dockerfile", "-t", IMAGE, "."]
-    if subprocess.check_output(["docker", "images", "--quiet", LOCAL_BASE]):
-        command += ["--build-arg", f"BASE_IMAGE={LOCAL_BASE}"]
+    command = ["docker", "build", "-f", "images/serve/Dockerfile", "-t", IMAGE, ".", *python_base_options()]
     for name in ("PIP_INDEX_URL", "http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"):
         if os.getenv(name):
             command += ["--build-arg", name]

@@ -167,7 +167,7 @@ def refused(call: Callable[[], object]) -> None:
     """Make ``call``, which the peer must refuse."""
     try:
         call()
-    except (NotFoundError, RemoteError):
+    except NotFoundError, RemoteError:
         return
     raise AssertionError("the peer was expected to refuse")
 

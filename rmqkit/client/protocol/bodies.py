@@ -11,17 +11,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, wraps
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 from rmqkit.client.protocol.messages import java_hash
 from rmqkit.errors import WireError
 
-T = TypeVar("T")
 READ_PERMISSION = 4
 WRITE_PERMISSION = 2
 
 
-def _parser(subject: str) -> Callable[[Callable[[Any], T]], Callable[[bytes], T]]:
+def _parser[T](subject: str) -> Callable[[Callable[[Any], T]], Callable[[bytes], T]]:
     """Turn a function that takes a JSON value into a parser of bodies, which raises :class:`WireError`."""
 
     def decorate(build: Callable[[Any], T]) -> Callable[[bytes], T]:
@@ -523,7 +522,7 @@ def parse_json(data: bytes | str) -> Any:
         raise WireError(f"a JSON body is not UTF-8 ({error}): {data[:80]!r}") from error
     try:
         return _JSON.decode(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return parse_json_tolerantly(text)
 
 

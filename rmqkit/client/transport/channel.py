@@ -367,7 +367,7 @@ class Channel(Closing):
             try:
                 while self._outbox and self._failure is None:
                     self._send_all(self._outbox.popleft(), 0, time.monotonic() + _REPLY_TIMEOUT_S, 0.0)
-            except (TransportError, WireError):
+            except TransportError, WireError:
                 self._fail(RmqkitError("the peer does not read the answer to its own request"))
             finally:
                 self._writer.release()

@@ -6,7 +6,7 @@ import math
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from rmqkit.client.protocol.frames import Command, Request, SignedRequest
 from rmqkit.client.transport.channel import Channel, OnDone, OnRequest, Ticket
@@ -14,8 +14,6 @@ from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, TlsClie
 from rmqkit.errors import ConnectFailedError, ConnectionLostError, RequestTimeoutError, UsageError
 from rmqkit.resources import Closing
 from rmqkit.waiting import Deadline
-
-T = TypeVar("T")
 
 
 class Requester(Protocol):
@@ -98,7 +96,7 @@ class ChannelPool(Closing):
         credentials = self.security.credentials
         return command if credentials is None else SignedRequest(command, credentials)
 
-    def _with_channel(self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:
+    def _with_channel[T](self, address: str, action: Callable[[Channel, float], T], timeout_s: float) -> T:
         """Call ``action`` with the existing channel, and again with a new one if that turns out to be closed."""
         deadline = Deadline.after(timeout_s)
         channel = self._usable_channel(address)

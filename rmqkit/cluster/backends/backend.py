@@ -7,7 +7,7 @@ import abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import IO, Any, ClassVar, Final, Generic, TypeVar
+from typing import IO, Any, ClassVar, Final
 
 from rmqkit.cluster.build import BuildInfo, BuildRequest
 from rmqkit.cluster.ownership import OwnedCluster
@@ -19,14 +19,12 @@ DOCKER: Final = "docker"
 PROCESS: Final = "process"
 PROXY_PURPOSE: Final = "run the proxy of an interceptor"
 
-Role_co = TypeVar("Role_co", bound="Backend", covariant=True)
-
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Feature(Generic[Role_co]):
+class Feature[Role: Backend]:
     """Something that not every cluster supports. ``features.py`` lists them."""
 
-    role: type[Role_co]
+    role: type[Role]
     """The role that the cluster's backend must have."""
     needs: str = ""
     """The kind of cluster that has this role, and how to get one. Completes the sentence "it needs"."""

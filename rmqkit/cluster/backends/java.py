@@ -31,13 +31,11 @@ _JAVA: Final = "java.exe" if sys.platform == "win32" else "java"
 _JAVAC: Final = "javac.exe" if sys.platform == "win32" else "javac"
 MIN_JAVA = 8
 """The oldest Java for any version with DLedger: RocketMQ compiles for Java 8 (maven.compiler.target in its poms)."""
-MAX_JAVA = 21
+MAX_JAVA = 25
 """The newest Java for any version.
 
-4.5.1, 4.9.8 and 5.3.2 were built and run with Java 17. Users have run 4.9.8 (apache/rocketmq#9030) and started 5.3.1
-(#8808) with Java 21. The failures came from a removed option (UseBiasedLocking) and JDK packages that were not
-opened; the table of JVM options handles both. The parts of 4.5.1 that access JDK internals (its store, Netty and
-DLedger) were each tested with Java 21.
+4.5.1, 4.9.7, 4.9.8 and 5.5.1 pass a failover drill on Java 25. RocketMQ's own start scripts fail on a new Java, because
+of a removed option (UseBiasedLocking) and JDK packages that are not opened; the table of JVM options handles both.
 """
 _VERSION = re.compile(r'^JAVA_VERSION="?([^"\n]+)"?', re.MULTILINE)
 
@@ -183,7 +181,7 @@ def _search_version_output(program: Path | str, pattern: str, *options: str) -> 
         result = subprocess.run(
             [program, *options, "-version"], capture_output=True, text=True, errors="replace", timeout=30, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     match = re.search(pattern, result.stderr + result.stdout)
     return match[1] if match else ""
@@ -214,7 +212,7 @@ def pick_java(
         what,
         details=[required.unsupported_reason(java, build=build) for java in javas],
         hint=f"{rebuild}install a JDK ({required.versions}; Debian and Ubuntu: apt-get install "
-        f"openjdk-21-jdk-headless, Debian 12: openjdk-17-jdk-headless){other}, "
+        f"openjdk-25-jdk-headless, Debian 12: openjdk-17-jdk-headless){other}, "
         f"select one with RMQKIT_JAVA=/path/to/jdk{', or use Docker (--backend docker)' if suggest_docker else ''}",
     )
 

@@ -112,7 +112,7 @@ class ClusterRecord:
         try:
             data = json.loads((folder / RECORD_FILE).read_text(encoding="utf-8"))
             return cls(**{**data, "owner": Owner(**data["owner"])})
-        except (OSError, ValueError, TypeError, KeyError):
+        except OSError, ValueError, TypeError, KeyError:
             return None
 
 
@@ -209,7 +209,7 @@ def supervisor_answers(folder: Path) -> bool:
     try:
         with _connect(folder):
             return True
-    except (FileNotFoundError, ConnectionRefusedError, ValueError):
+    except FileNotFoundError, ConnectionRefusedError, ValueError:
         return False
     except OSError:
         return True

@@ -683,7 +683,6 @@ def forward_ports(host: str, listeners: Sequence[str]) -> None:
     for descriptor, port in (listener.split(":") for listener in listeners):
         listener = socket.socket(fileno=int(descriptor))
         threading.Thread(target=accept, args=(listener, host, int(port), free)).start()
-    threading.Event().wait()  # Python 3.12.0 to 3.12.2 start no thread once the main one has ended (CPython #113964)
 
 
 def accept(listener: socket.socket, host: str, port: int, free: threading.Semaphore) -> None:

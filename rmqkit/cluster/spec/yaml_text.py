@@ -6,13 +6,13 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias, Union
+from typing import Any, Final
 
 import yaml
 
 from rmqkit.user_files import MAX_DEPTH, TOO_DEEP
 
-Node: TypeAlias = Union["Commented", Mapping[str, "Node"], Sequence["Node"], str, int, bool, None]
+type Node = Commented | Mapping[str, Node] | Sequence[Node] | str | int | bool | None
 
 _PLAIN = re.compile(r"[A-Za-z_/.][A-Za-z0-9_/.-]*")
 _NOT_TEXT = re.compile(r"(?i)y|n|yes|no|on|off|true|false|null|\.nan|[-+]?\.inf|\.|\.[0-9].*")

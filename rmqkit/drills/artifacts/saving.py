@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rmqkit.clock import unix_s
 from rmqkit.drills.artifacts.collect import LOGS
@@ -19,7 +19,6 @@ from rmqkit.errors import RmqkitError
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RUNS_FOLDER: Final = Path("rmqkit-runs")
 """The default folder for results."""
@@ -56,7 +55,7 @@ def save_run(
     return write_with_fallback(write, name, preferred=preferred, root=root)
 
 
-def write_with_fallback(
+def write_with_fallback[T](
     write: Callable[[Path], T], name: str, *, preferred: Path | None = None, root: Path | None = None
 ) -> T | None:
     """Call ``write`` with an empty folder: ``preferred``, else ``name`` in ``root``, else a temporary one.

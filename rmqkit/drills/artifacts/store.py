@@ -140,10 +140,9 @@ class Log:
 
     def _read_entry(self, header: bytes, at: int, rest: int) -> int:
         """Add the entry at a position, and return its size. ``rest`` is what is left of the file."""
-        size: int
         magic, size, index, term, position, _, _, _, body = ENTRY_HEADER.unpack(header.ljust(ENTRY_HEADER.size, b"\0"))
         if magic == BLANK_MAGIC and size >= 8:
-            return size  # the next file begins there
+            return int(size)  # the next file begins there
         if not any(header):
             raise _LogEndError(f"nothing is written at {at}")
         if rest < ENTRY_HEADER.size:
@@ -158,21 +157,20 @@ class Log:
         self.begin = index if self.begin < 0 else self.begin
         self.terms[term] = index
         self.positions.append(at)
-        return size
+        return int(size)
 
     def _read_message(self, header: bytes, at: int, rest: int) -> int:
         """Add the message at a position of a log without DLedger entries, and return its size."""
-        size: int
         size, magic, *_, position = _MESSAGE_HEADER.unpack_from(header.ljust(_MESSAGE_HEADER.size, b"\0"))
         if magic == MAGIC_FILLER and size == rest:  # the next message did not fit
-            return size
+            return int(size)
         if not any(header):
             raise _LogEndError(f"nothing is written at {at}")
         if magic not in (MAGIC_V1, MAGIC_V2) or position != at or not 0 < size <= rest:
             raise _LogEndError(f"bytes at {at} that are not a message: the rest of a truncated log, or damage")
         self.begin = 0
         self.positions.append(at)
-        return size
+        return int(size)
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,7 +335,7 @@ class Store(Closing):
             size -= ENTRY_HEADER.size
         try:
             (message,) = decode_messages(self._data.read(start, size))
-        except (WireError, ValueError):
+        except WireError, ValueError:
             return entry, None
         return entry, message
 

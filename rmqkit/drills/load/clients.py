@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, NamedTuple, Protocol, Self
 
 from rmqkit.client.consumer import GroupConsumer, QueueLag
 from rmqkit.client.message import MessageQueue, OutgoingMessage
@@ -28,10 +28,8 @@ from rmqkit.history import History
 from rmqkit.resources import Closing
 from rmqkit.waiting import Deadline, Pending, wait_until
 
-T = TypeVar("T")
 
-
-def _take_all(rows: list[T]) -> list[T]:
+def _take_all[T](rows: list[T]) -> list[T]:
     """Remove and return the rows of a list to which other threads append."""
     batch = rows[:]
     del rows[: len(batch)]

@@ -429,7 +429,7 @@ class Live:
         group = original.broker_group
         at_ns = time.monotonic_ns()
         offset = store_copy(cluster, self._stored.master(group), stored)
-        fields = fields_of(stored) | {"offset": offset}
+        fields: dict[str, Any] = fields_of(stored) | {"offset": offset}
         event = ClientEvent(at_ns, EventKind.SEND, client_group=TEST_PRODUCER, broker_group=group, **fields)
         self._interceptor.call(lambda: self._add(event))
 

@@ -259,7 +259,7 @@ def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]
     """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
     try:
         outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
-    except (NotFoundError, ClusterError):
+    except NotFoundError, ClusterError:
         session.live.require_masters()  # without one, the topic is not to blame
         raise
     return {"message_id": outcome.message_id, "queue": outcome.queue_id, "offset": outcome.queue_offset}

@@ -21,7 +21,7 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
-from typing import IO, Any, Final, TypeAlias
+from typing import IO, Any, Final
 
 import psutil
 
@@ -32,7 +32,7 @@ from rmqkit.services.command import GRACE_S
 from rmqkit.system.processes import GuardedProcess, guard_cleanup
 from rmqkit.waiting import Deadline
 
-HostPort: TypeAlias = tuple[str, int]
+type HostPort = tuple[str, int]
 
 _REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/(?P<name>\w[\w.-]*)/(?P<action>start|attach)\b")
 _CLEANUP: Final = f'cd "$0" && test -s started && xargs docker stop -t {GRACE_S:.0f} <started; rm -r "$0"'

@@ -62,7 +62,7 @@ def answers(address: str) -> bool:
             return _keeps_connection(int(address))
         url = urllib.parse.quote(address, safe=string.punctuation)
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=waits.GIVE_UP_S).close()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     return True
 

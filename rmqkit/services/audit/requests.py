@@ -86,7 +86,7 @@ def answer_later(ask: Callable[[], Answer]) -> Future[Answer]:
     def run() -> None:
         try:
             future.set_result(ask())
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             future.set_result(Answer())
 
     threading.Thread(target=run, name="rmqkit-request", daemon=True).start()

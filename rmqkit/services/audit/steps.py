@@ -6,7 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from rmqkit.drills.checks import Party, Role
 from rmqkit.drills.checks.activity import stable_name
@@ -211,7 +211,7 @@ class DeliveryStep(Step):
         return self.failed or all(edit.action is Action.INSERT for edit in BaselineEffect([self.effect], roles).work)
 
 
-AnyStep: TypeAlias = RequestStep | DeliveryStep
+type AnyStep = RequestStep | DeliveryStep
 
 
 class Site(NamedTuple):

@@ -99,8 +99,8 @@ class Shared:
         if at is None:
             at = self.clock.time()
         endpoint = connection.endpoint
-        known = {"client": connection.client_id, "address": endpoint.address, "broker_group": endpoint.group}
-        self.add_event(ClientEvent(int(at * 1e9), kind, connection.number, **(known | fields)))
+        fields = {"client": connection.client_id, "address": endpoint.address, "broker_group": endpoint.group, **fields}
+        self.add_event(ClientEvent(int(at * 1e9), kind, connection.number, **fields))
 
     def add_event(self, event: ClientEvent) -> None:
         if self.keeps_history:
@@ -210,8 +210,8 @@ class Exchange:
 
     def record(self, kind: EventKind, **fields: Any) -> None:
         if not self.is_internal:
-            known = {"topic": self.topic, "client_group": self.client_group}
-            self.shared.record(kind, self.connection, **(known | fields))
+            fields = {"topic": self.topic, "client_group": self.client_group, **fields}
+            self.shared.record(kind, self.connection, **fields)
 
     def defer_hits(self) -> list[Hit]:
         """Take over the hits of this request. The caller counts each when, and if, a client can notice it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 from cachetools import LRUCache, TTLCache
 
@@ -33,8 +33,6 @@ _STALE_S: Final = 10.0
 _MAX_STALE_MESSAGES: Final = 4
 _MAX_REPLAYS: Final = 4
 _MAX_GROUPS: Final = 1000
-
-G = TypeVar("G", bound="ConsumerGroup")
 
 
 class OpenPull(Protocol):
@@ -475,7 +473,7 @@ class ConsumerGroups:
     def get(self, name: str) -> ConsumerGroup:
         return self.get_as(ConsumerGroup, name)
 
-    def get_as(self, kind: type[G], name: str) -> G:
+    def get_as[G: ConsumerGroup](self, kind: type[G], name: str) -> G:
         """Return one part of a group. Its members that pull and those behind a proxy are kept apart."""
         if (kind, name) not in self._groups:
             self._groups[kind, name] = kind(name, self.shared)

@@ -14,7 +14,7 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from cachetools import LRUCache
 
@@ -36,8 +36,6 @@ from rmqkit.waiting import Pending, wait_until
 
 logger = logging.getLogger(__name__)
 
-
-T = TypeVar("T")
 
 NAMESRV_VARIABLES: Final = ("NAMESRV_ADDR", "ROCKETMQ_NAME_SERVER", "SPRING_CLOUD_STREAM_ROCKETMQ_BINDER_NAME_SERVER")
 """The variables of the Java, Go and C++ clients, of the Spring Boot starter, and of Spring Cloud Stream."""
@@ -347,7 +345,7 @@ class Interceptor(Closing):
     def _in_background(self, function: Callable[[str], None], argument: str, then: Callable[[], None]) -> None:
         self._loop.run_in_executor(None, function, argument).add_done_callback(lambda _future: then())
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call a function in the interceptor's thread, which owns all state."""
 
         async def call() -> T:
@@ -357,7 +355,7 @@ class Interceptor(Closing):
             raise UsageError("the interceptor is closed", hint="use it inside the block of intercept()")
         return self._run(call())
 
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         with signals_deferred():  # an interruption can leave the lock of the future held
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
@@ -583,7 +581,7 @@ class _Listener:
         address = self._address_for(connection)
         try:
             server = await self._connect(address)
-        except (OSError, ConnectFailedError):
+        except OSError, ConnectFailedError:
             yield None
             return
         self._to_server[server] = address, connection

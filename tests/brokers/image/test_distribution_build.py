@@ -250,8 +250,8 @@ def test_concurrent_builds_run_one_after_the_other(machine: Machine, caplog: pyt
     [
         ("4.9.7", {"8": False}, ""),
         (BRANCH, {"8": False}, "needs Maven and a suitable JDK"),
-        (BRANCH, {"25": True, "21": False}, "needs Maven and a suitable JDK"),
-        (BRANCH, {"21": True}, f"building RocketMQ {BRANCH} failed; the whole log"),
+        (BRANCH, {"26": True, "25": False}, "needs Maven and a suitable JDK"),
+        (BRANCH, {"25": True}, f"building RocketMQ {BRANCH} failed; the whole log"),
     ],
     ids=["no sources", "no JDK", "the JDK is too new", "nothing compiles"],
 )

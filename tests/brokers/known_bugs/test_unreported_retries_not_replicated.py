@@ -35,7 +35,7 @@ RETRIES = retry_topic(CONSUMER_GROUP)
 def send_back(cluster: Cluster, leader: Peer, message: StoredMessage) -> bool:
     try:
         cluster.broker(leader).send_back(message, consumer_group=CONSUMER_GROUP, delay_level=1)
-    except (RemoteError, RequestTimeoutError):
+    except RemoteError, RequestTimeoutError:
         return False
     return True
 

@@ -58,7 +58,7 @@ def test_a_java_named_by_the_user_is_the_only_candidate(tmp_path: Path) -> None:
 
 def test_the_first_suitable_java_is_used_and_a_build_needs_a_jdk(tmp_path: Path) -> None:
     newest, runtime, jdk = (
-        fake_java(tmp_path / "25", "25.0.1"),
+        fake_java(tmp_path / "26", "26.0.1"),
         fake_java(tmp_path / "17", "17.0.1", jdk=False),
         fake_java(tmp_path / "11", "11.0.1"),
     )
@@ -68,7 +68,7 @@ def test_the_first_suitable_java_is_used_and_a_build_needs_a_jdk(tmp_path: Path)
 
 
 @pytest.mark.parametrize("version", ["4.5.1", "4.9.8", "5.3.2", "store_with_dledger", "develop"])
-@pytest.mark.parametrize(("java_version", "word"), [("1.7.0_80", "too old"), ("25.0.1", "too new")])
+@pytest.mark.parametrize(("java_version", "word"), [("1.7.0_80", "too old"), ("26.0.1", "too new")])
 def test_an_unsuitable_java_is_reported_with_version_and_fix(
     tmp_path: Path, version: str, java_version: str, word: str
 ) -> None:
@@ -85,15 +85,16 @@ def test_an_unsuitable_java_is_reported_with_version_and_fix(
 
 
 @pytest.mark.parametrize("version", ["4.5.1", "4.9.8", "5.3.2", "store_with_dledger", "develop"])
-def test_all_versions_run_on_java_8_to_21(tmp_path: Path, version: str) -> None:
+def test_all_versions_run_on_java_8_to_25(tmp_path: Path, version: str) -> None:
     """RocketMQ's sources and the table of JVM options support this range."""
     required = required_java(version)
-    javas = {major: fake_java(tmp_path / str(major), f"{major}.0.1") for major in (7, 8, 11, 17, 21, 22)}
+    javas = {major: fake_java(tmp_path / str(major), f"{major}.0.1") for major in (7, 8, 11, 17, 21, 25, 26)}
     assert [major for major, java in javas.items() if not required.unsupported_reason(java, build=True)] == [
         8,
         11,
         17,
         21,
+        25,
     ]
 
 

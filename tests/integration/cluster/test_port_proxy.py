@@ -15,18 +15,6 @@ import pytest
 from rmqkit.cluster.backends import supervisor
 
 OUTSIDE, INSIDE = "127.0.0.1", "127.0.0.2"
-LIKE_PYTHON_3_12_1 = """
-import runpy, sys, threading
-
-def refuse(thread):
-    raise RuntimeError("can't create new thread at interpreter shutdown")
-
-try:
-    runpy.run_path(sys.argv.pop(1), run_name="__main__")
-finally:
-    threading.Thread.start = refuse
-"""
-"""Runs a script. Like Python 3.12.0 to 3.12.2, it starts no thread after the main one has ended (CPython #113964)."""
 
 
 def twins() -> tuple[socket.socket, socket.socket]:
@@ -52,7 +40,7 @@ def inside(request: pytest.FixtureRequest) -> Iterator[socket.socket]:
         server.settimeout(20)
         door.listen()
         pair = f"{door.fileno()}:{server.getsockname()[1]}"
-        command = [sys.executable, "-I", "-c", LIKE_PYTHON_3_12_1, supervisor.__file__, "forward", INSIDE, pair]
+        command = [sys.executable, "-I", supervisor.__file__, "forward", INSIDE, pair]
         command = ["sh", "-c", f'ulimit -n {files}; exec "$@"', "sh", *command]
         with subprocess.Popen(command, pass_fds=[door.fileno()]) as process:
             yield server

@@ -92,7 +92,7 @@ def test_an_explicit_docker_backend_is_never_replaced(java_17: Path) -> None:
 def test_without_docker_and_java_the_error_explains_how_to_get_either(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    new = fake_java(tmp_path / "25", "25.0.1").home
+    new = fake_java(tmp_path / "26", "26.0.1").home
     monkeypatch.setenv("PATH", "/nowhere")
     with pytest.raises(BackendError) as raised, connect_backend(Settings(java=new), "4.9.8"):
         pass
@@ -101,9 +101,9 @@ def test_without_docker_and_java_the_error_explains_how_to_get_either(
         "version 4.9.8",
         "Docker: no Docker engine answers",
         "install Docker Engine",
-        "Java 25.0.1",
+        "Java 26.0.1",
         "too new for RocketMQ 4.9.8: it needs Java 8 to",
-        "openjdk-21",
+        "openjdk-25",
         "need Maven",
     ):
         assert expected in text

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from rmqkit.client.message import RETRY_PREFIX
 from rmqkit.client.protocol.bodies import TAG, Subscription, parse_heartbeat
@@ -20,8 +20,6 @@ from rmqkit.services.interceptor.groups import ConsumerGroup, ConsumerGroups
 from rmqkit.services.interceptor.pop import PopGroup, named_places
 from rmqkit.services.interceptor.producers import SendFields
 from rmqkit.services.interceptor.retries import DEFAULT_MAX_RETRIES
-
-R = TypeVar("R", bound=Reader)
 
 _SENDS: Final = (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)
 _REMINDERS_S: Final = (0.5, 3.0)
@@ -86,13 +84,13 @@ class StandInBroker:
             self.sends.java_clients.add(connection)
         return False
 
-    def _reader(self, kind: type[R], name: str, topic: str) -> R:
+    def _reader[R: Reader](self, kind: type[R], name: str, topic: str) -> R:
         if (name, topic, kind) not in self._readers:
             group = self._groups.get_as(PopGroup if kind is PopReader else ConsumerGroup, name)
             self._readers[name, topic, kind] = kind(group, topic, self.shared, self.records)
         return cast("R", self._readers[name, topic, kind])
 
-    def _reader_for(self, kind: type[R], exchange: Exchange) -> R:
+    def _reader_for[R: Reader](self, kind: type[R], exchange: Exchange) -> R:
         return self._reader(kind, exchange.ext["consumerGroup"], exchange.ext["topic"])
 
     def _loans_to(self, group: str) -> list[Loan]:

@@ -77,6 +77,8 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: "25"}
       # /bin/bash is the system's bash 3.2.
       - run: /bin/bash scripts/drill
       - run: /bin/bash scripts/test --all

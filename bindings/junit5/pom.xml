@@ -4,7 +4,7 @@
   <groupId>rmqkit</groupId>
   <artifactId>rmqkit-junit5</artifactId>
   <version>0.1.0</version>
-  <description>A JUnit 5 extension and a Testcontainers module for rmqkit. See docs/serve.md.</description>
+  <description>A JUnit extension and a Testcontainers module for rmqkit. See docs/serve.md.</description>
 
   <properties>
     <maven.compiler.release>25</maven.compiler.release>

@@ -63,10 +63,10 @@ def stop_engine(engine_state: Path) -> None:
 
 
 def _provide_jdk() -> None:
-    """rmqkit finds the older JDK that RocketMQ needs by itself, and says so if there is none."""
-    release = re.match(r"javac (\d+)", output_of("javac", "--version")) if _has("javac") else None
-    if release is None or int(release[1]) < 25 or not _has("mvn"):
-        refuse("the Java projects need JDK 25 and Maven", "put them first in the PATH")
+    """Maven names the Java that it builds with, which is that of JAVA_HOME or else of the PATH."""
+    release = re.search(r"Java version: (\d+)", output_of("mvn", "--version")) if _has("mvn") else None
+    if release is None or int(release[1]) < 25 or not _has("javac"):
+        refuse("the Java projects need JDK 25 and Maven", "put them first in the PATH, and point JAVA_HOME at that JDK")
 
 
 def _provide_go() -> None:

@@ -15,7 +15,7 @@ import java.util.Scanner;
  * Runs a program whose servers listen on one IPv4 address instead of all: {@code ListenOn ADDRESS CLASS ARGUMENT...}.
  *
  * <p>RocketMQ 4 has no setting for this, and the one of RocketMQ 5 does not reach the ports of DLedger, replication and
- * the proxy. So on Linux, BindHook passes each address to this class before it is bound. It works on Java 8 to 21. If
+ * the proxy. So on Linux, BindHook passes each address to this class before it is bound. It works on Java 8 to 25. If
  * anything fails, the program does not start.
  *
  * <p>On Windows and macOS, rmqkit sets {@code -Drmqkit.portable=true}. This class then changes RocketMQ's default address

@@ -47,7 +47,7 @@ public final class Agent implements ClassFileTransformer {
             }
             return name.equals(NetworkPatches.REMOTING_SERVER) ? NetworkPatches.ofRemotingServer(original) : null;
         } catch (RuntimeException | LinkageError e) {
-            System.err.println("rmq: cannot protect " + name + ": " + e + "; use a release of RocketMQ, on Java 8 to 21");
+            System.err.println("rmq: cannot protect " + name + ": " + e + "; use a release of RocketMQ, on Java 8 to 25");
             Runtime.getRuntime().halt(USAGE_ERROR);
             return null;
         }

@@ -63,7 +63,9 @@ def check_types(run: Run) -> None:
     files = run.work / "modules"
     files.write_text(output_of("grep", "-rlE", f"^ *(import|from) ({modules})( |$)", "--include=*.py", "rmqkit"))
     options = ["--config-file=", "--follow-imports", "skip", "--no-site-packages", "--ignore-missing-imports"]
-    options += ["--python-version", "3.15", "--disable-error-code", "has-type", f"@{files}"]
+    # A skipped import has no type, which causes these errors. The whole check above still reports them.
+    options += [f"--disable-error-code={code}" for code in ("has-type", "type-var", "var-annotated")]
+    options += ["--python-version", "3.15", f"@{files}"]
     for platform in ("win32", "darwin"):
         cache = VENV / f"mypy-{platform}"
         run.check(f"mypy for {platform}", BIN / "mypy", "--platform", platform, "--cache-dir", cache, *options)

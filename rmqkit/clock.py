@@ -26,7 +26,8 @@ class _IgnoringRmqkit(list[Any]):
     """freezegun's list of the modules that each active freeze ignores."""
 
     def __getitem__(self, index: Any) -> Any:
-        return (*super().__getitem__(index), "rmqkit.")
+        # freezegun looks at only five callers, and subprocess reads the clock both above and below that depth.
+        return (*super().__getitem__(index), "rmqkit.", "subprocess")
 
 
 def exempt_from_freezegun() -> None:

@@ -423,6 +423,7 @@ def redis_image():
     """The installed Redis as an image, so that no registry is needed."""
     programs = [shutil.which("redis-server"), "/bin/true"]
     libraries = re.findall(r"(/\S+) \(", subprocess.check_output(["ldd", *programs], text=True))
+    libraries.append("/etc/ld.so.cache")  # it names those that are outside the standard folders
     subprocess.run(["tar", "-chf", "image.tar", *programs, *set(libraries)], check=True)
     argv = ["docker", "import", "--change", f'ENTRYPOINT ["{programs[0]}"]', "image.tar"]
     image = subprocess.check_output(argv, text=True).strip()

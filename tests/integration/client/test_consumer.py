@@ -262,11 +262,14 @@ def test_a_gap_in_the_offsets_does_not_stop_the_consumer(peer: LoopbackBroker) -
 
 
 def test_a_broker_that_is_behind_does_not_reset_the_consumer(peer: LoopbackBroker) -> None:
+    def lacks_offset_four(pull: Command) -> Command | None:
+        return moved(pull, 0, remark="OFFSET_OVERFLOW_BADLY") if pull.ext["queueOffset"] == "4" else peer.answer(pull)
+
     peer.queues[0] = 3
     with consumer(peer, give_up_s=0.5) as member:
         take(member, 3)
-        peer.override[RequestCode.PULL_MESSAGE] = lambda command: moved(command, 0, remark="OFFSET_OVERFLOW_BADLY")
-        peer.queues[0] = 4  # ends the pending long poll
+        peer.override[RequestCode.PULL_MESSAGE] = lacks_offset_four
+        peer.queues[0] = 4  # ends the long poll, which may also arrive only now
         take(member, 1)
         until(lambda: member.problem is not None)
         with pytest.raises(RemoteError, match="only below offset 4"):

@@ -224,7 +224,8 @@ def examples(run: Run) -> None:
 def platforms(run: Run) -> None:
     """plain processes on Linux, and in an imitation of macOS; with --all, under Wine"""
     run.pytest("plain processes", f"{BY_FILE} tests/platforms/linux")
-    tests = KILLED_LEADER
+    # Damage shows in the verdict only without the fixes.
+    tests = f"{KILLED_LEADER} tests/cluster/test_damage.py"
     if run.all:
         tests = f"{FAILOVER} tests/cluster/test_network_faults.py tests/cluster/test_power_cut.py"
     run.pytest("failover tests on 4.9.8", f"{PARALLEL} {tests} --rmq-backend process --rmq-version 4.9.8")

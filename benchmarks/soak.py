@@ -1,4 +1,4 @@
-"""Does a cluster with the fixes lose a message under power cuts, emptied stores and other faults?
+"""Does a cluster with the fixes lose a message under power cuts, damaged stores and other faults?
 
     python benchmarks/soak.py SEED MINUTES [--no-expiry] [OPTIONS OF rmqkit chaos...]
 
@@ -28,6 +28,19 @@ FAULTS = [
     {"fault": "restart", "target": "leader"},
     {"fault": EmptyStore.kind, "target": "followers", "allow_quorum_loss": True},
     REUSE,
+    *(
+        {"fault": "damage", "target": target, "part": part, "restart": restart}
+        for target, part, restart in (
+            ("leader", "body", False),
+            ("leader", "queue", False),
+            ("follower", "log", True),
+            ("follower", "index", True),
+            ("leader", "topics", True),
+        )
+    ),
+    {"fault": "disk-full", "target": "leader", "ratio": 0.93},
+    {"fault": "clock-skew", "target": "leader", "by_s": -120},
+    {"fault": "clock-skew", "target": "follower", "by_s": 120},
 ]
 EXPIRY = {"fault": ExpireFiles.kind, "target": "all"}
 SECONDS_PER_STEP = 17

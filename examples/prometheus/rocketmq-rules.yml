@@ -107,6 +107,14 @@ groups:
             Enlarge the disk, or shorten the retention. Above 90%, the broker refuses messages. With
             cleanFileForciblyEnable=true, it deletes even unread messages above 85%.
 
+      - alert: RocketMQStoreDamaged
+        expr: |
+          group by (instance, broker_group) (rmqkit_group_problems{kind="damaged"} > 0 or rmqkit_replica_repairs > 0)
+        labels: {severity: warning}
+        annotations:
+          summary: A broker of {{ $labels.broker_group }} has found damage in its store.
+          action: Run `rmqkit status`, and check that broker's disk. Its restart ends this alert, if the store is repaired.
+
       - alert: RocketMQCopiesDiffer
         expr: rmqkit_group_differences > 0
         for: 2m

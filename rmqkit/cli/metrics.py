@@ -36,6 +36,7 @@ HELP = {
     "replica_in_sync": "Whether the broker follows the leader and keeps up.",
     "replica_lag_bytes": "How much of the group's log the broker lacks.",
     "replica_disk_used_ratio": "The used fraction of the store's disk.",
+    "replica_repairs": "Repairs of the store since the broker started.",
     "consumer_check_success": "Whether the leader reported its consumer groups.",
     "consumer_members": "Members of the consumer group that are online.",
     "consumer_lag_messages": "Messages after the committed offsets.",
@@ -114,6 +115,7 @@ class _Metrics:
             peer = str(view.peer.address) if status.controllers else view.peer.id
             labels = {"broker_group": group.name, "peer": peer}
             self.set("replica_up", not view.broker_error, **labels)
+            self.set("replica_repairs", view.repairs, **labels)
             if view.runtime is not None:
                 self.set("replica_disk_used_ratio", view.runtime.fullest_disk_ratio, **labels)
             if group.reported_leader in group.serving and view.usable_position is not None:

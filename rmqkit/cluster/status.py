@@ -117,6 +117,12 @@ class PeerStatus:
         return self.config.get("rmqkitWaiting", "").strip()
 
     @property
+    def repairs(self) -> int | None:
+        """How often a broker with rmqkit's fixes has repaired its store since it started; None for other brokers."""
+        count = self.config.get("rmqkitRepairs", "")
+        return int(count) if count.isdecimal() else None
+
+    @property
     def silence(self) -> str:
         """The error of a peer that gave no answer at all, else ""."""
         if self.peer.address is None:

@@ -45,6 +45,7 @@ _WAITING_REMEDIES: Final = {
         'start the missing brokers, with their stores if those exist. See "A broker has lost its store" in '
         "docs/runbook.md"
     ),
+    "damaged": 'start the other brokers, and keep all stores. See "A store is damaged" in docs/runbook.md',
     "log-diverged": 'stop the producers, and see "The logs have diverged" in docs/runbook.md',
 }
 SEND = ("send",)
@@ -303,6 +304,10 @@ def _check_waiting(group: GroupStatus) -> Findings:
             remedy = _WAITING_REMEDIES.get(kind, f"read the log of {view.peer.id}")
             blocks = () if group.serving else SEND
             yield BrokerProblem(group.name, kind, view.peer.id, cause or kind, remedy, blocks)
+        if view.repairs:
+            cause = f"it has made {plural(view.repairs, 'repair')} to its store since it started"
+            remedy = "Its log says what was damaged. Check its disk and memory."
+            yield BrokerWarning("store-repaired", (f"{group.name}/{view.peer.id}",), cause, remedy)
 
 
 def _check_leader_log(group: GroupStatus) -> Findings:

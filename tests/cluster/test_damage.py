@@ -1,4 +1,4 @@
-"""Damages a store on real brokers. The verdict names the messages that one replica can no longer read."""
+"""Damages a store on real brokers. The verdict names the unreadable messages, unless the fixes repair them."""
 
 from __future__ import annotations
 
@@ -29,8 +29,11 @@ def test_damaged_messages_are_reported_and_intact_after_repair(healthy_cluster: 
         with inject(healthy_cluster, Damage(part=part, topic=copied_topic), history=damaged) as injection:
             assert read_back(healthy_cluster.pool, replicas, topic=copied_topic, history=damaged) == {}
         verdict = judge(damaged, Thresholds(min_acked_after=0))
-        assert kind in {violation.kind for violation in verdict.violations}, f"{part}: {verdict}"
-        assert injection.target in str(verdict)
+        if healthy_cluster.spec and healthy_cluster.spec.fixes:
+            assert not verdict.violations, f"{part}: {verdict}"
+        else:
+            assert kind in {violation.kind for violation in verdict.violations}, f"{part}: {verdict}"
+            assert injection.target in str(verdict)
         assert "no-effect" not in str(injection)
     with SteadyTraffic(healthy_cluster.nameservers, topic=copied_topic, history=history, rate=200) as traffic:
         traffic.wait_acknowledged(50, timeout_s=60)
@@ -46,6 +49,7 @@ def test_damaged_messages_are_reported_and_intact_after_repair(healthy_cluster: 
 
 
 @pytest.mark.long
+@pytest.mark.stock
 @pytest.mark.dledger
 def test_a_restarted_dledger_follower_reacts_to_a_damaged_log_but_not_to_a_damaged_body(
     healthy_cluster: Cluster, copied_topic: str

@@ -142,7 +142,8 @@ def test_a_graceful_leader_stop_loses_nothing_and_hands_over_only_with_the_fixes
             traffic.wait_acknowledged(100, timeout_s=60)
     assert_nothing_lost(healthy_cluster, copied_topic, history)
     if healthy_cluster.spec and healthy_cluster.spec.fixes:
-        assert "handed the leadership over" in "".join(healthy_cluster.logs(failover.victim, tail=None))
+        said = [line for line in healthy_cluster.logs(failover.victim, tail=None) if "rmq: " in line]
+        assert "handed the leadership over" in "".join(said), said
     else:  # peers vote only after missed heartbeats
         assert failover.at("elected") > shortest_outage_s(healthy_cluster)
         assert longest_gap_s(history) > shortest_outage_s(healthy_cluster)

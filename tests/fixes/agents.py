@@ -14,7 +14,9 @@ from rmqkit import RmqkitError, start_cluster
 from rmqkit.cluster.backends import distribution
 
 VERSION = "4.9.8"
-NOW, RELEASED, OFF = "now", "dd678a55", "off"
+NOW, OFF = "now", "off"
+RELEASED, WITH_RECORDS = "dd678a55", "548a9501"
+"""The first release with fixes, and the first with metadata in the log."""
 HASTY = "hasty"
 """Today's fixes, but they acknowledge without waiting for the flush."""
 SLOW_PULLS, SLOW_PULLS_UNFIXED = "slow pulls", "slow pulls, unfixed"
@@ -25,18 +27,23 @@ STUBBORN = "stubborn"
 """Today's fixes, but a leader never finds that it cannot work."""
 COUNTS_ALL_CHECKS = "counts all checks"
 """Today's fixes, but the check of a transaction counts without a producer."""
+DYING = "dying"
+"""Today's fixes, but the thread that fills the queues dies at the first message of the topic Poison that it leads."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
+_DIE = (
+    b'if (message.getTopic().equals("Poison") && rmqkit.fixes.raft.Raft.get().state.isLeader()'
+    b" && System.currentTimeMillis() - message.getStoreTimestamp() < 2000) { throw new StackOverflowError(); } "
+)
 EDITS = {
     HASTY: [("GroupFlush.java", b" sync();", b" if (group.isEmpty()) sync();")],
     FORGETFUL: [("EmptyVoter.java", b"rules.mayHaveVotedIn(term)", b"false")],
+    DYING: [("Queues.java", b"QueueEnd end = endOf(message", _DIE + b"QueueEnd end = endOf(message")],
     STUBBORN: [("UnfitLeader.java", b"raft.host.obstacle()", b"Optional.empty()")],
     COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"producers != null &&", b"producers == null ||")],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }
-RELEASED_SOURCES = Path(__file__).parent / "agent-dd678a55.tar.gz"
-"""From ``git archive dd678a55:images/rocketmq/java launcher fixes``."""
 NO_AGENT = {
     "META-INF/MANIFEST.MF": b"Manifest-Version: 1.0\nPremain-Class: Off\n",
     "Off.java": b"public class Off { public static void premain(String options) { } }",
@@ -44,8 +51,9 @@ NO_AGENT = {
 
 
 def sources_of(agent):
-    if agent == RELEASED:
-        with tarfile.open(RELEASED_SOURCES) as archive:
+    if agent in (RELEASED, WITH_RECORDS):
+        # From `git archive COMMIT:images/rocketmq/java` of the sources of common, launcher and fixes.
+        with tarfile.open(Path(__file__).parent / f"agent-{agent}.tar.gz") as archive:
             return {file.name.partition("/")[2]: archive.extractfile(file).read() for file in archive if file.isfile()}
     files = distribution.own_files("java/common") | distribution.own_files("java/launcher")
     if agent == OFF:
@@ -97,12 +105,12 @@ class Agents:
         unfinished.replace(used)
 
 
-def failed_in_the_last_release(failure, **options):
-    """Make a test of a scenario that takes a Group. With ``--all``, it must also fail like this on the last release."""
+def failed_in_the_last_release(failure, release=RELEASED, **options):
+    """Make a test of a scenario that takes a Group. With ``--all``, it must also fail like this on that release."""
 
     def decorate(scenario):
         @pytest.mark.cluster
-        @pytest.mark.parametrize("agent", [NOW, pytest.param(RELEASED, marks=pytest.mark.long)])
+        @pytest.mark.parametrize("agent", [NOW, pytest.param(release, marks=pytest.mark.long)])
         def test(agents, agent):
             with agents.start(agent, **options) as group:
                 if agent == NOW:

@@ -13,6 +13,7 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.pull import read_topic_from
 from rmqkit.cluster.cluster import wait_exited
+from rmqkit.deployments.problems import fetch_and_examine
 from rmqkit.waiting import Pending, wait_until
 
 TIMEOUT_S = 90
@@ -140,6 +141,10 @@ class Group:
     def waits_because(self, peer):
         return self.broker(peer).config().get("rmqkitWaiting", "")
 
+    def problems(self):
+        """What ``rmqkit status`` finds."""
+        return fetch_and_examine(self.cluster.pool, self.cluster.status).problems
+
     def end(self, peer):
         return self.broker(peer).runtime_info().committed_position
 
@@ -175,8 +180,11 @@ class Group:
             )
         return names
 
+    def stream(self, peer, topic):
+        return read_topic_from(self.cluster.pool, peer.address, topic, on_gap=lambda _expired: None)
+
     def messages(self, peer, topic):
-        return list(read_topic_from(self.cluster.pool, peer.address, topic, on_gap=lambda _expired: None))
+        return list(self.stream(peer, topic))
 
     def read(self, peer, topic):
         """Return the names in a topic, without those that a repeated send has doubled."""

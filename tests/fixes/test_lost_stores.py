@@ -244,6 +244,8 @@ def test_a_torn_entry_before_an_intact_one_is_dropped(group):
     with group.log_files(leader)[0].open("r+b") as log:
         log.seek(log_start(group, leader).index(b"torn ") + 512)
         log.write(bytes(512))
+    for note in group.store(leader).glob("dledger-*/rmqkit.synced"):
+        note.unlink()  # a power failure tears only what was not synced
     group.start(leader, first)
     assert group.read(group.master([leader, first]), "Orders") == sent, "consumers get the damaged message"
     group.start(second)

@@ -1,7 +1,7 @@
 """Brokers with today's fixes, with the last release's and with none work together, and share their stores."""
 
 import pytest
-from agents import NOW, OFF, RELEASED
+from agents import NOW, OFF, RELEASED, WITH_RECORDS
 from broker_group import eventually
 from broker_requests import update_config
 
@@ -32,7 +32,9 @@ def change_metadata(group, name):
 @pytest.mark.parametrize(
     ("before", "after", "leader_first"),
     [
-        (RELEASED, NOW, False),
+        (WITH_RECORDS, NOW, False),
+        (NOW, WITH_RECORDS, True),
+        pytest.param(RELEASED, NOW, False, marks=pytest.mark.long),
         pytest.param(RELEASED, NOW, True, marks=pytest.mark.long),
         (NOW, OFF, False),
         pytest.param(OFF, NOW, False, marks=pytest.mark.long),
@@ -55,8 +57,9 @@ def test_a_change_host_by_host_under_load_loses_nothing(agents, before, after, l
                 group.catch_up()
         change_metadata(group, "StepLast")
 
-        fixes = {"EmptyVoter" in group.broker(peer).config().get("rmqkitFixes", "") for peer in group.peers}
+        fixes = {"DamagedLog" in group.broker(peer).config().get("rmqkitFixes", "") for peer in group.peers}
         assert fixes == {after == NOW}
+        assert not any(int(group.broker(peer).config().get("rmqkitRepairs", 0)) for peer in group.peers)
         topics, offsets = metadata(group, group.master())
         assert len(topics) == len(offsets) == 4
         read_back(cluster.pool, replica_addresses(cluster.peers), topic="Orders", history=history)

@@ -1,15 +1,22 @@
 """UnfitLeader: a leader that cannot work hands over, and works again when the cause has gone."""
 
+import os
+import subprocess
 from contextlib import contextmanager, nullcontext
+from pathlib import Path
 
 import pytest
-from agents import NOW, STUBBORN
+from agents import DYING, NOW, STUBBORN
 from broker_group import eventually, fill_disks, in_store
 
+from rmqkit.client.outcomes import Acknowledged
+from rmqkit.cluster.cluster import wait_exited
 from rmqkit.errors import WaitTimeoutError
 from rmqkit.faults.disk_clock import OWN_DISKS
 
 pytestmark = pytest.mark.cluster
+
+MIB = 1 << 20
 
 
 def successor(group, others):
@@ -73,3 +80,47 @@ def test_a_leader_that_cannot_work_is_replaced_and_recovers(agents, agent, scena
     outcome = nullcontext() if agent == NOW else pytest.raises(WaitTimeoutError, match=r"is the master|no successor")
     with agents.start(agent, timing="1000ms", **options) as group, outcome:
         scenario(group)
+
+
+def lack_the_next_file(group):
+    leader, *others = group.roles()
+    (file,) = group.log_files(leader)
+    obstacle = file.with_name(f"{MIB:020}")
+    obstacle.mkdir()
+
+    def is_refused():
+        return not isinstance(group.try_send(leader, "Filler", os.urandom(200_000)), Acknowledged)
+
+    eventually("its file is full", is_refused)
+    successor(group, others)
+    obstacle.rmdir()
+
+
+def lack_descriptors(group):
+    leader, *others = group.roles()
+    pid = group.cluster.backend.pid(group.cluster.process_id_of(leader))
+    owner = Path(f"/proc/{pid}").stat()
+    # In a container, root may lack the right to limit the process of another user.
+    subprocess.run(["prlimit", f"--pid={pid}", "--nofile=3"], user=owner.st_uid, group=owner.st_gid, check=True)
+    successor(group, others)
+    group.kill(leader)
+    group.start(leader)
+
+
+def lose_a_thread(group):
+    leader, *others = group.roles()
+    group.try_send(leader, "Poison", b"x")
+    wait_exited(group.cluster, leader)
+    successor(group, others)
+    group.start(leader)
+
+
+def test_a_leader_is_replaced_whatever_it_lacks(agents):
+    with agents.start(DYING, timing="1000ms", config={"mappedFileSizeCommitLog": str(MIB)}) as group:
+        group.create("Orders", "Filler", "Poison")
+        sent = []
+        for lack in (lack_the_next_file, lack_descriptors, lose_a_thread):
+            sent += group.send("Orders", lack.__name__, 5)
+            group.catch_up()
+            lack(group)
+        group.assert_all_have("Orders", sent + group.send("Orders", "later"))

@@ -95,6 +95,8 @@ tests:
       - *lag
       - {series: 'rmqkit_replica_in_sync{peer="n0"}', values: 0+0x20 1+0x50}
       - {series: 'rmqkit_replica_disk_used_ratio{peer="n0"}', values: 0.8+0x20 0.79+0x50}
+      - {series: 'rmqkit_replica_repairs{broker_group="g", peer="n0"}', values: 1+0x20 0+0x50}
+      - {series: 'rmqkit_group_problems{broker_group="h", kind="damaged"}', values: 1+0x20 0+0x50}
       - {series: 'rmqkit_consumer_lag_messages{consumer_group="slow", topic="t"}', values: 10001+0x20 10000+0x50}
       - {series: 'rmqkit_consumer_lag_messages{consumer_group="stuck", topic="t"}', values: 1+0x70}
       - {series: 'rmqkit_consumer_committed_messages{consumer_group="stuck", topic="t"}', values: 0+0x20 1+1x50}
@@ -107,6 +109,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="RocketMQReplicaBehind"}', value: 2}
           - {labels: '{alertname="RocketMQDiskAlmostFull"}', value: 1}
+          - {labels: '{alertname="RocketMQStoreDamaged"}', value: 2}
           - {labels: '{alertname="RocketMQConsumerLag"}', value: 2}
       - {expr: *firing, eval_time: 21m, exp_samples: []}
 

@@ -57,6 +57,7 @@ def tear_the_last_entry(cluster: Cluster, part: str) -> BugFinding:
     cluster.kill(leader)
     sector = in_store(cluster, leader, f"head -c 1000000 {LOG}").index(LONG_TEXT.encode()) // SECTOR_BYTES + 1
     in_store(cluster, leader, f"dd if=/dev/zero of=$(ls {LOG}) bs={SECTOR_BYTES} seek={sector} count=16 conv=notrunc")
+    in_store(cluster, leader, "rm -f dledger-*/rmqkit.synced")  # a power failure tears only what was not synced
 
     cluster.start_process(leader)
     cluster.start_process(first)

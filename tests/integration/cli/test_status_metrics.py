@@ -50,12 +50,13 @@ def test_a_slow_replica_is_behind_and_a_dead_one_has_no_values(monkeypatch: pyte
     group = ScriptedGroup()
     group.positions["n1"] = 400
     group.silent.add("n2")
-    group.settings["n0"]["brokerPermission"] = "4"
+    group.settings["n0"] |= {"brokerPermission": "4", "rmqkitRepairs": "2"}
     group.pool.on(str(N0.address), RequestCode.GET_ALL_CONSUMER_OFFSET)
     metrics = collect(group, PEER_SET)
     assert metrics["replica_up"] == {"n0": 1, "n1": 1, "n2": 0}
     assert metrics["replica_in_sync"] == {"n0": 1, "n1": 0}
     assert metrics["replica_lag_bytes"] == {"n0": 0, "n1": 600}
+    assert metrics["replica_repairs"] == {"n0": 2}
     assert metrics["replica_disk_used_ratio"] == {"n0": 0.18, "n1": 0.18}
     assert metrics["group_has_quorum"] == metrics["group_blocking_problems"] == {GROUP: 1}
     assert metrics["consumer_check_success"] == {GROUP: 0}

@@ -175,6 +175,15 @@ def test_warnings_depend_on_fixes_and_disks(
     assert ("fixes on RaftNode00/n0: UnsyncedFiles, " in found["text"]) == bool(fixes)
 
 
+@pytest.mark.parametrize(("repairs", "warns"), [("0", False), ("3", True)])
+def test_a_repaired_store_is_a_warning(status: Status, repairs: str, warns: bool) -> None:
+    group = ScriptedGroup()
+    group.settings["n1"] = {"rmqkitRepairs": repairs}
+    found = status(group, PEER_SET)
+    assert found["healthy"]
+    assert ("store-repaired" in {warning["kind"] for warning in found["warnings"]}) == warns
+
+
 @pytest.mark.parametrize("days", [29, 31, None])
 def test_a_certificate_is_named_30_days_before_it_expires(status: Status, days: int | None) -> None:
     group = ScriptedGroup()
@@ -511,6 +520,7 @@ def test_a_write_is_advised_only_if_every_position_is_known(status: Status, behi
     [
         ("refilling", '"A broker has lost its store" in '),
         ("log-diverged", '"The logs have diverged" in '),
+        ("damaged", '"A store is damaged" in '),
         ("of-a-later-version", "read the log of n1"),
     ],
 )

@@ -15,7 +15,9 @@ public final class Bodies {
         return ByteBuffer.allocate(Integer.BYTES + text.length).putInt(Arrays.hashCode(text)).put(text).array();
     }
 
-    public static boolean isIntact(byte[] body) {
-        return ByteBuffer.wrap(body).getInt() == Arrays.hashCode(Arrays.copyOfRange(body, Integer.BYTES, body.length));
+    public static boolean isIntact(ByteBuffer body) {
+        byte[] text = new byte[body.limit() - Integer.BYTES];
+        body.get(Integer.BYTES, text);
+        return body.getInt(0) == Arrays.hashCode(text);
     }
 }

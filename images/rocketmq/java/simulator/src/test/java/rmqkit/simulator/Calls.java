@@ -178,6 +178,12 @@ public final class Calls {
         return life().machine.isUnfit;
     }
 
+    public static void noteRepair() {
+        if (life().isAlive() && !life().machine.damage.hasEverHappened()) {
+            run.fail("false-alarm", life().machine + " reports a repair, but its disk was never damaged");
+        }
+    }
+
     @Of(PrintStream.class)
     public static void println(PrintStream unused, String line) {
         if (life().isAlive()) {
@@ -213,7 +219,11 @@ public final class Calls {
     @Of(System.class)
     public static void exit(int code) {
         life().requireAlive();
-        run.fail("halt", life().machine + " stops by itself with the code " + code);
+        if (life().hasFailedToSync) {
+            life().machine.kill();
+        } else {
+            run.fail("halt", life().machine + " stops by itself with the code " + code);
+        }
         throw new Life.Ended();
     }
 
@@ -264,6 +274,13 @@ public final class Calls {
         return life().files.mapped(channel.map(mode, start, size), channel);
     }
 
+    @Of(FileChannel.class)
+    public static int write(FileChannel channel, ByteBuffer content, long position) throws IOException {
+        int bytes = channel.write(content, position);
+        life().files.written(channel, (int) position, bytes);
+        return bytes;
+    }
+
     /** The garbage collector unmaps it. */
     @Of(DefaultMmapFile.class)
     public static void clean(ByteBuffer unused) {
@@ -289,6 +306,12 @@ public final class Calls {
 
     @Of(FileChannel.class)
     public static void force(FileChannel channel, boolean withMetadata) throws IOException {
+        if (life().failsToSync && life().files.pathOfHandle(channel).getParent().endsWith("data")) {
+            life().requireAlive();
+            life().files.failSync(channel);
+            life().hasFailedToSync = true;
+            throw new IOException("Input/output error");
+        }
         Runnable finish = beginSync(channel);
         run.scheduler.stall(run.scheduler.about(life().machine.syncTime));
         losePowerIfDoomed(channel);

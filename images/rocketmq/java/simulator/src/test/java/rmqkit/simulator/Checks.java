@@ -2,9 +2,6 @@ package rmqkit.simulator;
 
 import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import io.openmessaging.storage.dledger.protocol.AppendEntryResponse;
-import io.openmessaging.storage.dledger.utils.DLedgerUtils;
-import java.nio.file.Path;
-import java.nio.file.Paths;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -64,7 +61,7 @@ final class Checks {
             require(life, seen.committed - 1, "has removed");
         }
         for (long index = seen.lastIndex + 1; index <= life.replica.lastIndex(); index++) {
-            DLedgerEntry entry = life.replica.entry(index);
+            DLedgerEntry entry = life.entry(index);
             if (entry == null) {
                 run.fail("damaged-log", life.machine + " cannot read its entry " + index);
                 return;
@@ -85,9 +82,9 @@ final class Checks {
         LongSummaryStatistics others = new LongSummaryStatistics();
         for (Machine machine : run.machines) {
             Replica replica = machine.life == null ? null : machine.life.replica;
-            DLedgerEntry last = replica == null ? null : replica.entry(replica.lastIndex());
+            DLedgerEntry last = replica == null ? null : machine.life.entry(replica.lastIndex());
             if (last != null) {
-                (isSame(committed, replica.entry(committed.getIndex())) ? holders : others).accept(last.getTerm());
+                (isSame(committed, machine.life.entry(committed.getIndex())) ? holders : others).accept(last.getTerm());
             }
         }
         if (others.getMax() > holders.getMin()) {
@@ -109,7 +106,7 @@ final class Checks {
     }
 
     private void require(Life life, int index, String problem) {
-        if (index >= history.size() || !isSame(history.get(index).entry(), life.replica.entry(index))) {
+        if (index >= history.size() || !isSame(history.get(index).entry(), life.entry(index))) {
             run.fail("lost-entry", life.machine + " " + problem + " the committed entry " + index);
         }
     }
@@ -130,7 +127,7 @@ final class Checks {
 
     private void extendHistory(Life life, int lastIndex, long term) {
         while (history.size() <= lastIndex && run.goesOn()) {
-            DLedgerEntry entry = life.replica.entry(history.size());
+            DLedgerEntry entry = life.entry(history.size());
             if (entry == null) {
                 return;
             }
@@ -142,13 +139,10 @@ final class Checks {
         }
     }
 
-    /** A disk that was replaced after its sync counts, because the leader cannot know that. */
+    /** A disk that was replaced or damaged after its sync counts, because the leader cannot know that. */
     private void requireSynced(DLedgerEntry entry) {
-        int inFile = (int) (entry.getPos() % Replica.FILE_BYTES);
-        Path file = Paths.get("data", DLedgerUtils.offset2FileName(entry.getPos() - inFile));
         List<Machine> holders = run.machines.stream()
-            .filter(machine -> machine.disks.stream()
-                .anyMatch(disk -> disk.hasSynced(machine.raftFolder().resolve(file), inFile + DLedgerEntry.BODY_OFFSET, entry.getBody())))
+            .filter(machine -> machine.damage.mayHaveDestroyed(entry) || machine.disks.stream().anyMatch(disk -> disk.hasSynced(machine.raftFolder(), entry)))
             .toList();
         if (holders.size() <= Run.REPLICAS / 2) {
             run.fail("not-synced", "entry " + entry.getIndex() + " is committed, but is on the disks of only " + holders);

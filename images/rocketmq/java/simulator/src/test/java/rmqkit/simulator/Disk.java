@@ -1,14 +1,20 @@
 package rmqkit.simulator;
 
+import io.openmessaging.storage.dledger.entry.DLedgerEntry;
+import io.openmessaging.storage.dledger.entry.DLedgerEntryCoder;
+import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.io.Closeable;
 import java.io.IOException;
+import java.io.RandomAccessFile;
 import java.lang.reflect.Field;
+import java.nio.ByteBuffer;
 import java.nio.MappedByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.Paths;
 import java.util.Arrays;
+import java.util.BitSet;
 import java.util.Comparator;
 import java.util.IdentityHashMap;
 import java.util.List;
@@ -17,6 +23,7 @@ import java.util.Random;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
+import java.util.function.IntUnaryOperator;
 import java.util.stream.Stream;
 
 /**
@@ -26,12 +33,14 @@ import java.util.stream.Stream;
  * last sync are kept or lost together, as a journal would have it.
  */
 final class Disk {
-    private static final int SECTOR_BYTES = 512;
+    static final int SECTOR_BYTES = 512;
 
     private static final class Content {
         byte[] synced = new byte[0];
         /** As the last process left it. Null if the file was deleted. */
         byte[] cached;
+        /** After a failed sync, Linux takes these sectors for written until they are written again. */
+        final BitSet dropped = new BitSet();
     }
 
     /** All paths are relative. */
@@ -48,11 +57,31 @@ final class Disk {
         return new Mount(Files.createDirectories(root));
     }
 
-    /** Whether a power cut would leave these bytes at this position of the file. */
-    boolean hasSynced(Path file, int position, byte[] bytes) {
-        Content content = syncedNames.get(file);
-        int end = position + bytes.length;
-        return content != null && content.synced.length >= end && Arrays.equals(content.synced, position, end, bytes, 0, bytes.length);
+    /** Whether a power cut would leave this entry. */
+    boolean hasSynced(Path raftFolder, DLedgerEntry entry) {
+        int start = (int) (entry.getPos() % Replica.FILE_BYTES);
+        Content content = syncedNames.get(raftFolder.resolve("data").resolve(DLedgerUtils.offset2FileName(entry.getPos() - start)));
+        ByteBuffer stored = ByteBuffer.allocate(entry.getSize());
+        DLedgerEntryCoder.encode(entry, stored);
+        int end = start + entry.getSize();
+        return content != null && content.synced.length >= end && Arrays.equals(content.synced, start, end, stored.array(), 0, entry.getSize());
+    }
+
+    Path anyFileIn(Path folder, Random random) {
+        List<Path> names = files.keySet().stream().filter(file -> file.startsWith(folder)).toList();
+        return names.get(random.nextInt(names.size()));
+    }
+
+    /** While no process runs. A negative share deletes the file. */
+    void shorten(Path file, double keptShare) {
+        Content content = files.get(file);
+        if (keptShare < 0) {
+            files.remove(file);
+            syncedNames.remove(file);
+            return;
+        }
+        content.cached = Arrays.copyOf(content.cached, (int) (content.cached.length * keptShare));
+        content.synced = content.cached;
     }
 
     boolean mayHave(Path file) {
@@ -77,6 +106,7 @@ final class Disk {
                     System.arraycopy(cached, at, left, at, Math.min(SECTOR_BYTES, left.length - at));
                 }
             }
+            content.dropped.clear();
             content.synced = left;
             content.cached = left;
         }
@@ -144,6 +174,48 @@ final class Disk {
             return files.computeIfAbsent(root.relativize(path), _ -> new Content());
         }
 
+        ByteBuffer syncAndRead(Path file) throws IOException {
+            Content content = contentOf(root.resolve(file));
+            content.synced = Files.readAllBytes(root.resolve(file));
+            syncedNames.put(file, content);
+            return ByteBuffer.wrap(content.synced);
+        }
+
+        /** Changes bytes behind the back of the process, in memory and on the disk. */
+        void change(Path file, int start, int bytes, IntUnaryOperator change) throws IOException {
+            Content content = contentOf(root.resolve(file));
+            content.synced = content.synced.clone();
+            try (RandomAccessFile open = new RandomAccessFile(root.resolve(file).toFile(), "rw")) {
+                for (int at = start; at < start + bytes; at++) {
+                    open.seek(at);
+                    int changed = change.applyAsInt(open.read());
+                    open.seek(at);
+                    open.write(changed);
+                    if (at < content.synced.length) {
+                        content.synced[at] = (byte) changed;
+                    }
+                }
+            }
+        }
+
+        void failSync(Object handle) throws IOException {
+            Content content = contentOf(handles.get(handle));
+            byte[] written = Files.readAllBytes(handles.get(handle));
+            byte[] synced = Arrays.copyOf(content.synced, written.length);
+            for (int at = 0; at < written.length; at += SECTOR_BYTES) {
+                if (!Arrays.equals(written, at, at + SECTOR_BYTES, synced, at, at + SECTOR_BYTES)) {
+                    content.dropped.set(at / SECTOR_BYTES);
+                }
+            }
+        }
+
+        void written(Object handle, int start, int bytes) {
+            Content content = isMounted ? files.get(root.relativize(handles.get(handle))) : null;
+            if (content != null && bytes > 0) {
+                content.dropped.clear(start / SECTOR_BYTES, (start + bytes - 1) / SECTOR_BYTES + 1);
+            }
+        }
+
         /** Returns the end of the sync. It covers only what was written before its beginning. */
         Runnable beginSync(Object handle) throws IOException {
             Path path = handles.get(handle);
@@ -159,6 +231,8 @@ final class Disk {
             Content content = contentOf(path);
             byte[] before = content.synced;
             byte[] written = Files.readAllBytes(path);
+            content.dropped.stream().map(sector -> sector * SECTOR_BYTES)
+                .forEach(at -> System.arraycopy(Arrays.copyOf(before, written.length), at, written, at, SECTOR_BYTES));
             return () -> content.synced = content.synced == before ? written : content.synced; // a later sync may have overtaken it
         }
 

@@ -1,5 +1,7 @@
 package rmqkit.simulator;
 
+import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -10,7 +12,7 @@ import java.util.function.Predicate;
 
 /** Injects one fault after another. Each seed uses only some kinds, so that those meet each other often. */
 final class Faults {
-    enum Kind { ISOLATE, CUT_LINKS, RESET, KILL, POWER_CUT, POWER_CUT_IN_SYNC, BLACKOUT, EMPTY_DISK, FREEZE, SLOW_DISK, HANDOVER, UNFIT, CLOCK_STEP }
+    enum Kind { ISOLATE, CUT_LINKS, RESET, KILL, POWER_CUT, POWER_CUT_IN_SYNC, BLACKOUT, FAILED_SYNC, EMPTY_DISK, DAMAGE, FREEZE, SLOW_DISK, HANDOVER, UNFIT, CLOCK_STEP }
 
     private static final List<Predicate<Path>> FATAL_SYNCS =
         List.of(any -> true, file -> file.getParent().endsWith("data"), folder -> folder.endsWith("data"));
@@ -86,11 +88,12 @@ final class Faults {
             case POWER_CUT_IN_SYNC -> life.fatalSync = FATAL_SYNCS.get(scheduler.random.nextInt(FATAL_SYNCS.size()));
             case BLACKOUT -> running().forEach(Machine::cutPower);
             case EMPTY_DISK -> {
-                // No protocol survives the loss of both disks that have an entry.
-                if (run.machines.stream().noneMatch(other -> other != victim && other.mayBeRefilling())) {
+                if (areOthersSound(victim)) {
                     victim.replaceDisk();
                 }
             }
+            case DAMAGE -> damage(victim);
+            case FAILED_SYNC -> life.failsToSync = true;
             case FREEZE -> life.frozenUntil = scheduler.now() + scheduler.random.nextLong(2 * run.conditions.faultPause());
             case SLOW_DISK -> victim.syncTime = run.conditions.faultPause() / 8;
             case HANDOVER -> scheduler.after(0, life.anyThread, () -> stop(life));
@@ -100,6 +103,21 @@ final class Faults {
                 fit.isUnfit = false;
             }
             case CLOCK_STEP -> victim.clockErrorMs += (scheduler.random.nextBoolean() ? 1000L : -1000L) << scheduler.random.nextInt(13);
+        }
+    }
+
+    /** No protocol survives the loss of both copies of an entry. */
+    private boolean areOthersSound(Machine victim) {
+        return run.machines.stream().noneMatch(other -> other != victim && (other.mayBeRefilling() || other.damage.lasts()));
+    }
+
+    private void damage(Machine victim) {
+        try {
+            if (areOthersSound(victim)) {
+                victim.damage.inflict();
+            }
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
         }
     }
 

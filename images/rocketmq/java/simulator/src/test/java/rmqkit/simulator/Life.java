@@ -1,5 +1,6 @@
 package rmqkit.simulator;
 
+import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import java.nio.file.Path;
 import java.util.IdentityHashMap;
 import java.util.function.Predicate;
@@ -27,10 +28,19 @@ public final class Life {
     long frozenUntil;
     /** The power may fail while one of these files or folders is synced. */
     Predicate<Path> fatalSync = path -> false;
+    /** The next sync of its log fails. */
+    boolean failsToSync;
+    boolean hasFailedToSync;
 
     Life(Machine machine, Disk.Mount files) {
         this.machine = machine;
         this.files = files;
+    }
+
+    /** Also an entry that damage hides, because the replica must still stand for it. */
+    DLedgerEntry entry(long index) {
+        DLedgerEntry entry = replica.entry(index);
+        return entry == null && index <= replica.lastIndex() ? machine.damage.hiddenEntry(index) : entry;
     }
 
     boolean isAlive() {

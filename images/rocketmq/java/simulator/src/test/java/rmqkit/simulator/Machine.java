@@ -16,6 +16,7 @@ final class Machine {
     final int number;
     /** The present disk is the last one. */
     final List<Disk> disks = new ArrayList<>(List.of(new Disk()));
+    final Damage damage;
     /** Null while nothing runs. */
     Life life;
     boolean hasPower = true;
@@ -31,6 +32,7 @@ final class Machine {
         this.run = run;
         this.number = number;
         this.classes = classes;
+        damage = new Damage(run, this);
         syncTime = run.conditions.syncTime();
         run.scheduler.after(run.scheduler.about(200 * Scheduler.MS), this::start);
     }

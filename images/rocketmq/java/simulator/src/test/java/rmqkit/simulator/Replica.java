@@ -7,6 +7,7 @@ import java.util.function.Consumer;
 /** What the simulator sees of a running node, whose classes have a loader of their own. */
 public interface Replica {
     int FILE_BYTES = 16 * 1024;
+    int INDEX_FILE_BYTES = FILE_BYTES / 8;
 
     long term();
 
@@ -18,7 +19,7 @@ public interface Replica {
 
     long committedIndex();
 
-    /** Null if the log lacks it, or cannot read it. */
+    /** Null if the log lacks it, or it is damaged. */
     DLedgerEntry entry(long index);
 
     /** Returns false unless this replica is a master that can work. */

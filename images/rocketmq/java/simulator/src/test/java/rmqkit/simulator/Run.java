@@ -99,8 +99,11 @@ final class Run {
             .filter(machine -> machine.life == null || machine.life.replica == null || machine.life.replica.committedIndex() < lateIndex)
             .toList();
         List<Machine> silent = machines.stream().filter(machine -> machine.life != null && !machine.leads() && machine.life.unansweredWrites > 0).toList();
-        if (behind.isEmpty() && silent.isEmpty()) {
+        List<Machine> damaged = behind.isEmpty() ? machines.stream().filter(machine -> machine.damage.lasts()).toList() : List.of();
+        if (behind.isEmpty() && silent.isEmpty() && damaged.isEmpty()) {
             end();
+        } else if (scheduler.now() > deadline && !damaged.isEmpty()) {
+            fail("no-repair", damaged + " still have damaged entries");
         } else if (scheduler.now() > deadline && behind.isEmpty()) {
             fail("no-answer", silent + " no longer lead, and never answered a write");
         } else if (scheduler.now() > deadline) {

@@ -1,9 +1,9 @@
 package rmqkit.fixes.broker;
 
-import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import io.openmessaging.storage.dledger.utils.DLedgerUtils;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.Paths;
@@ -17,6 +17,7 @@ import org.apache.rocketmq.common.protocol.ResponseCode;
 import org.apache.rocketmq.remoting.RemotingClient;
 import org.apache.rocketmq.remoting.exception.RemotingException;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
+import org.apache.rocketmq.store.CommitLog;
 import org.apache.rocketmq.store.DefaultMessageStore;
 import org.apache.rocketmq.store.DispatchRequest;
 import org.apache.rocketmq.store.config.FlushDiskType;
@@ -73,6 +74,7 @@ public final class Broker implements Host {
         current = new Broker(starting);
         String fixes = Agent.fixNames();
         current.show("rmqkitFixes", fixes);
+        current.showRepairs(0);
         Jvm.say("fixes: " + fixes.replace(",", ", "));
     }
 
@@ -137,8 +139,12 @@ public final class Broker implements Host {
     }
 
     @Override
-    public TornEnd.Message check(DLedgerEntry entry) {
-        DispatchRequest message = store.getCommitLog().checkMessageAndReturnSize(ByteBuffer.wrap(entry.getBody()), true, true);
+    public TornEnd.Message check(ByteBuffer body) {
+        // RocketMQ would allocate whatever size a damaged message claims.
+        if (body.limit() < 2 * Integer.BYTES || body.getInt(0) != body.limit() || body.getInt(Integer.BYTES) != CommitLog.MESSAGE_MAGIC_CODE) {
+            return TornEnd.Message.DAMAGED;
+        }
+        DispatchRequest message = store.getCommitLog().checkMessageAndReturnSize(body, true, true);
         if (!message.isSuccess()) {
             return TornEnd.Message.DAMAGED;
         }
@@ -151,6 +157,11 @@ public final class Broker implements Host {
         long end = store.getMaxPhyOffset();
         if (dispatching.isStuck(dispatchedPosition(), end, raft.state.isLeader(), System.nanoTime())) {
             return Optional.of("it cannot put messages into their queues");
+        }
+        try {
+            FileChannel.open(raft.folder()).close();
+        } catch (IOException e) { // without a free descriptor, it cannot accept a client either
+            return Optional.of("it cannot open a file: " + e.getMessage());
         }
         // As DLedger's getDiskFullRatio, but without the reserve that the fixes give a follower.
         double limit = Math.min(raft.server.getDLedgerConfig().getDiskSpaceRatioToForceClean() + 0.05, 0.95);
@@ -166,5 +177,10 @@ public final class Broker implements Host {
     @Override
     public void showWaiting(String text) {
         show("rmqkitWaiting", text);
+    }
+
+    @Override
+    public void showRepairs(int count) {
+        show("rmqkitRepairs", Integer.toString(count));
     }
 }

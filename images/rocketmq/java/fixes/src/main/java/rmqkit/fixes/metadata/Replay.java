@@ -50,6 +50,17 @@ public final class Replay {
         return readCheckpoint().containsKey(POSITION_KEY);
     }
 
+    /** Whether each table must have a file. */
+    public boolean hasSavedTables() throws IOException {
+        return !readCheckpoint().getProperty(TERM_KEY, "-1").equals("-1");
+    }
+
+    /** Before {@link #load}. All records of the log are then applied again. */
+    public void forgetSavedTables() {
+        applied = new Applied(0, -1);
+        saveProgress();
+    }
+
     /** After DLedger has recovered its log. */
     public void load() throws IOException {
         Properties checkpoint = readCheckpoint();

@@ -123,10 +123,12 @@ public final class BatchSender {
     }
 
     private void send(Window open, long waiting) {
+        DamagedLog.requireSound(open.nextIndex());
         Batch batch;
         byte[] entries;
         SelectMmapBufferResult file = raft.log.getData(SlowCatchUp.positionOf(open.nextIndex()));
         try {
+            file.setSize(raft.files.intactBytes(file.getByteBuffer(), file.getStartOffset()));
             batch = Batch.from(file.getByteBuffer(), waiting);
             entries = new byte[batch.bytes];
             file.getByteBuffer().get(entries);

@@ -97,9 +97,14 @@ public final class EmptyVoter {
         return raft.folder().resolve("rmqkit.refilling");
     }
 
+    /** Before the start. */
+    void mark() throws IOException {
+        SyncedFiles.replace(marker(), "This broker started with an empty or incomplete store, and has not caught up yet.\n");
+    }
+
     public void start() throws IOException {
         if (raft.entries.getLedgerEndIndex() < 0) {
-            SyncedFiles.replace(marker(), "This broker started with an empty log, and has not caught up yet.\n");
+            mark();
         }
         if (Files.exists(marker())) {
             Set<String> others = new HashSet<>(raft.state.getPeerMap().keySet());

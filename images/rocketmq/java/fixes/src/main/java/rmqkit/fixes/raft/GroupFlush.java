@@ -20,15 +20,17 @@ import rmqkit.fixes.SyncedFiles;
  */
 public final class GroupFlush extends Thread {
     private final MmapFileList log;
+    private final SyncedEnd syncedEnd;
     private final BlockingQueue<Runnable> waiting = new LinkedBlockingQueue<>();
     private long syncedPosition;
     private MmapFile openFile;
     /** Not DLedger's channel: Linux reports an error only once for each, and DLedger's flush could get it first. */
     private FileChannel channel;
 
-    GroupFlush(MmapFileList log) {
+    GroupFlush(MmapFileList log, SyncedEnd syncedEnd) {
         super("rmqkit-flush");
         this.log = log;
+        this.syncedEnd = syncedEnd;
         setDaemon(true);
     }
 
@@ -54,6 +56,7 @@ public final class GroupFlush extends Thread {
     }
 
     private void sync() throws IOException {
+        long truncations = syncedEnd.beginSync();
         long end = log.getMaxWrotePosition();
         long start = Math.min(syncedPosition, end); // a follower can truncate its log
         for (MmapFile file : log.getMappedFiles()) {
@@ -62,6 +65,7 @@ public final class GroupFlush extends Thread {
             }
         }
         syncedPosition = end;
+        syncedEnd.raise(end, truncations);
     }
 
     private void sync(MmapFile file) throws IOException {

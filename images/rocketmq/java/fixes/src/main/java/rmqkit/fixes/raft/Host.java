@@ -1,7 +1,7 @@
 package rmqkit.fixes.raft;
 
-import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.util.Optional;
 import java.util.OptionalLong;
 import rmqkit.rules.TornEnd;
@@ -16,14 +16,17 @@ public interface Host {
     /** The log is known to be on disk up to this position. */
     OptionalLong syncedPosition() throws IOException;
 
-    /** Checks the body of an entry that a power failure may have torn. */
-    TornEnd.Message check(DLedgerEntry entry);
+    /** Checks the body of an entry that has no seal. */
+    TornEnd.Message check(ByteBuffer body);
 
     /** Why this replica cannot store or deliver messages now. It is asked about twice a second. */
     Optional<String> obstacle();
 
     /** Tells "rmqkit status" why this replica waits. The text is empty if it does not. */
     void showWaiting(String text);
+
+    /** Tells "rmqkit status" how often this process has repaired its store. */
+    void showRepairs(int count);
 
     /** More entries are committed. This must not block. */
     void onCommit();

@@ -63,7 +63,7 @@ public final class IgnoredSyncFlush {
             return;
         }
         raft.server.getDLedgerConfig().setFlushFileInterval(BACKGROUND_FLUSH_MS);
-        flush = new GroupFlush(raft.log);
+        flush = new GroupFlush(raft.log, raft.syncedEnd);
         flush.start();
     }
 

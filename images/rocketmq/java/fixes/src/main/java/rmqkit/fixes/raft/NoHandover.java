@@ -1,5 +1,6 @@
 package rmqkit.fixes.raft;
 
+import io.openmessaging.storage.dledger.MemberState;
 import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
 import io.openmessaging.storage.dledger.protocol.LeadershipTransferRequest;
 import io.openmessaging.storage.dledger.protocol.LeadershipTransferResponse;
@@ -7,6 +8,7 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Predicate;
 import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
@@ -21,6 +23,19 @@ import rmqkit.rules.Elections;
 @Fix
 public final class NoHandover {
     private static final int TIMEOUT_S = 4;
+    private static final int PAUSE_MS = 10;
+
+    /** How many threads are handing over. */
+    public final AtomicInteger attempts = new AtomicInteger();
+
+    /** The former leader would split the votes, or win again just before it stops. */
+    @Patch(type = Patch.DLEDGER + "DLedgerLeaderElector", method = "maintainAsCandidate", order = 1)
+    static class LeaveItToTheOthers {
+        @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
+        static boolean skipOriginal(@Advice.FieldValue("needIncreaseTermImmediately") boolean hasHeardLaterTerm) {
+            return !hasHeardLaterTerm && Raft.get().handover.attempts.get() > 0;
+        }
+    }
 
     /** DLedger lets a successor ask for votes at once only if it is a preferred leader. Others wait up to a second. */
     @Patch(type = Patch.DLEDGER + "DLedgerLeaderElector", method = "isTakingLeadership")
@@ -42,6 +57,7 @@ public final class NoHandover {
     static String attempt(Predicate<String> isWorthAsking) {
         Raft raft = Raft.get();
         long term = raft.state.currTerm();
+        raft.handover.attempts.incrementAndGet();
         try {
             Map<String, Long> confirmed = new HashMap<>();
             raft.state.getPeersLiveTable().forEach((peer, answers) -> {
@@ -55,13 +71,26 @@ public final class NoHandover {
                     return "handed the leadership over to " + successor;
                 }
                 if (!raft.state.isLeader() || raft.state.currTerm() != term) {
-                    return "no handover, because the transfer to " + successor + " ended with " + code;
+                    String winner = awaitLeader();
+                    return winner == null ? "no handover, because the transfer to " + successor + " ended with " + code : "handed the leadership over to " + winner;
                 }
             }
             return "no handover, because no follower answers and can work";
         } catch (Exception e) {
             return "no handover, because of " + e;
+        } finally {
+            raft.handover.attempts.decrementAndGet();
         }
+    }
+
+    /** On a busy machine, the election can take another round, or the third broker can win it. Both may need this one's vote. */
+    private static String awaitLeader() throws InterruptedException {
+        MemberState state = Raft.get().state;
+        long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_S);
+        while (state.isCandidate() && System.nanoTime() - deadline < 0) {
+            Thread.sleep(PAUSE_MS);
+        }
+        return state.isFollower() ? state.getLeaderId() : null;
     }
 
     private static DLedgerResponseCode transfer(String successor, long term) throws Exception {

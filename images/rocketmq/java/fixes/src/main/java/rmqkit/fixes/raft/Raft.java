@@ -45,11 +45,17 @@ public final class Raft {
     public final SlowReplication replication = new SlowReplication(this);
     public final BatchReceiver receiver = new BatchReceiver(this);
     public final UnfitLeader fitness = new UnfitLeader(this);
+    public final NoHandover handover = new NoHandover();
+    public final LogFiles files = new LogFiles(this);
+    public final Scrubber damage = new Scrubber(this);
+    public final SyncedEnd syncedEnd = new SyncedEnd(this);
+    public final ShortenedLog recovery = new ShortenedLog(this);
     public final Polling polling;
 
     /** The last one, which may have ended. Null if this process has never led. */
     public volatile Leadership leadership;
     private String waitsBecause = "";
+    private int repairs;
 
     @Patch(type = Patch.DLEDGER + "MemberState", method = "changeToLeader")
     static class RememberLeadership {
@@ -89,6 +95,10 @@ public final class Raft {
         return state.isLeader() && period == leadership;
     }
 
+    boolean has(long index) {
+        return index >= 0 && index >= entries.getLedgerBeginIndex() && index <= entries.getLedgerEndIndex();
+    }
+
     /** Starts an election in a new term that is at least {@code term}. DLedger has no other public method for that. */
     public void campaign(long term) {
         server.getDLedgerLeaderElector().testRevote(term);
@@ -118,6 +128,17 @@ public final class Raft {
             .filter(file -> file.getFileFromOffset() + file.getFileSize() > position)
             .map(file -> Paths.get(file.getFileName()))
             .collect(Collectors.toList());
+    }
+
+    /** Tells the log and "rmqkit status" that a part of the store was damaged. */
+    public void repaired(String part) {
+        Jvm.say("this broker has repaired " + part + "; check its disk");
+        countRepair();
+    }
+
+    synchronized void countRepair() {
+        repairs++;
+        host.showRepairs(repairs);
     }
 
     /** Tells the log and "rmqkit status" why this broker waits. The recipe is a heading in docs/runbook.md. */

@@ -71,6 +71,15 @@ public final class SlowCatchUp {
         }
     }
 
+    /** DLedger would go on with an unfinished comparison in a later term, and make the follower drop entries that it has confirmed. */
+    @Patch(type = Patch.DLEDGER + "DLedgerEntryPusher$EntryDispatcher", method = "changeState", order = 3)
+    static class CompareFromTheEnd {
+        @Advice.OnMethodEnter
+        static void enter(@Advice.FieldValue(value = "compareIndex", readOnly = false) long compareIndex) {
+            compareIndex = -1;
+        }
+    }
+
     /** A follower reports a gap only once. If that answer is late, it refuses each repetition of the entry for ever. */
     @Patch(type = Patch.DLEDGER + "DLedgerRpcNettyService", method = "push")
     static class NoticeLostEntries {

@@ -11,6 +11,7 @@ import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
 import rmqkit.fixes.Jvm;
 import rmqkit.fixes.Patch;
+import rmqkit.rules.Seal;
 import rmqkit.rules.TornEnd;
 
 /**
@@ -51,7 +52,7 @@ public final class TornEntry implements TornEnd.Log<DLedgerEntry> {
         if (store.getLedgerEndIndex() < 0 || !Raft.get().host.wasStoppedUncleanly()) {
             return false;
         }
-        DLedgerEntry torn = TornEnd.firstTorn(new TornEntry(store), Raft.get().host.syncedPosition()).orElse(null);
+        DLedgerEntry torn = TornEnd.firstTorn(new TornEntry(store), Raft.get().recovery.syncedPosition()).orElse(null);
         if (torn == null) {
             return false;
         }
@@ -84,7 +85,12 @@ public final class TornEntry implements TornEnd.Log<DLedgerEntry> {
 
     @Override
     public TornEnd.Message check(DLedgerEntry entry) {
-        return Raft.get().host.check(entry);
+        LogFiles files = Raft.get().files;
+        if (files.sealAt(entry.getPos()) == Seal.NONE) {
+            return Raft.get().host.check(ByteBuffer.wrap(entry.getBody()));
+        }
+        // A seal also covers the properties.
+        return files.intactAt(entry.getPos()) == null ? TornEnd.Message.DAMAGED : TornEnd.Message.WITHOUT_PROPERTIES;
     }
 
     @Override

@@ -78,7 +78,13 @@ public final class UnfitLeader {
     /** Why this replica cannot do a leader's work. */
     public Optional<String> obstacle() {
         boolean lacksFile = System.nanoTime() - lacksFileUntilNs < 0;
-        return lacksFile ? Optional.of("it cannot create the next file of its log") : raft.host.obstacle();
+        if (lacksFile) {
+            return Optional.of("it cannot create the next file of its log");
+        }
+        if (raft.damage.hasDamage()) {
+            return Optional.of("its log is damaged");
+        }
+        return raft.host.obstacle();
     }
 
     /** Nothing can be appended during a real request, which would fail consumers' commits. So this one names a term that never was. */

@@ -5,6 +5,8 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
+import java.util.Collections;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
@@ -87,15 +89,24 @@ public final class QueueGaps {
     public static void repair() throws IOException {
         Path store = Broker.get().storeFolder();
         boolean wasUnclean = QueueRepair.wasStoppedUncleanly(store);
+        Raft.get().entries.load();
+        if (!Raft.get().log.getMappedFiles().isEmpty()) {
+            Raft.get().entries.recover();
+        }
         // Without these fixes, a broker may have kept the queues of a deleted topic, or have gaps from an earlier power failure.
         boolean isForeign = !Metadata.get().replay.ranLast() && QueueRepair.sortedFiles(store.resolve("consumequeue").toFile()).length > 0;
         if (isForeign) {
             Jvm.say("this store is new to these fixes, so its whole log is read once");
-            Files.deleteIfExists(QueueRepair.checkpointOf(store));
-            SyncedFiles.replace(store.resolve("abort"), ""); // in case this start is interrupted
         }
-        if (wasUnclean || isForeign) {
-            Raft.get().entries.load();
+        boolean isLogShorter = Raft.get().log.getMaxWrotePosition() < QueueRepair.checkpoint(store);
+        List<Path> damaged = isForeign || isLogShorter ? Collections.emptyList() : DamagedFiles.find(store, wasUnclean);
+        boolean buildsAll = isForeign || isLogShorter || !damaged.isEmpty();
+        if (buildsAll) {
+            SyncedFiles.replace(store.resolve("abort"), ""); // in case this start is interrupted
+            DamagedFiles.discard(store, damaged);
+            Files.deleteIfExists(QueueRepair.checkpointOf(store));
+        }
+        if (wasUnclean || buildsAll) {
             long checkpoint = QueueRepair.checkpoint(store);
             MessageStoreConfig config = Broker.get().store.getMessageStoreConfig();
             new IndexRepair(config.getMaxHashSlotNum(), config.getMaxIndexNum()).cut(store.resolve("index"), checkpoint);
@@ -110,6 +121,7 @@ public final class QueueGaps {
             return;
         }
         nextCheckpointNs = System.nanoTime() + CHECKPOINT_INTERVAL_NS;
+        String queues = DamagedFiles.listQueues(); // first, so that all their entries are flushed below
         // If the log grows between the two calls, the result is too low, which is safe.
         long dispatched = Broker.get().store.getMaxPhyOffset() - Broker.get().store.dispatchBehindBytes();
         long position = Math.min(dispatched, Raft.get().log.getFlushedWhere());
@@ -124,6 +136,7 @@ public final class QueueGaps {
         File[] index = QueueRepair.sortedFiles(store.resolve("index").toFile());
         SyncedFiles.syncFiles(Arrays.stream(index).map(File::toPath).collect(Collectors.toList()));
         Metadata.get().replay.saveTables(position);
+        DamagedFiles.saveList(store, position, queues);
         SyncedFiles.replace(QueueRepair.checkpointOf(store), Long.toString(position));
         if (isStopping) {
             Metadata.get().replay.saveProgress(); // DLedger has stopped

@@ -5,11 +5,14 @@ import io.openmessaging.storage.dledger.DLedgerLeaderElector;
 import io.openmessaging.storage.dledger.DLedgerServer;
 import io.openmessaging.storage.dledger.MemberState;
 import io.openmessaging.storage.dledger.entry.DLedgerEntry;
+import io.openmessaging.storage.dledger.entry.DLedgerEntryCoder;
 import io.openmessaging.storage.dledger.exception.DLedgerException;
 import io.openmessaging.storage.dledger.protocol.AppendEntryRequest;
 import io.openmessaging.storage.dledger.protocol.AppendEntryResponse;
+import io.openmessaging.storage.dledger.store.file.SelectMmapBufferResult;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Optional;
@@ -22,6 +25,7 @@ import rmqkit.fixes.raft.Host;
 import rmqkit.fixes.raft.NoHandover;
 import rmqkit.fixes.raft.Raft;
 import rmqkit.rules.Leadership;
+import rmqkit.rules.Slot;
 import rmqkit.rules.TornEnd;
 import rmqkit.simulator.Bodies;
 import rmqkit.simulator.Calls;
@@ -42,7 +46,7 @@ public final class Node implements Replica, Host {
     public Node(String id, Path store, int heartbeatMs) throws ReflectiveOperationException {
         DLedgerConfig config = new DLedgerConfig().group(GROUP).selfId(id).peers(PEERS).storeBaseDir(store.toString());
         config.setMappedFileSizeForEntryData(FILE_BYTES);
-        config.setMappedFileSizeForEntryIndex(FILE_BYTES / 8);
+        config.setMappedFileSizeForEntryIndex(INDEX_FILE_BYTES);
         checkpoint = store.resolve("queues/checkpoint");
         DLedgerServer server = new DLedgerServer(config);
         Raft.open(server, this);
@@ -157,10 +161,17 @@ public final class Node implements Replica, Host {
 
     @Override
     public DLedgerEntry entry(long index) {
-        try {
-            return raft.entries.get(index);
-        } catch (RuntimeException e) {
+        // DLedger's get would tell the replica of the damage.
+        boolean exists = index >= Math.max(raft.entries.getLedgerBeginIndex(), 0) && index <= lastIndex();
+        Slot sound = exists ? raft.files.sound(index) : null;
+        if (sound == null) {
             return null;
+        }
+        SelectMmapBufferResult stored = raft.log.getData(sound.position);
+        try {
+            return DLedgerEntryCoder.decode(stored.getByteBuffer());
+        } finally {
+            stored.release();
         }
     }
 
@@ -180,8 +191,8 @@ public final class Node implements Replica, Host {
     }
 
     @Override
-    public TornEnd.Message check(DLedgerEntry entry) {
-        return Bodies.isIntact(entry.getBody()) ? TornEnd.Message.WITHOUT_PROPERTIES : TornEnd.Message.DAMAGED;
+    public TornEnd.Message check(ByteBuffer body) {
+        return Bodies.isIntact(body) ? TornEnd.Message.WITHOUT_PROPERTIES : TornEnd.Message.DAMAGED;
     }
 
     @Override
@@ -191,6 +202,11 @@ public final class Node implements Replica, Host {
 
     @Override
     public void showWaiting(String text) {
+    }
+
+    @Override
+    public void showRepairs(int count) {
+        Calls.noteRepair();
     }
 
     @Override

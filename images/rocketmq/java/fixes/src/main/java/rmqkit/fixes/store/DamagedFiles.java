@@ -1,0 +1,143 @@
+package rmqkit.fixes.store;
+
+import com.alibaba.fastjson.JSON;
+import java.io.File;
+import java.io.IOException;
+import java.io.RandomAccessFile;
+import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import net.bytebuddy.asm.Advice;
+import org.apache.rocketmq.common.UtilAll;
+import org.apache.rocketmq.store.ConsumeQueue;
+import org.apache.rocketmq.store.MappedFile;
+import org.apache.rocketmq.store.MappedFileQueue;
+import rmqkit.QueueRepair;
+import rmqkit.fixes.Hidden;
+import rmqkit.fixes.Patch;
+import rmqkit.fixes.SyncedFiles;
+import rmqkit.fixes.broker.Broker;
+import rmqkit.fixes.metadata.Metadata;
+import rmqkit.fixes.raft.Raft;
+import rmqkit.rules.QueueFile;
+
+/**
+ * A part of {@link DamagedQueue}. RocketMQ takes a missing queue or table for an empty one, and ends a queue at its first empty
+ * entry. So each checkpoint lists the queues, and a start builds everything from the log again if a file falls short of that.
+ */
+public final class DamagedFiles {
+    private static final List<String> TABLES =
+        Arrays.asList("topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json", "rmqkit.settings.json");
+    /** RocketMQ looks for the end of a queue only in its last files. */
+    private static final int RECOVERED_FILES = 3;
+    private static final Hidden FILES = Hidden.field(Patch.ROCKETMQ + "store.ConsumeQueue", "mappedFileQueue");
+
+    /** When a file of a queue expires, or its topic is deleted. The next checkpoint writes a new list. */
+    @Patch(type = Patch.ROCKETMQ + "store.MappedFile", method = "destroy")
+    static class ForgetList {
+        @Advice.OnMethodEnter(suppress = IOException.class) // an outdated list only causes a needless rebuild
+        static void enter() throws IOException {
+            forgetList();
+        }
+    }
+
+    private static Path listOf(Path store) {
+        return store.resolve("consumequeue").resolve("rmqkit.queues");
+    }
+
+    public static void forgetList() throws IOException {
+        Files.deleteIfExists(listOf(Broker.get().storeFolder()));
+    }
+
+    /** A line for each queue: the byte at which its first file begins, the one at which its entries end, and its folder. */
+    static String listQueues() {
+        StringBuilder lines = new StringBuilder();
+        Broker.get().store.getConsumeQueueTable().forEach((topic, queues) -> queues.forEach((id, queue) -> {
+            MappedFile first = ((MappedFileQueue) FILES.get(queue)).getFirstMappedFile();
+            if (first != null) {
+                long end = queue.getMaxOffsetInQueue() * ConsumeQueue.CQ_STORE_UNIT_SIZE;
+                lines.append(first.getFileFromOffset()).append(' ').append(end).append(' ').append(topic).append('/').append(id).append('\n');
+            }
+        }));
+        return lines.toString();
+    }
+
+    /** The first line ties the list to its checkpoint, which a broker without this fix moves on its own. */
+    static void saveList(Path store, long checkpoint, String queues) throws IOException {
+        SyncedFiles.replace(listOf(store), checkpoint + "\n" + queues);
+    }
+
+    /** Returns the tables, and the folders of the queues, that are missing or damaged. */
+    static List<Path> find(Path store, boolean wasUnclean) throws IOException {
+        List<Path> damaged = new ArrayList<>();
+        for (String name : TABLES) {
+            Path table = store.resolve("config").resolve(name);
+            if (Files.exists(table) ? !isJson(table) : Metadata.get().replay.hasSavedTables()) {
+                damaged.add(table);
+            }
+        }
+        String[] lines = Files.exists(listOf(store)) ? new String(Files.readAllBytes(listOf(store))).split("\n") : new String[0];
+        if (lines.length == 0 || !lines[0].equals(Long.toString(QueueRepair.checkpoint(store)))) {
+            return damaged;
+        }
+        for (String line : Arrays.asList(lines).subList(1, lines.length)) {
+            // The name is checked, because the folder of a damaged queue is deleted.
+            if (line.matches("\\d{1,18} \\d{1,18} [%|\\w-]+/\\d+")) {
+                String[] fields = line.split(" ", -1);
+                Path folder = store.resolve("consumequeue").resolve(fields[2]);
+                if (!isWhole(folder, Long.parseLong(fields[0]), Long.parseLong(fields[1]), wasUnclean)) {
+                    damaged.add(folder);
+                }
+            }
+        }
+        return damaged;
+    }
+
+    private static boolean isJson(Path table) throws IOException {
+        try {
+            return JSON.parseObject(new String(Files.readAllBytes(table))) != null;
+        } catch (RuntimeException e) {
+            return false;
+        }
+    }
+
+    private static boolean isWhole(Path queue, long start, long end, boolean mayGoOn) throws IOException {
+        int fileBytes = Broker.get().store.getMessageStoreConfig().getMappedFileSizeConsumeQueue();
+        for (long at = start; at < end; at += fileBytes) {
+            File file = queue.resolve(UtilAll.offset2FileName(at)).toFile();
+            if (file.length() != fileBytes) {
+                return false;
+            }
+            if (end - at <= (long) RECOVERED_FILES * fileBytes) {
+                int listed = (int) Math.min(end - at, fileBytes);
+                ByteBuffer entries = beginningOf(file, Math.min(mayGoOn ? listed : listed + ConsumeQueue.CQ_STORE_UNIT_SIZE, fileBytes));
+                if (!QueueFile.isWhole(entries, listed, Raft.get().log.getMaxWrotePosition())) {
+                    return false;
+                }
+            }
+        }
+        return true;
+    }
+
+    private static ByteBuffer beginningOf(File path, int bytes) throws IOException {
+        byte[] content = new byte[bytes];
+        try (RandomAccessFile file = new RandomAccessFile(path, "r")) {
+            file.readFully(content);
+        }
+        return ByteBuffer.wrap(content);
+    }
+
+    /** The caller then has the whole log dispatched again. */
+    static void discard(Path store, List<Path> damaged) throws IOException {
+        if (damaged.stream().anyMatch(path -> path.getParent().endsWith("config"))) {
+            Metadata.get().replay.forgetSavedTables();
+        }
+        for (Path path : damaged) {
+            UtilAll.deleteFile(path.toFile());
+            Raft.get().repaired(store.relativize(path) + " from its log");
+        }
+    }
+}

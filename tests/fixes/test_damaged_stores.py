@@ -4,9 +4,11 @@ import shutil
 
 import pytest
 from agents import NOW, WITH_RECORDS, failed_in_the_last_release
-from broker_group import eventually, name_of
+from broker_group import EXPIRING, eventually, name_of
 
+from rmqkit.drills.load import SteadyTraffic
 from rmqkit.errors import RemoteError
+from rmqkit.history import History
 
 pytestmark = pytest.mark.cluster
 
@@ -74,6 +76,8 @@ def test_consumers_get_intact_messages_from_damaged_brokers(group):
     assert queue.read_bytes() == intact
 
     flip_text(group, second, b"order-7 ")  # nobody reads this one
+    with SteadyTraffic(group.cluster.nameservers, topic="Orders", history=History(), rate=50):
+        eventually("the scan finds it under traffic", lambda: repairs(group, second), timeout_s=40)
     wait_logs_equal(group)
     assert all(repairs(group, peer) for peer in group.peers)
 
@@ -118,6 +122,11 @@ def erase_a_queue_entry(group, peer):
         file.write(bytes(QUEUE_ENTRY_BYTES))
 
 
+def shrink_the_last_queue_entry(group, peer):
+    file = group.store(peer) / "consumequeue/Orders/0" / FIRST_FILE
+    flip(file, 34 * QUEUE_ENTRY_BYTES + 9)  # its size loses 65,536 bytes
+
+
 def delete(pattern, which=0):
     def damage(group, peer):
         path = sorted(group.store(peer).glob(pattern))[which]
@@ -136,6 +145,7 @@ ROUNDS = [
     (delete("consumequeue/Orders"), cut_a_file, delete("config/topics.json")),
     (delete("dledger-*/data/*", -1), delete("dledger-*/index"), delete("dledger-*/data/*", 2)),
     (garble("config/consumerOffset.json"), garble("dledger-*/checkpoint"), delete("dledger-*/currterm")),
+    (shrink_the_last_queue_entry, delete("consumequeue"), garble("config/rmqkit.settings.json")),
 ]
 
 
@@ -193,3 +203,40 @@ def test_old_files_that_were_deleted_on_all_brokers_count_as_expired(agents):
         for peer in group.peers:
             eventually(f"{peer} has the rest", lambda peer=peer: group.read(peer, "Orders") == sent[10:])
         eventually("nobody reports damage", lambda: not any(map(group.waits_because, group.peers)))
+
+
+def test_a_message_that_is_damaged_everywhere_stops_only_its_own_queue(agents):
+    with agents.start(NOW) as group:
+        group.create("Orders", "Bills")
+        orders = group.send("Orders", "order", 5)
+        bills = group.send("Bills", "bill", 5)
+        group.catch_up()
+        group.stop(*group.peers)
+        for peer in group.peers:
+            flip_text(group, peer, b"order-2 ")
+            shutil.rmtree(group.store(peer) / "consumequeue")
+        group.start(*group.peers)
+        bills += group.send("Bills", "later", 5)
+        group.assert_all_have("Bills", bills)
+        read = []
+        with pytest.raises(RemoteError):
+            read.extend(map(name_of, group.stream(group.master(), "Orders")))
+        assert read == orders[:2]
+
+
+def test_expiry_is_no_damage(agents):
+    with agents.start(NOW, config=EXPIRING) as group:
+        leader, emptied, _ = group.roles()
+        group.create("Orders", "Filler")
+        group.send("Orders", "expired", 5)
+        group.send("Filler", "filler", 60, size=100_000)
+        group.catch_up()
+        group.expire(*group.peers)
+        group.kill(emptied)
+        group.wipe(emptied)
+        group.start(emptied)
+        group.catch_up()
+        group.stop(emptied)  # its queue now begins with stand-ins for the expired messages
+        group.start(emptied)
+        group.assert_all_have("Orders", group.send("Orders", "new", 5, to=leader))
+        assert [repairs(group, peer) for peer in group.peers] == [0, 0, 0]

@@ -6,7 +6,7 @@ import java.nio.ByteBuffer;
 public final class QueueFile {
     private static final int ENTRY_BYTES = 20;
     /** The size in the entries before the first message of a queue that does not begin at 0. */
-    private static final int FILLER = Integer.MAX_VALUE;
+    public static final int FILLER = Integer.MAX_VALUE;
 
     private QueueFile() {
     }

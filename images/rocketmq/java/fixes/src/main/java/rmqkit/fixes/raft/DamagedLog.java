@@ -74,7 +74,7 @@ public final class DamagedLog {
 
     public static void requireSound(long index) {
         Raft raft = Raft.get();
-        if (raft.damage.isStarted() && raft.has(index) && raft.files.sound(index) == null) {
+        if (raft.damage.isStarted() && raft.files.isDamaged(index)) {
             raft.damage.suspectEntry(index);
             throw new DLedgerException(DLedgerResponseCode.DISK_ERROR, "entry " + index + " is damaged");
         }

@@ -41,6 +41,25 @@ public final class LogFiles {
         }
     }
 
+    /** DLedger destroys expired files some time before it takes them off its list. */
+    public long start() {
+        for (MmapFile file : raft.log.getMappedFiles()) {
+            if (file.isAvailable()) {
+                return file.getFileFromOffset() + file.getStartPosition();
+            }
+        }
+        return 0;
+    }
+
+    /** Whether the log has this entry, and it is not {@link #sound}. DLedger's first index can lag behind an expiry. */
+    boolean isDamaged(long index) {
+        if (!raft.has(index) || sound(index) != null) {
+            return false;
+        }
+        Slot first = intactAt(start());
+        return first == null || first.index <= index;
+    }
+
     public long nextFileAfter(long position) {
         int fileBytes = raft.log.getMappedFileSize();
         return position - position % fileBytes + fileBytes;
@@ -64,6 +83,10 @@ public final class LogFiles {
         ByteBuffer body = file.duplicate();
         ((Buffer) body).limit(at + entry.size).position(at + Slot.HEADER_BYTES); // Java 8 lacks ByteBuffer.limit(int)
         return raft.host.check(body.slice()) == TornEnd.Message.DAMAGED ? null : entry;
+    }
+
+    public Slot headerAt(long position) {
+        return read(raft.log, position, file -> Slot.ofHeader(file, 0, position));
     }
 
     public Slot intactAt(long position) {
@@ -123,13 +146,17 @@ public final class LogFiles {
     void write(MmapFileList files, long position, ByteBuffer content) throws IOException {
         boolean exists = position >= files.getMinOffset() && position < files.getMaxWrotePosition();
         MmapFile file = exists ? files.findMappedFileByOffset(position) : null;
-        if (file == null) {
+        if (file == null || !file.hold()) {
             return;
         }
         File path = new File(file.getFileName());
         long modified = path.lastModified();
-        for (long at = position - file.getFileFromOffset(); content.hasRemaining(); ) {
-            at += file.getFileChannel().write(content, at);
+        try {
+            for (long at = position - file.getFileFromOffset(); content.hasRemaining(); ) {
+                at += file.getFileChannel().write(content, at);
+            }
+        } finally {
+            file.release();
         }
         if (file != files.getLastMappedFile()) {
             boolean unused = path.setLastModified(modified); // a repair must not delay the file's expiry

@@ -24,11 +24,8 @@ final class Mender {
 
     /** Also checks the filler before the entry. One that the log no longer has is sound. */
     boolean isSound(long index) {
-        if (!raft.has(index)) {
-            return true;
-        }
-        Slot entry = raft.files.sound(index);
-        return entry != null && lostFillerBefore(entry) < 0;
+        Slot entry = raft.has(index) ? raft.files.sound(index) : null;
+        return entry == null ? !raft.files.isDamaged(index) : lostFillerBefore(entry) < 0;
     }
 
     private long lostFillerBefore(Slot entry) {
@@ -40,7 +37,7 @@ final class Mender {
     /** Where the entry must be according to the one before it. */
     private long[] placesOf(long index) {
         if (index == raft.entries.getLedgerBeginIndex()) {
-            return new long[] {raft.log.getMinOffset()};
+            return new long[] {raft.files.start()};
         }
         Slot previous = raft.files.sound(index - 1);
         return previous == null ? new long[0] : new long[] {previous.end(), raft.files.nextFileAfter(previous.position)};

@@ -30,9 +30,11 @@ public final class Scrubber {
     private final NavigableSet<Long> positions = new ConcurrentSkipListSet<>();
     /** The entries for which the last round found no copy. */
     private volatile NavigableSet<Long> unrepaired = new TreeSet<>();
+    private volatile boolean haveAllAnswered;
     private volatile boolean isFetching;
     private volatile boolean isStarted;
     private long scanned = -1;
+    private long lastToScan = -1;
     private long nextScanNs = System.nanoTime();
 
     Scrubber(Raft raft) {
@@ -75,6 +77,11 @@ public final class Scrubber {
         }
     }
 
+    /** Whether no replica has an intact copy of this entry. */
+    public boolean isLost(long index) {
+        return unrepaired.contains(index) && haveAllAnswered;
+    }
+
     boolean hasDamage() {
         return isFetching || !unrepaired.isEmpty();
     }
@@ -85,12 +92,13 @@ public final class Scrubber {
     }
 
     private void scan() {
-        if (scanned >= raft.entries.getLedgerEndIndex() && System.nanoTime() - nextScanNs >= 0) {
+        if (scanned >= lastToScan && System.nanoTime() - nextScanNs >= 0) {
             scanned = -1;
+            lastToScan = raft.entries.getLedgerEndIndex(); // or a pass over a growing log would never end
             nextScanNs = System.nanoTime() + SCAN_INTERVAL_NS;
         }
         scanned = Math.max(scanned, raft.entries.getLedgerBeginIndex() - 1);
-        for (int bytes = 0; bytes < SCAN_BYTES_PER_ROUND && scanned < raft.entries.getLedgerEndIndex(); ) {
+        for (int bytes = 0; bytes < SCAN_BYTES_PER_ROUND && scanned < lastToScan; ) {
             scanned++;
             // Half of the room is left for what readers need now.
             if (!mender.isSound(scanned) && suspects.size() < MOST_SUSPECTS / 2) {
@@ -114,7 +122,9 @@ public final class Scrubber {
                 left.add(index);
             }
         }
+        haveAllAnswered = false;
         unrepaired = left;
+        haveAllAnswered = silent.isEmpty();
         isFetching = false;
         publish(silent);
     }

@@ -12,6 +12,7 @@ import java.util.OptionalLong;
 import java.util.Properties;
 import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
+import rmqkit.fixes.Hidden;
 import rmqkit.fixes.Jvm;
 import rmqkit.fixes.Patch;
 import rmqkit.fixes.SyncedFiles;
@@ -29,6 +30,7 @@ import rmqkit.rules.SealedProperties;
 public final class ShortenedLog {
     private static final String START_KEY = "rmqkitLogStart";
     private static final String FILE_BYTES_KEY = "rmqkitFileBytes";
+    private static final Hidden SAVE_CHECKPOINT = Hidden.method(Patch.DLEDGER + "store.file.DLedgerMmapFileStore", "persistCheckPoint");
 
     private final Raft raft;
     private final Skeleton skeleton;
@@ -53,11 +55,36 @@ public final class ShortenedLog {
         }
     }
 
-    @Patch(type = Patch.DLEDGER + "DLedgerServer", method = "startup", order = -1)
-    static class BeforeVoting {
+    @Patch(type = Patch.DLEDGER + "DLedgerServer", method = "startup", order = -3)
+    static class WaitIfIncomplete {
         @Advice.OnMethodEnter
         static void enter() throws IOException {
             Raft.get().recovery.judge();
+        }
+    }
+
+    @Patch(type = Patch.DLEDGER + "DLedgerServer", method = "startup", order = -2)
+    static class WriteUnsyncedEnd {
+        @Advice.OnMethodEnter
+        static void enter() throws IOException {
+            Raft.get().recovery.writeUnsyncedEnd();
+        }
+    }
+
+    @Patch(type = Patch.DLEDGER + "DLedgerServer", method = "startup", order = -1)
+    static class NoteSyncedEnd {
+        @Advice.OnMethodEnter
+        static void enter() throws IOException {
+            Raft.get().recovery.syncAndNoteEnd();
+        }
+    }
+
+    /** Or a start just after an expiry would take that file for lost. */
+    @Patch(type = Patch.DLEDGER + "store.file.DefaultMmapFile", method = "destroy")
+    static class NoteExpiry {
+        @Advice.OnMethodExit
+        static void exit() {
+            Raft.get().recovery.noteStart();
         }
     }
 
@@ -95,8 +122,14 @@ public final class ShortenedLog {
         return synced;
     }
 
+    public void noteStart() {
+        if (raft.damage.isStarted()) {
+            SAVE_CHECKPOINT.call(raft.entries);
+        }
+    }
+
     public void addKeysTo(Properties checkpoint) {
-        checkpoint.put(START_KEY, raft.log.getMinOffset());
+        checkpoint.put(START_KEY, raft.files.start());
         checkpoint.put(FILE_BYTES_KEY, raft.log.getMappedFileSize());
         SealedProperties.seal(checkpoint);
     }
@@ -138,11 +171,15 @@ public final class ShortenedLog {
         } else if (raft.state.currTerm() < raft.state.getLedgerEndTerm()) {
             distrust("its term");
         }
+    }
+
+    public void syncAndNoteEnd() throws IOException {
+        long end = raft.log.getMaxWrotePosition();
         if (raft.host.syncsEntries()) {
-            writeAgain(synced.orElse(end), end);
             SyncedFiles.syncFiles(raft.logFilesFrom(Math.min(synced.orElse(0), end)));
         }
         raft.syncedEnd.open(end);
+        SAVE_CHECKPOINT.call(raft.entries); // the note counts only with our keys
     }
 
     private void distrust(String loss) throws IOException {
@@ -152,7 +189,12 @@ public final class ShortenedLog {
     }
 
     /** After a failed sync, Linux can keep pages in memory that it will never write. Another sync would succeed without them. */
-    private void writeAgain(long start, long end) throws IOException {
+    public void writeUnsyncedEnd() throws IOException {
+        if (!raft.host.syncsEntries() || !raft.host.wasStoppedUncleanly() || !formerStart.isPresent()) {
+            return;
+        }
+        long end = raft.log.getMaxWrotePosition();
+        long start = synced.orElse(end);
         for (MmapFile file : raft.log.getMappedFiles()) {
             long last = Math.min(end - file.getFileFromOffset(), file.getFileSize());
             for (long at = Math.max(start - file.getFileFromOffset(), 0); at < last; at += Batch.MOST_BYTES) {

@@ -119,9 +119,8 @@ final class Skeleton {
         long firstBroken = index;
         Slot previous = null;
         for (long position = first.position; position < end; ) {
-            long at = position;
             Slot unit = raft.files.unit(index);
-            Slot entry = LogFiles.read(raft.log, at, file -> Slot.ofHeader(file, 0, at));
+            Slot entry = raft.files.headerAt(position);
             if (entry != null && !entry.equals(unit)) {
                 entry = raft.files.provenAt(position, index, previous);
                 if (entry != null) {

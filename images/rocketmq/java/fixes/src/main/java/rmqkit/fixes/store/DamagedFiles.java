@@ -23,6 +23,7 @@ import rmqkit.fixes.broker.Broker;
 import rmqkit.fixes.metadata.Metadata;
 import rmqkit.fixes.raft.Raft;
 import rmqkit.rules.QueueFile;
+import rmqkit.rules.Slot;
 
 /**
  * A part of {@link DamagedQueue}. RocketMQ takes a missing queue or table for an empty one, and ends a queue at its first empty
@@ -117,9 +118,19 @@ public final class DamagedFiles {
                 if (!QueueFile.isWhole(entries, listed, Raft.get().log.getMaxWrotePosition())) {
                     return false;
                 }
+                if (at + listed == end && !fitsLog(entries, listed - ConsumeQueue.CQ_STORE_UNIT_SIZE)) {
+                    return false;
+                }
             }
         }
         return true;
+    }
+
+    /** The dispatcher goes on where the last entry of a queue says that its message ends. */
+    private static boolean fitsLog(ByteBuffer entries, int at) {
+        long position = entries.getLong(at);
+        Slot header = Raft.get().files.headerAt(position - Slot.HEADER_BYTES);
+        return !VerifiedReads.isInLog(position) || (header != null && header.size == Slot.HEADER_BYTES + entries.getInt(at + Long.BYTES));
     }
 
     private static ByteBuffer beginningOf(File path, int bytes) throws IOException {

@@ -11,6 +11,7 @@ import org.apache.rocketmq.common.topic.TopicValidator;
 import org.apache.rocketmq.store.ConsumeQueue;
 import org.apache.rocketmq.store.GetMessageResult;
 import org.apache.rocketmq.store.GetMessageStatus;
+import org.apache.rocketmq.store.MessageFilter;
 import org.apache.rocketmq.store.SelectMappedBufferResult;
 import org.apache.rocketmq.store.schedule.ScheduleMessageService;
 import rmqkit.fixes.Fix;
@@ -48,12 +49,13 @@ public final class DamagedQueue {
                 @Advice.Argument(1) String topic,
                 @Advice.Argument(2) int queueId,
                 @Advice.Argument(3) long offset,
+                @Advice.Argument(5) MessageFilter filter,
                 @Advice.Return(readOnly = false) GetMessageResult result,
                 @Advice.Thrown RuntimeException error) {
             if (error != null) { // for example, an entry has a negative size
                 get().suspect(topic, queueId, offset);
             } else if (result != null) {
-                result = get().verifiedPartOf(result, topic, queueId, offset);
+                result = get().verifiedPartOf(result, topic, queueId, offset, filter);
             }
         }
     }
@@ -86,7 +88,7 @@ public final class DamagedQueue {
     }
 
     /** Also verifies the entries that a filter has passed over. Returns null if the first one stays wrong. */
-    public GetMessageResult verifiedPartOf(GetMessageResult result, String topic, int queueId, long offset) {
+    public GetMessageResult verifiedPartOf(GetMessageResult result, String topic, int queueId, long offset, MessageFilter filter) {
         GetMessageStatus status = result.getStatus();
         boolean hasRead = status == GetMessageStatus.FOUND || status == GetMessageStatus.NO_MATCHED_MESSAGE || status == GetMessageStatus.MESSAGE_WAS_REMOVING;
         ConsumeQueue queue = hasRead ? Broker.get().store.getConsumeQueue(topic, queueId) : null;
@@ -99,7 +101,8 @@ public final class DamagedQueue {
             if (entry == null) {
                 continue; // it has just expired
             }
-            if (!entry.isRight()) {
+            boolean wasRead = filter == null || queue.isExtAddr(entry.tag) || filter.isMatchedByConsumeQueue(entry.tag, null);
+            if (!(wasRead ? entry.isRight() : entry.hasRightTag())) {
                 suspects.put(queue, next);
                 GetMessageResult part = keep(result, verified, next);
                 return next > offset || awaitRepair(queue, next) ? part : null;
@@ -145,7 +148,7 @@ public final class DamagedQueue {
                 suspects.put(queue, next);
                 throw new IllegalStateException("the delayed message " + next + " of level " + level + " is damaged, and waits for its repair");
             }
-            if (entry == null || entry.tag > System.currentTimeMillis()) {
+            if (entry == null || entry.dueAtMs() > System.currentTimeMillis()) {
                 return;
             }
         }

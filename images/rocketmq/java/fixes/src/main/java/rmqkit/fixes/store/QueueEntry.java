@@ -4,9 +4,12 @@ import java.nio.ByteBuffer;
 import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.common.topic.TopicValidator;
 import org.apache.rocketmq.store.ConsumeQueue;
+import org.apache.rocketmq.store.ConsumeQueueExt;
 import org.apache.rocketmq.store.DispatchRequest;
 import org.apache.rocketmq.store.SelectMappedBufferResult;
 import rmqkit.fixes.broker.Broker;
+import rmqkit.fixes.raft.Raft;
+import rmqkit.rules.QueueFile;
 import rmqkit.rules.Slot;
 
 /** A part of {@link DamagedQueue}: an entry of a consume queue, which has no checksum, and is compared with the log. */
@@ -39,13 +42,17 @@ final class QueueEntry {
         }
     }
 
-    /** The message in an intact entry of the log, or null. */
+    /** The message in an entry of the log, or null if it cannot be read. */
     static DispatchRequest messageIn(Slot entry) {
         SelectMappedBufferResult stored = Broker.get().store.getCommitLog().getMessage(entry.position, entry.size);
         if (stored == null) {
             return null;
         }
         try {
+            // RocketMQ would allocate whatever size a damaged message claims.
+            if (stored.getByteBuffer().getInt(Slot.HEADER_BYTES) != entry.size - Slot.HEADER_BYTES) {
+                return null;
+            }
             DispatchRequest message = Broker.get().store.getCommitLog().checkMessageAndReturnSize(stored.getByteBuffer(), false, false);
             return message.isSuccess() ? message : null;
         } finally {
@@ -55,11 +62,29 @@ final class QueueEntry {
 
     /** Whether it leads to its own message, and that is intact. */
     boolean isRight() {
-        if (!VerifiedReads.isInLog(position)) {
-            QueueEntry previous = at(queue, offset - 1);
-            return position >= 0 && size > 0 && (previous == null || previous.position < position);
+        return VerifiedReads.isInLog(position) ? describes(VerifiedReads.entryOf(position)) : hasExpired();
+    }
+
+    /** Whether a filter was right to pass over it. That needs no body, and so no checksum. */
+    boolean hasRightTag() {
+        return VerifiedReads.isInLog(position) ? describes(Raft.get().files.headerAt(position - Slot.HEADER_BYTES)) : hasExpired();
+    }
+
+    private boolean hasExpired() {
+        QueueEntry previous = at(queue, offset - 1);
+        if (position == 0 && size == QueueFile.FILLER) {
+            return previous == null || previous.size == QueueFile.FILLER;
         }
-        Slot entry = VerifiedReads.entryOf(position);
+        return position >= 0 && size > 0 && (previous == null || previous.position < position);
+    }
+
+    /** For a delayed message. */
+    long dueAtMs() {
+        ConsumeQueueExt.CqExtUnit extension = queue.isExtAddr(tag) ? queue.getExt(tag) : null;
+        return extension == null ? tag : extension.getTagsCode();
+    }
+
+    private boolean describes(Slot entry) {
         DispatchRequest message = entry == null ? null : messageIn(entry);
         if (message == null || message.getMsgSize() != size) {
             return false;

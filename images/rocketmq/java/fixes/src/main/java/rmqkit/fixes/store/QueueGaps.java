@@ -107,6 +107,7 @@ public final class QueueGaps {
             Files.deleteIfExists(QueueRepair.checkpointOf(store));
         }
         if (wasUnclean || buildsAll) {
+            DamagedFiles.forgetList(); // the queues get shorter than it says
             long checkpoint = QueueRepair.checkpoint(store);
             MessageStoreConfig config = Broker.get().store.getMessageStoreConfig();
             new IndexRepair(config.getMaxHashSlotNum(), config.getMaxIndexNum()).cut(store.resolve("index"), checkpoint);

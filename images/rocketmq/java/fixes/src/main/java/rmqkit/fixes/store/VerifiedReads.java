@@ -3,10 +3,12 @@ package rmqkit.fixes.store;
 import java.util.List;
 import java.util.concurrent.locks.LockSupport;
 import net.bytebuddy.asm.Advice;
+import org.apache.rocketmq.store.DispatchRequest;
 import org.apache.rocketmq.store.QueryMessageResult;
 import org.apache.rocketmq.store.SelectMappedBufferResult;
 import rmqkit.fixes.Hidden;
 import rmqkit.fixes.Patch;
+import rmqkit.fixes.metadata.RecordEntry;
 import rmqkit.fixes.raft.Polling;
 import rmqkit.fixes.raft.Raft;
 import rmqkit.rules.Slot;
@@ -78,7 +80,7 @@ public final class VerifiedReads {
 
     /** RocketMQ's own log, from before a migration to DLedger, is not checked. Neither is what has expired. */
     static boolean isInLog(long messagePosition) {
-        return messagePosition >= Raft.get().log.getMinOffset() + Slot.HEADER_BYTES;
+        return messagePosition >= Raft.get().files.start() + Slot.HEADER_BYTES;
     }
 
     /** Null unless an intact message begins at this position. */
@@ -126,6 +128,13 @@ public final class VerifiedReads {
             return entries;
         }
         if (raft.files.isFillerAt(entries.getStartOffset())) {
+            return entries;
+        }
+        // Such a message gets its place in its queue, where pulls refuse it. Otherwise no later one would be delivered.
+        Slot lost = Slot.ofHeader(entries.getByteBuffer(), 0, entries.getStartOffset());
+        DispatchRequest message = lost != null && raft.damage.isLost(lost.index) ? QueueEntry.messageIn(lost) : null;
+        if (message != null && !RecordEntry.isRecord(message) && message.getCommitLogOffset() == lost.position + Slot.HEADER_BYTES) {
+            entries.setSize(lost.size);
             return entries;
         }
         entries.release();

@@ -46,13 +46,15 @@ final class Skeleton {
     /** DLedger itself builds the end of the index again, and all of it if it has no file. */
     void addMissingFiles(OptionalLong formerStart) throws IOException {
         MmapFileList index = raft.entries.getIndexFileList();
+        Slot first = raft.files.intactAt(raft.log.getMinOffset());
         if (!index.getMappedFiles().isEmpty()) {
-            Slot first = raft.files.intactAt(raft.log.getMinOffset());
             long firstUnit = first == null ? Long.MAX_VALUE : first.index * Slot.UNIT_BYTES;
             addFiles(index, firstUnit - firstUnit % index.getMappedFileSize());
         }
-        // A follower that has skipped expired files, and then crashed, has no units for them.
-        boolean isKnown = formerStart.isPresent() && unitAt(formerStart.getAsLong()) != null;
+        // A follower that has just skipped what its leader has let expire has no units for those entries.
+        Slot previous = first == null ? null : raft.files.unit(first.index - 1);
+        boolean hasSkipped = first != null && (previous == null || raft.files.nextFileAfter(previous.position) != first.position);
+        boolean isKnown = formerStart.isPresent() && !hasSkipped && unitAt(formerStart.getAsLong()) != null;
         addFiles(raft.log, isKnown ? formerStart.getAsLong() : Long.MAX_VALUE);
     }
 

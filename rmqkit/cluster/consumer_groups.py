@@ -196,7 +196,7 @@ class _Master:
         decisions, all_decisions = self._read(_DECISIONS_TOPIC)
         if not all_decisions:
             return [], False
-        asked = {message.unique_key: message for message in halves if _checks(message)}
+        asked = {message.unique_key: message for message in halves if "TRANSACTION_CHECK_TIMES" in message.properties}
         decided = {int(at) for item in decisions for at in re.findall(rb"\d+", item.body)}
         return [item for item in asked.values() if item.queue_offset not in decided], all_halves
 
@@ -598,11 +598,6 @@ def _type_problems(master: _Master, topic: str) -> Iterator[Problem]:
     if kind in SPECIAL_TYPES:
         text = f"topic {topic} has the type {kind} on {master.name}: a proxy refuses other messages, unlike the broker"
         yield Problem(MESSAGE_TYPE, WARNING, text, f"through a proxy, send only {kind} messages, or use a NORMAL topic")
-
-
-def _checks(message: StoredMessage) -> int:
-    count = message.properties.get("TRANSACTION_CHECK_TIMES", "")
-    return int(count) if count.isdecimal() else 0
 
 
 def _by_sender(

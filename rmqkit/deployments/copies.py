@@ -44,8 +44,9 @@ _DIFFERENCES: Final = (
 )
 SHARED_SETTINGS: Final = (
     *("fileReservedTime", "deleteWhen", "cleanFileForciblyEnable", "maxMessageSize", "messageDelayLevel"),
-    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "brokerPermission"),
-    *("rejectTransactionMessage", "transactionTimeOut", "transactionCheckMax"),
+    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "brokerPermission", "enablePropertyFilter"),
+    *("rejectTransactionMessage", "transactionTimeOut", "transactionCheckMax", "transactionCheckInterval"),
+    *("slaveReadEnable", "longPollingEnable", "waitTimeMillsInSendQueue", "startAcceptSendRequestTimeStamp"),
 )
 """If these differ in a group, a failover changes which messages it accepts, keeps or delivers."""
 _SYSTEM_GROUPS: Final = re.compile(r"CID_RMQ_SYS_|CID_ONS|(TOOLS_CONSUMER|FILTERSRV_CONSUMER|SELF_TEST_C_GROUP)$")

@@ -25,6 +25,14 @@ STUBBORN = "stubborn"
 """Today's fixes, but a leader never finds that it cannot work."""
 COUNTS_ALL_CHECKS = "counts all checks"
 """Today's fixes, but the check of a transaction counts without a producer."""
+NO_EARLY_CHECKS = "no early checks"
+"""Today's fixes, but transactions are checked only at the regular interval."""
+FORGETS_PROGRESS = "forgets progress"
+"""Today's fixes, but an interrupted check of transactions begins again."""
+NO_TEMPLATE = "no template"
+"""Today's fixes, but TBW102 has a route only if topics are created automatically."""
+MISSES_GROUPS = "misses groups"
+"""Today's fixes, but they do not notice a consumer group that is created automatically."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
 EDITS = {
@@ -32,6 +40,10 @@ EDITS = {
     FORGETFUL: [("EmptyVoter.java", b"rules.mayHaveVotedIn(term)", b"false")],
     STUBBORN: [("UnfitLeader.java", b"raft.host.obstacle()", b"Optional.empty()")],
     COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"producers != null &&", b"producers == null ||")],
+    NO_EARLY_CHECKS: [("CheckSchedule.java", b"? Pass.EARLY", b"? Pass.NONE")],
+    FORGETS_PROGRESS: [("OpenTransaction.java", b"if (isStoredAgain)", b"if (false)")],
+    NO_TEMPLATE: [("IdleProducer.java", b"addEmptyTemplate(registration);", b"")],
+    MISSES_GROUPS: [("TableChanges.java", b"isNew && groups", b"false && groups")],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }

@@ -1,21 +1,24 @@
 """StaleMetadata: topics, groups, offsets, the ends of the queues and shared settings are in the Raft log."""
 
 import json
+import subprocess
 import time
 from base64 import b64encode
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
-from agents import NOW, failed_in_the_last_release
+from agents import MISSES_GROUPS, NOW, failed_in_the_last_release
 from broker_group import EXPIRING, eventually, name_of
 from broker_requests import update_config
 
+from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
+from rmqkit.client.pull import pull_once
 from rmqkit.cluster.topics import create_topic
-from rmqkit.errors import RemoteError
+from rmqkit.errors import RemoteError, WaitTimeoutError
 
 RETRIES = "%RETRY%billing"
-DLEDGER_APPEND = 50001
+PUT_KV_CONFIG, CLONE_GROUP_OFFSET, DLEDGER_APPEND = 100, 314, 50001
 
 
 def offset_of(group, peer, topic):
@@ -255,3 +258,64 @@ def test_clients_cannot_write_records_and_see_none(agents):
         assert [name_of(message) for message in group.messages(follower, "Orders")] == sent
         assert "rmqkit.metadata" not in [folder.name for folder in (group.store(master) / "consumequeue").iterdir()]
         assert group.end(master) == end, "something was written, although nothing has changed"
+
+
+def tables(group, peer):
+    broker = group.broker(peer)
+    return broker.topic_configs(), broker.subscription_groups(), broker.consumer_offsets()
+
+
+def every_kind_of_change_is_recorded(group):
+    """Each step uses another method of RocketMQ, and no snapshot follows that would hide a missed one."""
+    master, follower, _ = group.roles()
+    broker, pool = group.broker(master), group.cluster.pool
+
+    def request(code, **fields):
+        assert pool.request(master.address, Command.request(code, ext=fields), timeout_s=5).code == 0
+
+    def commit_one_way():
+        fields = {"consumerGroup": "billing", "topic": "Orders", "queueId": 0, "commitOffset": 2}
+        pool.oneway(master.address, Command.request(RequestCode.UPDATE_CONSUMER_OFFSET, ext=fields), timeout_s=5)
+
+    def mark_as_ordered():
+        fields = {"namespace": "ORDER_TOPIC_CONFIG", "key": "Orders", "value": f"{master.group}:1"}
+        pool.request(group.cluster.nameservers[0], Command.request(PUT_KV_CONFIG, ext=fields), timeout_s=5)
+        group.create("Other")  # the answer to this registration names the ordered topics
+
+    for step in (
+        lambda: group.send("Orders", "order", 3),
+        lambda: pull_once(pool, master.address, topic="Orders", queue_id=0, offset=0, consumer_group="billing"),
+        lambda: broker.send_back(group.messages(master, "Orders")[0], consumer_group="billing", delay_level=-1),
+        commit_one_way,
+        lambda: request(CLONE_GROUP_OFFSET, srcGroup="billing", destGroup="copy", topic="Orders", offline=True),
+        lambda: broker.create_subscription_group("billing", retryQueueNums=3),
+        lambda: broker.delete_subscription_group("billing"),
+        mark_as_ordered,
+    ):
+        before = tables(group, master)
+        step()
+        eventually("the master has the change", lambda before=before: tables(group, master) != before, timeout_s=10)
+        eventually("the follower has it", lambda: tables(group, follower) == tables(group, master), timeout_s=5)
+
+
+def a_broker_that_cannot_save_its_tables_becomes_the_master(group):
+    master, successor, _ = group.roles()
+    for name in ("delayOffset", "topics", "subscriptionGroup", "consumerOffset"):
+        blocker = group.store(successor) / f"config/{name}.json.tmp"
+        eventually("the file is not being saved", lambda blocker=blocker: subprocess.call(["mkdir", blocker]) == 0)
+    sent = group.send("Reminders", "first", 1, delay_level=1)
+    eventually("the progress of delays is recorded", lambda: group.broker(successor).delay_offsets().get(1))
+    delivered = len(group.messages(master, "Reminders"))
+    group.make_master(successor)
+    sent += group.send("Reminders", "last", 1, delay_level=1)
+    eventually("the last message is due", lambda: group.read(successor, "Reminders") == sent)
+    assert len(group.messages(successor, "Reminders")) == delivered + 1, "a delayed message was delivered again"
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("agent", [NOW, pytest.param(MISSES_GROUPS, marks=pytest.mark.long)])
+def test_changes_reach_the_log_without_the_files(agents, agent):
+    outcome = nullcontext() if agent == NOW else pytest.raises(WaitTimeoutError, match="the follower has it")
+    with agents.start(agent) as group, outcome:
+        every_kind_of_change_is_recorded(group)
+        a_broker_that_cannot_save_its_tables_becomes_the_master(group)

@@ -16,15 +16,7 @@ from collections.abc import Mapping
 
 import pytest
 from by_verdict import MIN_ACKED, finding_from, judge_topic
-from known_bug import (
-    WITH_FIXES,
-    BugFinding,
-    BugStatus,
-    Check,
-    TriggerMissedError,
-    has_fixes,
-    times_logged,
-)
+from known_bug import WITH_FIXES, BugFinding, BugStatus, Check
 
 from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.transactions import Decision, TransactionProducer
@@ -79,8 +71,6 @@ def transfer_there_and_back(cluster: Cluster, decision: Decision) -> BugFinding:
         history.add_fault_event("transfer", "undone", str(follower))
         traffic.wait_acknowledged(MIN_ACKED, timeout_s=60)
         assert traffic.wait_all_served(timeout_s=60)
-    if has_fixes(cluster) and not times_logged(cluster, leader, "its check of transactions ends"):
-        raise TriggerMissedError(f"{leader} did not check the transaction as a slave")
     return finding_from(
         "open-transaction",
         history,

@@ -223,7 +223,8 @@ def test_a_transaction_is_an_error_only_with_evidence(
 ) -> None:
     def pull(*_: object, topic: str, queue_id: int, offset: int) -> SimpleNamespace:
         value = str(logs[topic][offset])
-        properties = {"TRANSACTION_CHECK_TIMES": value, "REAL_TOPIC": "TopicTest", "PGROUP": "pay"}
+        checks = {} if value == "0" else {"TRANSACTION_CHECK_TIMES": value}
+        properties = {**checks, "REAL_TOPIC": "TopicTest", "PGROUP": "pay"}
         message = SimpleNamespace(unique_key=offset, queue_offset=offset, properties=properties, body=value.encode())
         return SimpleNamespace(messages=[message], next_offset=offset + 1)
 

@@ -2,6 +2,7 @@ package rmqkit.rules;
 
 import java.util.Map;
 import java.util.NavigableMap;
+import java.util.Objects;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentSkipListMap;
@@ -32,6 +33,13 @@ public final class Recorded {
                 changes.putIfAbsent(key, null);
             }
         });
+        return changes;
+    }
+
+    /** Compares single entries. A value of null says that the table lacks the key. */
+    public SortedMap<String, String> changesAmong(Map<String, String> entries) {
+        SortedMap<String, String> changes = new TreeMap<>(entries);
+        changes.entrySet().removeIf(entry -> Objects.equals(entry.getValue(), metadata.get(entry.getKey())));
         return changes;
     }
 

@@ -1,10 +1,12 @@
 package rmqkit.rules;
 
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.TreeSet;
 
 /**
  * The settings that an admin request has changed for the whole group. They override broker.conf, also after a restart.
@@ -16,17 +18,26 @@ public final class SharedSettings {
     private static final String NUMBER = "\\d{1,9}";
     private static final String FLAG = "(?i)true|false";
     private static final String HOUR = "([01]?\\d|2[0-3])";
+    private static final int READ_AND_WRITE = 6;
     /** For each key, the pattern of its values and their description. */
     private static final Map<String, String[]> FORMS = new TreeMap<>();
-    /** The settings that decide which messages are accepted and kept, and that a running broker can change. */
+    /** The settings that a running broker can change. Each needs a test of its effect. */
     public static final Set<String> KEYS = Collections.unmodifiableSet(FORMS.keySet());
+    /** The first version with shared settings cannot lead if it finds another key beside these. So the others are stored apart. */
+    public static final Set<String> FIRST_KEYS = Collections.unmodifiableSet(new TreeSet<>(Arrays.asList(
+        "fileReservedTime", "deleteWhen", "cleanFileForciblyEnable", "maxMessageSize", "brokerPermission", "autoCreateTopicEnable",
+        "autoCreateSubscriptionGroup", "rejectTransactionMessage", "transactionTimeOut", "transactionCheckMax")));
 
     static {
-        form(NUMBER, "a number of at most nine digits", "fileReservedTime", "maxMessageSize", "transactionTimeOut", "transactionCheckMax");
+        form(NUMBER, "a number of at most nine digits",
+            "fileReservedTime", "maxMessageSize", "transactionTimeOut", "transactionCheckMax", "transactionCheckInterval",
+            "waitTimeMillsInSendQueue");
         form(FLAG, "true or false",
-            "cleanFileForciblyEnable", "autoCreateTopicEnable", "autoCreateSubscriptionGroup", "rejectTransactionMessage");
+            "cleanFileForciblyEnable", "autoCreateTopicEnable", "autoCreateSubscriptionGroup", "rejectTransactionMessage",
+            "enablePropertyFilter", "slaveReadEnable", "longPollingEnable");
         form(HOUR + "(;" + HOUR + ")*;?", "hours of the day, such as 04;16", "deleteWhen");
         form("[0-7]", "a number up to 7: 2 to write, 4 to read, 6 for both", "brokerPermission");
+        form("\\d{1,18}", "milliseconds since 1970, or 0", "startAcceptSendRequestTimeStamp");
     }
 
     private final Map<String, String> configured;
@@ -44,18 +55,44 @@ public final class SharedSettings {
         }
     }
 
-    /** RocketMQ reports success for any value, and the whole group would keep it. */
-    public static Optional<String> refusal(String key, String value) {
+    /** Why a request must not set this value. {@code current} is null for a key that the broker does not have. */
+    public static Optional<String> refusal(String key, String current, String value, boolean wasSentToMaster) {
+        if (current == null) {
+            return Optional.of("this broker has no setting " + key);
+        }
         String[] form = FORMS.get(key);
+        if (form == null) {
+            return value.equals(current)
+                ? Optional.empty()
+                : Optional.of(key + " cannot change while the group runs; set it in .env or broker.conf, and restart one broker at a time");
+        }
         if (!value.matches(form[0])) {
             return Optional.of(key + "=" + value + " is invalid; set " + form[1]);
         }
+        if (!wasSentToMaster && closes(key, current, value)) {
+            return Optional.of(key + "=" + value + " would close the whole group, not only this follower; if you want that, ask the master");
+        }
         return key.equals("maxMessageSize") ? MessageLimits.refusalOfSetting(Long.parseLong(value)) : Optional.empty();
+    }
+
+    /** Operators use these keys to take one broker out of service. */
+    private static boolean closes(String key, String current, String value) {
+        switch (key) {
+            case "brokerPermission":
+                return (Integer.parseInt(current) & ~Integer.parseInt(value) & READ_AND_WRITE) != 0;
+            case "rejectTransactionMessage":
+                return Boolean.parseBoolean(value) && !Boolean.parseBoolean(current);
+            case "startAcceptSendRequestTimeStamp":
+                return Long.parseLong(value) > Long.parseLong(current);
+            default:
+                return false;
+        }
     }
 
     /** Takes what {@link #overrides} and {@link #replaced} have returned before a restart. */
     public synchronized void load(Map<String, String> savedOverrides, Map<String, String> savedReplaced) {
         overrides.putAll(savedOverrides);
+        overrides.keySet().retainAll(configured.keySet());
         replaced.putAll(savedReplaced);
     }
 
@@ -65,7 +102,7 @@ public final class SharedSettings {
 
     /** Takes one of the leader's {@link #overrides}, or null to remove it. After a crash, old ones come again. */
     public synchronized void restore(String key, String override) {
-        if (override == null) {
+        if (override == null || !configured.containsKey(key)) { // a later version may share more keys
             overrides.remove(key);
             return;
         }
@@ -75,7 +112,7 @@ public final class SharedSettings {
         }
     }
 
-    /** For a new leader. RocketMQ itself may have written the new value to the file. */
+    /** For a new leader. The operator may also have copied the new value to the file. */
     public synchronized void dropEdited() {
         overrides.entrySet().removeIf(override -> {
             String inFile = configured.get(override.getKey());

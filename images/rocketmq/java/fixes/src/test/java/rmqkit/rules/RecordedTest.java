@@ -27,6 +27,20 @@ class RecordedTest {
         assertEquals(map(null), recorded.changesIn("t/", map(table)));
     }
 
+    @ParameterizedTest(name = "{0}")
+    @CsvSource({
+        // the touched entries, and the changes
+        "the same,      t/a=1,       ",
+        "changed,       t/a=1 t/b=3, t/b=3",
+        "added,         t/c=3,       t/c=3",
+        "deleted,       t/b,         t/b",
+        "never written, t/c,         ",
+    })
+    void comparesOnlyWhatWasTouched(String name, String touched, String expected) {
+        recorded.wroteSnapshot(map("t/a=1 t/b=2"), 0, 100);
+        assertEquals(map(expected), recorded.changesAmong(map(touched)));
+    }
+
     /** Files have 1,000 bytes. */
     @ParameterizedTest(name = "{0}")
     @CsvSource({

@@ -3,6 +3,8 @@ package rmqkit.rules;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static rmqkit.rules.Texts.map;
 
+import java.util.Map;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
@@ -17,7 +19,38 @@ class SharedSettingsTest {
         "maxMessageSize, 4194304, true", "maxMessageSize, 4194305, false",
     })
     void onlyValidValuesAreAccepted(String key, String value, boolean expected) {
-        assertEquals(expected, !SharedSettings.refusal(key, value).isPresent());
+        assertEquals(expected, !SharedSettings.refusal(key, "0", value, true).isPresent());
+    }
+
+    @ParameterizedTest
+    @CsvSource({
+        // the value now, the wanted one, and whether the master and a follower accept it
+        "fileReservedTime,                72,    1,     true,  true",
+        "brokerPermission,                6,     4,     true,  false",
+        "brokerPermission,                4,     2,     true,  false",
+        "brokerPermission,                4,     4,     true,  true",
+        "brokerPermission,                4,     6,     true,  true",
+        "brokerPermission,                7,     6,     true,  true",
+        "rejectTransactionMessage,        false, TRUE,  true,  false",
+        "rejectTransactionMessage,        true,  false, true,  true",
+        "startAcceptSendRequestTimeStamp, 0,     9,     true,  false",
+        "startAcceptSendRequestTimeStamp, 9,     0,     true,  true",
+        "listenPort,                      10911, 1,     false, false",
+        "listenPort,                      10911, 10911, true,  true",
+        "misspelled,                      ,      1,     false, false",
+    })
+    void aChangeIsSharedOrRefused(String key, String current, String value, boolean byMaster, boolean byFollower) {
+        assertEquals(byMaster, !SharedSettings.refusal(key, current, value, true).isPresent());
+        assertEquals(byFollower, !SharedSettings.refusal(key, current, value, false).isPresent());
+    }
+
+    @Test
+    void keysOfALaterVersionAreIgnored() {
+        SharedSettings broker = new SharedSettings(map("hours=48"));
+        broker.load(Map.of("saved", "1 x"), Map.of());
+        broker.restore("recorded", "1 x");
+        broker.dropEdited();
+        assertEquals(map("hours=48"), broker.values());
     }
 
     @ParameterizedTest(name = "{0}")

@@ -1,7 +1,10 @@
 package rmqkit.fixes.metadata;
 
+import java.util.EnumMap;
+import java.util.Map;
 import rmqkit.rules.Append;
 import rmqkit.rules.Expiration;
+import rmqkit.rules.Touched;
 
 /** The state of {@link StaleMetadata} in this JVM. */
 public final class Metadata {
@@ -12,10 +15,16 @@ public final class Metadata {
     final Settings settings = new Settings();
     final StockCopy stockCopy = new StockCopy();
     final Expiration expiration = new Expiration(System.nanoTime());
+    final Map<Table, Touched> touched = new EnumMap<>(Table.class);
+    final Map<Table, TableFile> files = new EnumMap<>(Table.class);
     /** The last one, whose term may have ended. Null while a leader begins its term. */
     volatile Recorder recorder;
 
     private Metadata() {
+        for (Table table : Table.values()) {
+            touched.put(table, new Touched());
+            files.put(table, new TableFile());
+        }
     }
 
     public static Metadata get() {

@@ -5,35 +5,38 @@ import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.common.TopicConfig;
 import org.apache.rocketmq.common.protocol.RequestCode;
 import org.apache.rocketmq.common.protocol.ResponseCode;
+import org.apache.rocketmq.common.protocol.header.DeleteTopicRequestHeader;
 import org.apache.rocketmq.common.subscription.SubscriptionGroupConfig;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import rmqkit.fixes.Patch;
 import rmqkit.fixes.broker.Broker;
+import rmqkit.fixes.raft.Raft;
 
 /** A part of {@link StaleMetadata}: only the master changes metadata, and it answers when the change is committed. */
 public final class MetadataRequests {
     public static final String NOT_MASTER = "this broker is not the master; ask the master of its group";
+    private static final String FORWARDED = "rmqkitForwarded";
 
     @Patch(
         type = {Patch.ROCKETMQ + "broker.processor.AdminBrokerProcessor", Patch.ROCKETMQ + "broker.processor.ConsumerManageProcessor"},
         method = "processRequest")
     static class AnswerAfterCommit {
         @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
-        static RemotingCommand answerInstead(@Advice.Argument(1) RemotingCommand request) {
-            return refusalOf(request);
+        static RemotingCommand answerInstead(@Advice.Argument(1) RemotingCommand request) throws InterruptedException {
+            return ownAnswerTo(request);
         }
 
         @Advice.OnMethodExit(onThrowable = NotCommittedException.class)
         static void exit(
                 @Advice.Argument(1) RemotingCommand request,
-                @Advice.Enter RemotingCommand refusal,
+                @Advice.Enter RemotingCommand ownAnswer,
                 @Advice.Thrown(readOnly = false) Throwable error,
                 @Advice.Return(readOnly = false) RemotingCommand answer) throws InterruptedException {
             if (error != null) {
                 answer = unavailable(error.getMessage());
                 error = null;
             } else {
-                answer = refusal == null ? afterCommit(request, answer) : refusal;
+                answer = ownAnswer == null ? afterCommit(request, answer) : ownAnswer;
             }
         }
     }
@@ -42,8 +45,8 @@ public final class MetadataRequests {
     @Patch(type = Patch.ROCKETMQ + "broker.topic.TopicConfigManager", method = "updateTopicConfig")
     static class CommitBeforeRegistration {
         @Advice.OnMethodExit
-        static void exit() throws InterruptedException {
-            commitTopics();
+        static void exit(@Advice.Argument(0) TopicConfig topic) throws InterruptedException {
+            commitTopic(topic.getTopicName());
         }
     }
 
@@ -113,34 +116,41 @@ public final class MetadataRequests {
         }
     }
 
-    /** Returns the tables that a request changes. */
-    private static Table[] tablesOf(RemotingCommand request) {
+    private static boolean changesTables(RemotingCommand request) {
         switch (request.getCode()) {
             case RequestCode.UPDATE_AND_CREATE_TOPIC:
             case RequestCode.DELETE_TOPIC_IN_BROKER:
-                return new Table[] {Table.TOPICS};
             case RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP:
             case RequestCode.DELETE_SUBSCRIPTIONGROUP:
-                return new Table[] {Table.GROUPS, Table.OFFSETS};
             case RequestCode.UPDATE_CONSUMER_OFFSET:
             case RequestCode.CLONE_GROUP_OFFSET:
-                return new Table[] {Table.OFFSETS};
+                return true;
             default:
-                return new Table[0];
+                return false;
         }
     }
 
     /** Returns null if RocketMQ may carry out the request. */
-    public static RemotingCommand refusalOf(RemotingCommand request) {
+    public static RemotingCommand ownAnswerTo(RemotingCommand request) throws InterruptedException {
         int code = request.getCode();
         if (code == RequestCode.UPDATE_BROKER_CONFIG) {
-            return SettingRequests.refusalOf(request);
+            try {
+                return SettingRequests.answer(request);
+            } catch (NotCommittedException e) {
+                return unavailable(e.getMessage());
+            }
+        }
+        // An old mqadmin asks every broker, and gives up at the first refusal, before it has deleted the route.
+        if (code == RequestCode.DELETE_TOPIC_IN_BROKER && !Recorder.serving().isPresent()) {
+            DeleteTopicRequestHeader deletion = new DeleteTopicRequestHeader();
+            deletion.setTopic(field(request, "topic"));
+            return forward(request, RemotingCommand.createRequestCommand(code, deletion));
         }
         if (code == RequestCode.CLEAN_UNUSED_TOPIC || code == RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE) {
             String remark = "this would reset queues on one broker alone; use deleteTopic, which deletes a topic's queues on all";
             return RemotingCommand.createResponseCommand(ResponseCode.NO_PERMISSION, remark);
         }
-        if (tablesOf(request).length > 0 && !Recorder.serving().isPresent()) {
+        if (changesTables(request) && !Recorder.serving().isPresent()) {
             return unavailable(NOT_MASTER);
         }
         // A running consumer would restore the offsets of a deleted topic, and skip messages of the next one with that name.
@@ -149,6 +159,22 @@ public final class MetadataRequests {
             return RemotingCommand.createResponseCommand(ResponseCode.TOPIC_NOT_EXIST, remark);
         }
         return null;
+    }
+
+    static boolean wasForwarded(RemotingCommand request) {
+        return field(request, FORWARDED) != null;
+    }
+
+    /** Sends the master a request in place of the one that this broker has received, and returns its answer. */
+    static RemotingCommand forward(RemotingCommand received, RemotingCommand request) {
+        String master = wasForwarded(received) || !Raft.get().state.isFollower() ? null : Broker.get().findMaster();
+        if (master == null) {
+            return unavailable(NOT_MASTER);
+        }
+        request.addExtField(FORWARDED, "true");
+        RemotingCommand answer = Broker.get().ask(master, request);
+        String remark = "cannot pass this change on to the master " + master + ": " + answer.getRemark();
+        return RemotingCommand.createResponseCommand(answer.getCode(), answer.getCode() == ResponseCode.SUCCESS ? null : remark);
     }
 
     static String field(RemotingCommand request, String name) {
@@ -164,15 +190,11 @@ public final class MetadataRequests {
             return answer;
         }
         try {
-            if (request.getCode() == RequestCode.UPDATE_BROKER_CONFIG) {
-                SettingRequests.commit(request);
-            }
             if (field(request, StockCopy.WANTS_SNAPSHOT) != null) {
                 Recorder.required().writeSnapshot();
             }
-            Table[] tables = tablesOf(request);
-            if (tables.length > 0 && !request.isOnewayRPC()) {
-                Recorder.required().commit(tables);
+            if (changesTables(request) && !request.isOnewayRPC()) {
+                Recorder.required().commit();
             }
         } catch (NotCommittedException e) {
             return unavailable(e.getMessage());
@@ -184,8 +206,9 @@ public final class MetadataRequests {
         return RemotingCommand.createResponseCommand(ResponseCode.SERVICE_NOT_AVAILABLE, remark);
     }
 
-    public static void commitTopics() throws InterruptedException {
-        Recorder.required().commit(Table.TOPICS);
+    public static void commitTopic(String name) throws InterruptedException {
+        Table.TOPICS.touched().add(name);
+        Recorder.required().commit();
     }
 
     public static void deleteTopic(String topic) {

@@ -2,7 +2,6 @@ package rmqkit.fixes.metadata;
 
 import io.openmessaging.storage.dledger.entry.DLedgerEntry;
 import io.openmessaging.storage.dledger.exception.DLedgerException;
-import java.io.IOException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -59,9 +58,11 @@ public final class Recorder {
         while (Raft.get().leads(leadership)) {
             try {
                 new Recorder(leadership).beginTerm();
-                Broker.get().controller.changeToMaster(BrokerRole.SYNC_MASTER);
+                synchronized (Recorder.class) {
+                    Broker.get().controller.changeToMaster(BrokerRole.SYNC_MASTER);
+                }
                 return;
-            } catch (IOException | RuntimeException e) {
+            } catch (RuntimeException e) {
                 if (Raft.get().leads(leadership) && !problem.equals(e.toString())) {
                     problem = e.toString();
                     Jvm.say("this leader cannot begin term " + leadership.term + " yet: " + problem);
@@ -71,8 +72,12 @@ public final class Recorder {
         }
     }
 
-    /** The empty record commits all earlier entries. When it is dispatched, the tables and queues have them all. */
-    private void beginTerm() throws IOException, InterruptedException {
+    public static boolean isBecomingMaster() {
+        return Thread.holdsLock(Recorder.class);
+    }
+
+    /** The empty record commits all earlier entries. When it is dispatched, the tables and queues have them all. No file is saved. */
+    private void beginTerm() throws InterruptedException {
         Metadata.get().recorder = null;
         Metadata.get().replay.applied.leads(leadership.term);
         append(MetadataRecord.ofChanges(leadership.term, new TreeMap<>()));
@@ -82,26 +87,32 @@ public final class Recorder {
         Raft.get().emptyVoter.end();
         Broker.get().store.recoverTopicQueueTable();
         Metadata.get().settings.dropEdited();
-        Table.DELAYS.save(); // a new master reads this file
+        Settings.applyToTopics();
         writeSnapshot();
         Metadata.get().recorder = this;
     }
 
     /** Writes nothing if nothing has changed. */
-    synchronized void record(Table... tables) {
+    synchronized void record() {
         SortedMap<String, String> changes = new TreeMap<>();
-        for (Table table : tables) {
-            changes.putAll(recorded.changesIn(table.prefix, table.read()));
+        for (Table table : Table.values()) {
+            changes.putAll(table.takeChanges(recorded));
         }
-        if (!changes.isEmpty()) {
+        if (changes.isEmpty()) {
+            return;
+        }
+        try {
             append(MetadataRecord.ofChanges(leadership.term, changes));
-            recorded.wroteChanges(changes);
+        } catch (RuntimeException e) {
+            changes.keySet().forEach(Table::touch);
+            throw e;
         }
+        recorded.wroteChanges(changes);
     }
 
     /** Like {@link #record}, but returns only when a majority has every record so far. */
-    void commit(Table... tables) throws InterruptedException {
-        record(tables);
+    void commit() throws InterruptedException {
+        record();
         long end = lastRecordEnd;
         long deadline = System.nanoTime() + COMMIT_TIMEOUT_NS;
         while (!Metadata.get().replay.awaitDispatched(end, RETRY_PAUSE_MS)) {
@@ -116,7 +127,8 @@ public final class Recorder {
     /** A topic that a send has created must be in the log before its first message. */
     void recordTopic(String topic) {
         if (topic != null && !recorded.has(Table.TOPICS.prefix + topic) && Table.TOPICS.live().containsKey(topic)) {
-            record(Table.TOPICS);
+            Table.TOPICS.touched().add(topic); // the thread that has created it may not have got that far
+            record();
         }
     }
 
@@ -151,7 +163,7 @@ public final class Recorder {
      * consumers' offsets go, too.
      */
     synchronized void deleteTopic(String topic) {
-        record(Table.OFFSETS);
+        record();
         SortedMap<String, String> changes = new TreeMap<>();
         changes.put(Table.TOPICS.prefix + topic, null);
         changes.put(Replay.QUEUES + topic, null);

@@ -53,13 +53,14 @@ public final class Replay {
     /** After DLedger has recovered its log. */
     public void load() throws IOException {
         Properties checkpoint = readCheckpoint();
+        boolean hasAllSettings = Metadata.get().settings.load();
         if (checkpoint.containsKey(POSITION_KEY)) {
-            savedTerm = Long.parseLong(checkpoint.getProperty(TERM_KEY));
+            // Without a snapshot's term, a follower asks for a new snapshot.
+            savedTerm = hasAllSettings ? Long.parseLong(checkpoint.getProperty(TERM_KEY)) : -1;
             applied = new Applied(Long.parseLong(checkpoint.getProperty(POSITION_KEY)), savedTerm);
         } else {
             applied = Applied.afterRunWithoutRecords(Raft.get().entries.getCommittedPos());
         }
-        Metadata.get().settings.load();
     }
 
     public void addProgressTo(Properties checkpoint) {

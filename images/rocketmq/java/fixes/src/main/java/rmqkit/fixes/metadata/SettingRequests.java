@@ -1,71 +1,69 @@
 package rmqkit.fixes.metadata;
 
 import java.nio.charset.StandardCharsets;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
+import java.util.TreeMap;
 import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.common.protocol.RequestCode;
 import org.apache.rocketmq.common.protocol.ResponseCode;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import rmqkit.fixes.broker.Broker;
-import rmqkit.fixes.raft.Raft;
 import rmqkit.rules.SharedSettings;
 
-/** Handles the shared settings in a request of "mqadmin updateBrokerConfig", which any broker of the group can get. */
+/**
+ * Carries out "mqadmin updateBrokerConfig", which any broker of the group can get. RocketMQ would report success for any key,
+ * and write all values to one broker's broker.conf, where they would later look like an edit of the operator.
+ */
 final class SettingRequests {
-    private static final String FORWARDED = "rmqkitForwarded";
-
     private SettingRequests() {
     }
 
-    /** Returns null if RocketMQ may carry out the request. On a follower, the master has then committed the change. */
-    static RemotingCommand refusalOf(RemotingCommand request) {
-        Properties shared = sharedIn(request);
-        for (String key : shared.stringPropertyNames()) {
-            Optional<String> invalid = SharedSettings.refusal(key, shared.getProperty(key));
-            if (invalid.isPresent()) {
-                return RemotingCommand.createResponseCommand(ResponseCode.SYSTEM_ERROR, invalid.get());
+    static RemotingCommand answer(RemotingCommand request) throws InterruptedException {
+        byte[] body = request.getBody() == null ? new byte[0] : request.getBody();
+        Properties wanted = MixAll.string2Properties(new String(body, StandardCharsets.UTF_8));
+        if (wanted == null) {
+            return RemotingCommand.createResponseCommand(ResponseCode.SYSTEM_ERROR, "the body must have lines of KEY=VALUE");
+        }
+        Properties current = MixAll.string2Properties(Broker.get().controller.getConfiguration().getAllConfigsFormatString().replace("\\", "\\\\"));
+        boolean isMaster = Recorder.serving().isPresent();
+        boolean wasSentToMaster = isMaster && !MetadataRequests.wasForwarded(request);
+        Map<String, String> shared = new TreeMap<>();
+        for (String key : wanted.stringPropertyNames()) {
+            String value = wanted.getProperty(key);
+            Optional<String> refusal = SharedSettings.refusal(key, current.getProperty(key), value, wasSentToMaster);
+            if (refusal.isPresent()) {
+                return RemotingCommand.createResponseCommand(ResponseCode.SYSTEM_ERROR, refusal.get());
+            }
+            if (SharedSettings.KEYS.contains(key)) {
+                shared.put(key, value);
             }
         }
-        if (shared.isEmpty() || Recorder.serving().isPresent()) {
-            return null;
+        if (shared.isEmpty()) {
+            return RemotingCommand.createResponseCommand(ResponseCode.SUCCESS, null);
         }
-        boolean wasForwarded = MetadataRequests.field(request, FORWARDED) != null;
-        String master = wasForwarded || !Raft.get().state.isFollower() ? null : Broker.get().findMaster();
-        if (master == null) {
-            return MetadataRequests.unavailable(MetadataRequests.NOT_MASTER);
-        }
-        return forward(shared, master);
+        return isMaster ? commit(shared) : MetadataRequests.forward(request, requestFor(shared));
     }
 
-    private static RemotingCommand forward(Properties shared, String master) {
+    private static RemotingCommand commit(Map<String, String> shared) throws InterruptedException {
+        Metadata.get().settings.change(shared);
+        boolean changesRoutes = shared.containsKey("brokerPermission") || shared.containsKey("autoCreateTopicEnable");
+        if (changesRoutes) {
+            Settings.applyToTopics();
+        }
+        Recorder.required().commit();
+        if (changesRoutes) {
+            Broker.get().controller.registerBrokerAll(false, false, true);
+        }
+        return RemotingCommand.createResponseCommand(ResponseCode.SUCCESS, null);
+    }
+
+    private static RemotingCommand requestFor(Map<String, String> settings) {
+        Properties body = new Properties();
+        body.putAll(settings);
         RemotingCommand request = RemotingCommand.createRequestCommand(RequestCode.UPDATE_BROKER_CONFIG, null);
-        request.addExtField(FORWARDED, "true");
-        request.setBody(MixAll.properties2String(shared).getBytes(StandardCharsets.UTF_8));
-        RemotingCommand answer = Broker.get().ask(master, request);
-        if (answer.getCode() == ResponseCode.SUCCESS) {
-            return null;
-        }
-        String remark = "cannot pass this shared setting on to the master " + master + ": " + answer.getRemark();
-        return RemotingCommand.createResponseCommand(answer.getCode(), remark);
-    }
-
-    /** After RocketMQ has carried out the request. */
-    static void commit(RemotingCommand request) throws InterruptedException {
-        Properties shared = sharedIn(request);
-        if (!shared.isEmpty() && !Raft.get().state.isFollower()) {
-            Metadata.get().settings.adopt(shared.stringPropertyNames());
-            Recorder.required().commit(Table.SETTINGS);
-        }
-    }
-
-    private static Properties sharedIn(RemotingCommand request) {
-        byte[] body = request.getBody() == null ? new byte[0] : request.getBody();
-        Properties settings = MixAll.string2Properties(new String(body, StandardCharsets.UTF_8));
-        if (settings == null) {
-            return new Properties(); // RocketMQ refuses it
-        }
-        settings.keySet().retainAll(SharedSettings.KEYS);
-        return settings;
+        request.setBody(MixAll.properties2String(body).getBytes(StandardCharsets.UTF_8));
+        return request;
     }
 }

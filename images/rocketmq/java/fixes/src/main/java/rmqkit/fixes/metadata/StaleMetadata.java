@@ -102,6 +102,15 @@ public final class StaleMetadata {
         }
     }
 
+    /** A new master would read the progress from its file, which is older than the table, and may be impossible to save. */
+    @Patch(type = Patch.ROCKETMQ + "store.schedule.ScheduleMessageService", method = "decode")
+    static class NoDelaysFromFile {
+        @Advice.OnMethodEnter(skipOn = Advice.OnNonDefaultValue.class)
+        static boolean skipOriginal() {
+            return Recorder.isBecomingMaster();
+        }
+    }
+
     @Patch(type = Patch.ROCKETMQ + "store.dledger.DLedgerCommitLog", method = {"asyncPutMessage", "asyncPutMessages"})
     static class TopicBeforeMessage {
         @Advice.OnMethodEnter
@@ -202,7 +211,7 @@ public final class StaleMetadata {
     public static void recordChanges() {
         try {
             Recorder.serving().ifPresent(recorder -> {
-                recorder.record(Table.values());
+                recorder.record();
                 recorder.writeSnapshotIfDue();
             });
         } catch (NotCommittedException e) {

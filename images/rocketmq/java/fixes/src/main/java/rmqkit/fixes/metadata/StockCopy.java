@@ -86,6 +86,9 @@ public final class StockCopy {
         synchronized (StockCopy.class) {
             Metadata.get().stockCopy.askForSnapshot(master);
             Broker.get().controller.getSlaveSynchronize().syncAll();
+            for (Table table : Table.values()) {
+                table.touched().addRecorded();
+            }
         }
     }
 

@@ -3,10 +3,11 @@ package rmqkit.fixes.metadata;
 import com.alibaba.fastjson.JSON;
 import com.alibaba.fastjson.TypeReference;
 import java.io.IOException;
-import java.nio.file.Paths;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
+import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import org.apache.rocketmq.broker.offset.ConsumerOffsetManager;
@@ -18,8 +19,9 @@ import org.apache.rocketmq.common.subscription.SubscriptionGroupConfig;
 import org.apache.rocketmq.common.topic.TopicValidator;
 import rmqkit.fixes.Hidden;
 import rmqkit.fixes.Patch;
-import rmqkit.fixes.SyncedFiles;
 import rmqkit.fixes.broker.Broker;
+import rmqkit.rules.Recorded;
+import rmqkit.rules.Touched;
 
 /** The broker's tables that the log replicates, each as a map of texts. In a record, a key begins with its table's prefix. */
 enum Table {
@@ -41,7 +43,7 @@ enum Table {
 
         @Override
         void save() throws IOException {
-            saveFileOf(topics());
+            saveIfChanged(topics());
         }
     },
     GROUPS("group/") {
@@ -62,7 +64,7 @@ enum Table {
 
         @Override
         void save() throws IOException {
-            saveFileOf(groups());
+            saveIfChanged(groups());
         }
     },
     /** By TOPIC@GROUP. */
@@ -83,7 +85,7 @@ enum Table {
 
         @Override
         void save() throws IOException {
-            saveFileOf(offsets());
+            saveIfChanged(offsets());
         }
     },
     /** The offset of the next message of each delay level. */
@@ -106,13 +108,13 @@ enum Table {
 
         @Override
         void save() throws IOException {
-            saveFileOf(Broker.get().store.getScheduleMessageService());
+            TableFile.save(Broker.get().store.getScheduleMessageService());
         }
     },
     SETTINGS("setting/") {
         @Override
         Map<String, ?> live() {
-            return Metadata.get().settings.overrides();
+            return Metadata.get().settings.overrides(true);
         }
 
         @Override
@@ -123,6 +125,23 @@ enum Table {
         @Override
         void save() {
             Metadata.get().settings.save();
+        }
+    },
+    /** Apart from SETTINGS, so that earlier versions ignore them. */
+    LATER_SETTINGS("option/") {
+        @Override
+        Map<String, ?> live() {
+            return Metadata.get().settings.overrides(false);
+        }
+
+        @Override
+        void put(String name, String value) {
+            SETTINGS.put(name, value);
+        }
+
+        @Override
+        void save() {
+            // They share a file.
         }
     };
 
@@ -149,9 +168,35 @@ enum Table {
         return entries;
     }
 
+    /** By {@link TableChanges}. The tables of delays and settings are small, so they are always compared whole. */
+    Touched touched() {
+        return Metadata.get().touched.get(this);
+    }
+
+    /** Returns what the log lacks. A caller that cannot write it must touch it again. */
+    SortedMap<String, String> takeChanges(Recorded recorded) {
+        Optional<Collection<String>> names = touched().take();
+        if (!names.isPresent() || !(this == TOPICS || this == GROUPS || this == OFFSETS)) {
+            return recorded.changesIn(prefix, read());
+        }
+        Map<String, String> entries = new HashMap<>();
+        for (String name : names.get()) {
+            Object value = live().get(name);
+            entries.put(prefix + name, value == null ? null : JSON.toJSONString(value));
+        }
+        return recorded.changesAmong(entries);
+    }
+
+    static void touch(String key) {
+        of(key).ifPresent(table -> table.touched().add(key.substring(table.prefix.length())));
+    }
+
     /** Ignores the keys of other things than tables. */
     static void apply(Map<String, String> changes) {
-        changes.forEach((key, value) -> of(key).ifPresent(table -> table.put(key.substring(table.prefix.length()), value)));
+        changes.forEach((key, value) -> of(key).ifPresent(table -> {
+            table.put(key.substring(table.prefix.length()), value);
+            table.touched().addRecorded();
+        }));
     }
 
     private static Optional<Table> of(String key) {
@@ -163,11 +208,8 @@ enum Table {
         return Optional.empty();
     }
 
-    /** Unlike RocketMQ's own method, this reports errors. */
-    private static void saveFileOf(ConfigManager manager) throws IOException {
-        synchronized (manager) {
-            SyncedFiles.replace(Paths.get(manager.configFilePath()), manager.encode(true));
-        }
+    void saveIfChanged(ConfigManager manager) throws IOException {
+        Metadata.get().files.get(this).saveIfChanged(manager, touched());
     }
 
     private static TopicConfigManager topics() {

@@ -1,6 +1,6 @@
 """Do many consumer groups slow down an idle leader, or a commit? Each has a retry topic, and offsets in two topics.
 
-Needs Linux, and uses plain processes.
+The clusters run at the same time, so that other load affects them alike. Needs Linux, and uses plain processes.
 """
 
 from __future__ import annotations
@@ -8,13 +8,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import statistics
 import time
-from contextlib import suppress
+from collections import defaultdict
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from _pairs import timed
+from _pairs import row, timed
 
 from rmqkit import start_cluster
 from rmqkit.cluster import Cluster
@@ -22,26 +22,33 @@ from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.cluster import wait_exited
 from rmqkit.cluster.replication.mode import Peer
 
-WARM_UP_S, IDLE_S = 60, 60
+WARM_UP_S, IDLE_S = 30, 60
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("counts", type=int, nargs="*", default=[10, 10_000], help="numbers of consumer groups")
-    for count in parser.parse_args().counts:
-        options = {"timing": "stock", "java_opts": "", "timer_slack_ms": 0}
-        with start_cluster(version="4.9.8", backend="process", fixes=True, **options) as cluster:
-            restart_with_groups(cluster, count)
-            leader = cluster.leader()
-            time.sleep(WARM_UP_S)
-            before_s = cpu_s(data_of(cluster, leader))
-            time.sleep(IDLE_S)
-            share = (cpu_s(data_of(cluster, leader)) - before_s) / IDLE_S
-            commit = partial(cluster.broker(leader).update_consumer_offset, "events", 0, consumer_group="worker-0")
-            commit_s = statistics.median(timed(partial(commit, offset)) for offset in range(1, 501))
-            print(
-                f"{count:6} groups: the idle leader uses {share:.1%} of a core; a commit takes {commit_s * 1000:.1f} ms"
-            )
+    options = {"timing": "stock", "java_opts": "", "timer_slack_ms": 0}
+    with ExitStack() as stack:
+        clusters = {}
+        for count in parser.parse_args().counts:
+            cluster = start_cluster(version="4.9.8", backend="process", fixes=True, **options)
+            clusters[count] = stack.enter_context(cluster)
+            restart_with_groups(clusters[count], count)
+        time.sleep(WARM_UP_S)
+        folders = {count: data_of(cluster, cluster.leader()) for count, cluster in clusters.items()}
+        before_s = {count: cpu_s(folder) for count, folder in folders.items()}
+        time.sleep(IDLE_S)
+        for count, folder in folders.items():
+            print(f"{count} groups: the idle leader uses {(cpu_s(folder) - before_s[count]) / IDLE_S:.1%} of a core")
+        leaders = {count: cluster.broker(cluster.leader()) for count, cluster in clusters.items()}
+        commits_s = defaultdict(list)
+        for offset in range(1, 501):
+            for count, leader in leaders.items():
+                commit = partial(leader.update_consumer_offset, "events", 0, offset, consumer_group="worker-0")
+                commits_s[count].append(timed(commit))
+        for count, seconds in commits_s.items():
+            row(f"{count} groups: a commit is answered", seconds)
 
 
 def data_of(cluster: Cluster, peer: Peer) -> Path:

@@ -600,6 +600,11 @@ def _type_problems(master: _Master, topic: str) -> Iterator[Problem]:
         yield Problem(MESSAGE_TYPE, WARNING, text, f"through a proxy, send only {kind} messages, or use a NORMAL topic")
 
 
+def _checks(message: StoredMessage) -> int:
+    count = message.properties.get("TRANSACTION_CHECK_TIMES", "")
+    return int(count) if count.isdecimal() else 0
+
+
 def _by_sender(
     master: _Master, topics: Collection[str], messages: Iterable[StoredMessage]
 ) -> Iterator[tuple[str, str, int]]:

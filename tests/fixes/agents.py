@@ -33,6 +33,8 @@ NO_TEMPLATE = "no template"
 """Today's fixes, but TBW102 has a route only if topics are created automatically."""
 MISSES_GROUPS = "misses groups"
 """Today's fixes, but they do not notice a consumer group that is created automatically."""
+LOCAL_LOCKS = "local locks"
+"""Today's fixes, but followers ignore the locks of orderly consumers."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
 EDITS = {
@@ -44,6 +46,7 @@ EDITS = {
     FORGETS_PROGRESS: [("OpenTransaction.java", b"if (isStoredAgain)", b"if (false)")],
     NO_TEMPLATE: [("IdleProducer.java", b"addEmptyTemplate(registration);", b"")],
     MISSES_GROUPS: [("TableChanges.java", b"isNew && groups", b"false && groups")],
+    LOCAL_LOCKS: [("Table.java", b"queues.restore(name, JSON", b'queues.restore("x" + name, JSON')],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }

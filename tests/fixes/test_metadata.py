@@ -7,7 +7,7 @@ from base64 import b64encode
 from contextlib import nullcontext, suppress
 
 import pytest
-from agents import MISSES_GROUPS, NOW, failed_in_the_last_release
+from agents import LOCAL_LOCKS, MISSES_GROUPS, NOW, failed_in_the_last_release
 from broker_group import EXPIRING, eventually, name_of
 from broker_requests import update_config
 
@@ -298,6 +298,38 @@ def every_kind_of_change_is_recorded(group):
         eventually("the follower has it", lambda: tables(group, follower) == tables(group, master), timeout_s=5)
 
 
+def ask_about_lock(group, peer, code, client):
+    queue = {"topic": "Orders", "brokerName": peer.group, "queueId": 0}
+    body = json.dumps({"consumerGroup": "billing", "clientId": client, "mqSet": [queue]}).encode()
+    return group.cluster.pool.request(peer.address, Command.request(code, body=body), timeout_s=10)
+
+
+def gets_lock(group, peer, client):
+    return b"Orders" in ask_about_lock(group, peer, RequestCode.LOCK_BATCH_MQ, client).body
+
+
+def an_orderly_queue_keeps_its_consumer(group):
+    master, follower, restarted = group.roles()
+    assert gets_lock(group, master, "first")
+    assert not gets_lock(group, follower, "second"), "two consumers have the queue"
+    group.catch_up()
+    group.stop(restarted)
+    group.start(restarted)
+    group.kill(master)
+    successor = group.master([follower, restarted])
+    assert not gets_lock(group, successor, "second"), "two consumers have the queue"
+    group.start(master)
+    group.catch_up()
+    group.make_master(restarted)
+    assert not gets_lock(group, restarted, "second"), "two consumers have the queue"
+    assert gets_lock(group, restarted, "first")
+    eventually(
+        "a former master passes the release on",
+        lambda: ask_about_lock(group, master, RequestCode.UNLOCK_BATCH_MQ, "first").code == 0,
+    )
+    assert gets_lock(group, restarted, "second")
+
+
 def a_broker_that_cannot_save_its_tables_becomes_the_master(group):
     master, successor, _ = group.roles()
     for name in ("delayOffset", "topics", "subscriptionGroup", "consumerOffset"):
@@ -313,9 +345,17 @@ def a_broker_that_cannot_save_its_tables_becomes_the_master(group):
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("agent", [NOW, pytest.param(MISSES_GROUPS, marks=pytest.mark.long)])
-def test_changes_reach_the_log_without_the_files(agents, agent):
-    outcome = nullcontext() if agent == NOW else pytest.raises(WaitTimeoutError, match="the follower has it")
+@pytest.mark.parametrize(
+    ("agent", "failure"),
+    [
+        (NOW, ""),
+        pytest.param(MISSES_GROUPS, "the follower has it", marks=pytest.mark.long),
+        pytest.param(LOCAL_LOCKS, "two consumers", marks=pytest.mark.long),
+    ],
+)
+def test_every_change_reaches_the_next_master(agents, agent, failure):
+    outcome = pytest.raises((AssertionError, WaitTimeoutError), match=failure) if failure else nullcontext()
     with agents.start(agent) as group, outcome:
         every_kind_of_change_is_recorded(group)
+        an_orderly_queue_keeps_its_consumer(group)
         a_broker_that_cannot_save_its_tables_becomes_the_master(group)

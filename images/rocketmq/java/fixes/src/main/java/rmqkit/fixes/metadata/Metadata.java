@@ -13,6 +13,7 @@ public final class Metadata {
     public final Replay replay = new Replay();
     public final Append append = new Append();
     final Settings settings = new Settings();
+    final ForgottenLocks locks = new ForgottenLocks();
     final StockCopy stockCopy = new StockCopy();
     final Expiration expiration = new Expiration(System.nanoTime());
     final Map<Table, Touched> touched = new EnumMap<>(Table.class);

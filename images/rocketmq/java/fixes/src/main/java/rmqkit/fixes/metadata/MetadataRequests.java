@@ -124,6 +124,8 @@ public final class MetadataRequests {
             case RequestCode.DELETE_SUBSCRIPTIONGROUP:
             case RequestCode.UPDATE_CONSUMER_OFFSET:
             case RequestCode.CLONE_GROUP_OFFSET:
+            case RequestCode.LOCK_BATCH_MQ:
+            case RequestCode.UNLOCK_BATCH_MQ:
                 return true;
             default:
                 return false;
@@ -145,6 +147,12 @@ public final class MetadataRequests {
             DeleteTopicRequestHeader deletion = new DeleteTopicRequestHeader();
             deletion.setTopic(field(request, "topic"));
             return forward(request, RemotingCommand.createRequestCommand(code, deletion));
+        }
+        // A consumer with an old route does not repeat this, so its successor would wait until the lock expires.
+        if (code == RequestCode.UNLOCK_BATCH_MQ && !Recorder.serving().isPresent()) {
+            RemotingCommand release = RemotingCommand.createRequestCommand(code, null);
+            release.setBody(request.getBody());
+            return forward(request, release);
         }
         if (code == RequestCode.CLEAN_UNUSED_TOPIC || code == RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE) {
             String remark = "this would reset queues on one broker alone; use deleteTopic, which deletes a topic's queues on all";

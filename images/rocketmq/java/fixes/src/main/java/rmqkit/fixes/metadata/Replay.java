@@ -53,6 +53,7 @@ public final class Replay {
     /** After DLedger has recovered its log. */
     public void load() throws IOException {
         Properties checkpoint = readCheckpoint();
+        Metadata.get().locks.load();
         boolean hasAllSettings = Metadata.get().settings.load();
         if (checkpoint.containsKey(POSITION_KEY)) {
             // Without a snapshot's term, a follower asks for a new snapshot.

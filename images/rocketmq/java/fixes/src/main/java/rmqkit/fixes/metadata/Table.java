@@ -88,6 +88,23 @@ enum Table {
             saveIfChanged(offsets());
         }
     },
+    /** By TOPIC@GROUP@QUEUE. */
+    LOCKS("lock/") {
+        @Override
+        Map<String, ?> live() {
+            return Metadata.get().locks.queues.grants();
+        }
+
+        @Override
+        void put(String name, String value) {
+            Metadata.get().locks.queues.restore(name, JSON.parseObject(value, String.class), System.nanoTime());
+        }
+
+        @Override
+        void save() throws IOException {
+            Metadata.get().locks.save();
+        }
+    },
     /** The offset of the next message of each delay level. */
     DELAYS("delay/") {
         @Override
@@ -176,7 +193,7 @@ enum Table {
     /** Returns what the log lacks. A caller that cannot write it must touch it again. */
     SortedMap<String, String> takeChanges(Recorded recorded) {
         Optional<Collection<String>> names = touched().take();
-        if (!names.isPresent() || !(this == TOPICS || this == GROUPS || this == OFFSETS)) {
+        if (!names.isPresent() || this == DELAYS || this == SETTINGS || this == LATER_SETTINGS) {
             return recorded.changesIn(prefix, read());
         }
         Map<String, String> entries = new HashMap<>();

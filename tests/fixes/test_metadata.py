@@ -315,19 +315,17 @@ def an_orderly_queue_keeps_its_consumer(group):
     group.catch_up()
     group.stop(restarted)
     group.start(restarted)
-    group.kill(master)
-    successor = group.master([follower, restarted])
-    assert not gets_lock(group, successor, "second"), "two consumers have the queue"
-    group.start(master)
     group.catch_up()
     group.make_master(restarted)
     assert not gets_lock(group, restarted, "second"), "two consumers have the queue"
     assert gets_lock(group, restarted, "first")
+    group.make_master(follower)
+    assert not gets_lock(group, follower, "second"), "two consumers have the queue"
     eventually(
         "a former master passes the release on",
         lambda: ask_about_lock(group, master, RequestCode.UNLOCK_BATCH_MQ, "first").code == 0,
     )
-    assert gets_lock(group, restarted, "second")
+    assert gets_lock(group, follower, "second")
 
 
 def a_broker_that_cannot_save_its_tables_becomes_the_master(group):

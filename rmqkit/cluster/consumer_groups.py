@@ -196,7 +196,7 @@ class _Master:
         decisions, all_decisions = self._read(_DECISIONS_TOPIC)
         if not all_decisions:
             return [], False
-        asked = {message.unique_key: message for message in halves if _checks(message)}
+        asked = {message.unique_key: message for message in halves if "TRANSACTION_CHECK_TIMES" in message.properties}
         decided = {int(at) for item in decisions for at in re.findall(rb"\d+", item.body)}
         return [item for item in asked.values() if item.queue_offset not in decided], all_halves
 

@@ -35,17 +35,14 @@ PUSHED_WITHIN_S: Final = 5.0
 TIMEOUT_S: Final = 10.0
 NOT_COMPARED: Final = "not compared"
 _DIFFERENCES: Final = (
-    "routes-differ",
-    "queues-differ",
-    "topics-differ",
-    "groups-differ",
-    "offsets-differ",
+    *("routes-differ", "queues-differ", "topics-differ", "groups-differ", "offsets-differ"),
     "topics-lost",
 )
 SHARED_SETTINGS: Final = (
     *("fileReservedTime", "deleteWhen", "cleanFileForciblyEnable", "maxMessageSize", "messageDelayLevel"),
-    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "brokerPermission"),
-    *("rejectTransactionMessage", "transactionTimeOut", "transactionCheckMax"),
+    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "brokerPermission", "enablePropertyFilter"),
+    *("rejectTransactionMessage", "transactionTimeOut", "transactionCheckMax", "transactionCheckInterval"),
+    *("slaveReadEnable", "longPollingEnable", "waitTimeMillsInSendQueue", "startAcceptSendRequestTimeStamp"),
 )
 """If these differ in a group, a failover changes which messages it accepts, keeps or delivers."""
 _SYSTEM_GROUPS: Final = re.compile(r"CID_RMQ_SYS_|CID_ONS|(TOOLS_CONSUMER|FILTERSRV_CONSUMER|SELF_TEST_C_GROUP)$")

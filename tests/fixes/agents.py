@@ -29,6 +29,16 @@ COUNTS_ALL_CHECKS = "counts all checks"
 """Today's fixes, but the check of a transaction counts without a producer."""
 DYING = "dying"
 """Today's fixes, but the thread that fills the queues dies at the first message of the topic Poison that it leads."""
+NO_EARLY_CHECKS = "no early checks"
+"""Today's fixes, but transactions are checked only at the regular interval."""
+FORGETS_PROGRESS = "forgets progress"
+"""Today's fixes, but an interrupted check of transactions begins again."""
+NO_TEMPLATE = "no template"
+"""Today's fixes, but TBW102 has a route only if topics are created automatically."""
+MISSES_GROUPS = "misses groups"
+"""Today's fixes, but they do not notice a consumer group that is created automatically."""
+LOCAL_LOCKS = "local locks"
+"""Today's fixes, but followers ignore the locks of orderly consumers."""
 _PAUSE = b"@Advice.OnMethodEnter static void enter() throws InterruptedException { Thread.sleep(1000); }"
 _SLOW = ("MissedArrival.java", b"class LookAgain {", b"class LookAgain { " + _PAUSE)
 _DIE = (
@@ -41,6 +51,11 @@ EDITS = {
     DYING: [("Queues.java", b"QueueEnd end = endOf(message", _DIE + b"QueueEnd end = endOf(message")],
     STUBBORN: [("UnfitLeader.java", b"raft.host.obstacle()", b"Optional.empty()")],
     COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"producers != null &&", b"producers == null ||")],
+    NO_EARLY_CHECKS: [("CheckSchedule.java", b"? Pass.EARLY", b"? Pass.NONE")],
+    FORGETS_PROGRESS: [("OpenTransaction.java", b"if (isStoredAgain)", b"if (false)")],
+    NO_TEMPLATE: [("IdleProducer.java", b"addEmptyTemplate(registration);", b"")],
+    MISSES_GROUPS: [("TableChanges.java", b"isNew && groups", b"false && groups")],
+    LOCAL_LOCKS: [("Table.java", b"queues.restore(name, JSON", b'queues.restore("x" + name, JSON')],
     SLOW_PULLS: [_SLOW],
     SLOW_PULLS_UNFIXED: [_SLOW, ("MissedArrival.java", b"end > pull.getPullFromThisOffset()", b"false")],
 }

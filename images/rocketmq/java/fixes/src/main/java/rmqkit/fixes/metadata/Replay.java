@@ -64,13 +64,15 @@ public final class Replay {
     /** After DLedger has recovered its log. */
     public void load() throws IOException {
         Properties checkpoint = readCheckpoint();
+        Metadata.get().locks.load();
+        boolean hasAllSettings = Metadata.get().settings.load();
         if (checkpoint.containsKey(POSITION_KEY)) {
-            savedTerm = Long.parseLong(checkpoint.getProperty(TERM_KEY));
+            // Without a snapshot's term, a follower asks for a new snapshot.
+            savedTerm = hasAllSettings ? Long.parseLong(checkpoint.getProperty(TERM_KEY)) : -1;
             applied = new Applied(Long.parseLong(checkpoint.getProperty(POSITION_KEY)), savedTerm);
         } else {
             applied = Applied.afterRunWithoutRecords(Raft.get().entries.getCommittedPos());
         }
-        Metadata.get().settings.load();
     }
 
     public void addProgressTo(Properties checkpoint) {

@@ -30,8 +30,10 @@ import rmqkit.rules.Slot;
  * entry. So each checkpoint lists the queues, and a start builds everything from the log again if a file falls short of that.
  */
 public final class DamagedFiles {
+    /** The stores of earlier releases lack this one. */
+    private static final String LOCKS = "rmqkit.locks.json";
     private static final List<String> TABLES =
-        Arrays.asList("topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json", "rmqkit.settings.json");
+        Arrays.asList("topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json", "rmqkit.settings.json", LOCKS);
     /** RocketMQ looks for the end of a queue only in its last files. */
     private static final int RECOVERED_FILES = 3;
     private static final Hidden FILES = Hidden.field(Patch.ROCKETMQ + "store.ConsumeQueue", "mappedFileQueue");
@@ -76,7 +78,7 @@ public final class DamagedFiles {
         List<Path> damaged = new ArrayList<>();
         for (String name : TABLES) {
             Path table = store.resolve("config").resolve(name);
-            if (Files.exists(table) ? !isJson(table) : Metadata.get().replay.hasSavedTables()) {
+            if (Files.exists(table) ? !isJson(table) : !name.equals(LOCKS) && Metadata.get().replay.hasSavedTables()) {
                 damaged.add(table);
             }
         }

@@ -103,7 +103,7 @@ def lack_descriptors(group):
     # In a container, root may lack the right to limit the process of another user.
     subprocess.run(["prlimit", f"--pid={pid}", "--nofile=3"], user=owner.st_uid, group=owner.st_gid, check=True)
     successor(group, others)
-    group.kill(leader)
+    wait_exited(group.cluster, leader)  # it cannot store its successor's term
     group.start(leader)
 
 

@@ -42,6 +42,10 @@ def test_no_seed_breaks_a_promise():
         ("UnsafeTruncation", "lost-entry", 1),
         ("SteppedClock", "no-progress", 62),
         ("UnfitLeader", "no-progress", 38),
+        ("DamagedLog", "no-repair|damaged-log", 1),
+        ("ShortenedLog.BeforeCutting", "start|halt|no-repair", 1),
+        ("ShortenedLog.WaitIfIncomplete", "lost-entry|two-leaders", 1),
+        ("ShortenedLog.WriteUnsyncedEnd", "not-synced", 1),
         ("UnansweredSends", "no-answer", 1),
     ],
 )

@@ -49,12 +49,13 @@ def merge_steps(edges_s: Floats) -> Floats:
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """A quantity over time: the mean of each step, and the lowest and highest value in it."""
+    """A quantity over time: the mean of each step, the lowest and highest value in it, and the very last value."""
 
     edges_s: Floats
     mean: Floats
     low: Floats
     high: Floats
+    last: float
 
 
 def curve(edges_s: Floats, values: Floats) -> Curve:
@@ -63,7 +64,7 @@ def curve(edges_s: Floats, values: Floats) -> Curve:
     widths = np.diff(edges_s)
     firsts = np.searchsorted(edges_s, thin[:-1])
     mean = np.add.reduceat(values * widths, firsts) / np.diff(thin)
-    return Curve(thin, mean, np.minimum.reduceat(values, firsts), np.maximum.reduceat(values, firsts))
+    return Curve(thin, mean, np.minimum.reduceat(values, firsts), np.maximum.reduceat(values, firsts), values[-1])
 
 
 def rate_curve(edges_s: Floats, times_s: Floats) -> Curve:
@@ -196,12 +197,18 @@ SELECT lower(outcome), reason, list((end_ns - $origin) / 1e9)
 FROM message_sends WHERE outcome <> 'ACKNOWLEDGED' GROUP BY outcome, reason ORDER BY count(*) DESC, outcome, reason"""
 
 _DELIVERIES = """
-WITH acked AS (SELECT message, min(end_ns) AS at_ns FROM sends WHERE outcome = 'ACKNOWLEDGED' GROUP BY message),
+WITH acked AS (
+    SELECT message, min(end_ns) AS at_ns FROM sends
+    WHERE if(transaction = 'commit', outcome <> 'REFUSED', transaction = '' AND outcome = 'ACKNOWLEDGED')
+      AND topic IN (
+        SELECT topic FROM receives WHERE consumer_group = $consumers
+        UNION SELECT unnest(topics) FROM consumer_ends WHERE consumer_group = $consumers)
+    GROUP BY message),
   received AS (SELECT message, min(at_ns) AS at_ns FROM receives WHERE consumer_group = $consumers GROUP BY message)
 SELECT (acked.at_ns - $origin) / 1e9,
   CASE WHEN received.at_ns IS NULL THEN 'inf' ELSE (greatest(acked.at_ns, received.at_ns) - $origin) / 1e9 END
 FROM acked LEFT JOIN received USING (message)"""
-"""When each message was acknowledged, and when the group first received it, but not before its acknowledgement."""
+"""When each message of the group's topics was acknowledged or committed, and when the group first had it after that."""
 
 
 class Analysis:
@@ -209,7 +216,7 @@ class Analysis:
 
     ``ended_s``, ``latency_ms``, ``acked`` and ``driver`` (an index into ``drivers``) have a value for each send,
     ``received_s`` for each delivery. ``errors`` has the times of failed sends by outcome and reason, the most frequent
-    first. ``lag`` has the number of acknowledged messages that each consumer group had not received yet.
+    first. ``lag`` has the number of acknowledged messages of its topics that each group had not received yet.
     """
 
     def __init__(self, history: History) -> None:
@@ -281,27 +288,31 @@ class Analysis:
             if end_s - begin_s < self.lasted_s / 3:
                 yield number, begin_s, end_s
 
-    def parts(self) -> Iterator[RunPart]:
-        """Return the whole run and, if there were faults, its parts. A send belongs to the part in which it ended."""
+    def parts(self, until_s: float) -> Iterator[RunPart]:
+        """Return the whole run and, if there were faults, its parts. A send belongs to the part in which it ended.
+
+        Their lengths leave out the time after ``until_s``.
+        """
         ended_s = self.ended_s
         received_s = self.received_s
-        yield RunPart("whole run", self.lasted_s, ended_s >= 0, received_s >= 0)
+        yield RunPart("whole run", until_s, ended_s >= 0, received_s >= 0)
         if not self.faults:
             return
         first_s = max(0.0, self.faults[0].start_s)
         in_faults_s = 0.0
         reached_s = 0.0
         for fault in self.faults:  # they may overlap
-            end_s = min(fault.end_s, self.lasted_s)
+            end_s = min(fault.end_s, until_s)
             in_faults_s += max(0.0, end_s - max(reached_s, fault.start_s))
             reached_s = max(reached_s, end_s)
         inside = self._in_faults(ended_s)
         received_inside = self._in_faults(received_s)
-        yield RunPart("before", first_s, ended_s < first_s, received_s < first_s)
+        before_s = min(first_s, until_s)
+        yield RunPart("before", before_s, ended_s < first_s, received_s < first_s)
         yield RunPart("fault", in_faults_s, inside, received_inside)
         after = (ended_s >= first_s) & ~inside
         received_after = (received_s >= first_s) & ~received_inside
-        yield RunPart("after", self.lasted_s - first_s - in_faults_s, after, received_after)
+        yield RunPart("after", until_s - before_s - in_faults_s, after, received_after)
 
     def _in_faults(self, times_s: Floats) -> Bools:
         inside = np.zeros(len(times_s), dtype=np.bool_)

@@ -307,28 +307,28 @@ def _throughput(run: Analysis) -> FigureBlock:
     if run.outages and gap_s > run.lasted_s / 8:  # else the text does not fit into the gap
         label = f"outage\n{format_seconds(gap_s, 1)}"
         axes.text(at_s + gap_s / 2, axes.get_ylim()[1] / 2, label, ha="center", va="center", weight="bold")
-    parts = list(run.parts())
-    acked = [int(np.count_nonzero(part.ended & run.acked)) for part in parts]
-    received = [int(np.count_nonzero(part.received)) for part in parts]
-
-    def per_second(numbers: Sequence[int]) -> list[str]:
-        return [
-            format_rate(n / part.lasted_s if part.lasted_s else None) for n, part in zip(numbers, parts, strict=True)
-        ]
-
+    parts = list(run.parts(run.ended_s.max(initial=0)))
     lines = [
-        ["lasted", *(format_seconds(part.lasted_s, 1) for part in parts)],
-        ["sends ended", *(format_count(int(np.count_nonzero(part.ended))) for part in parts)],
-        ["acknowledged", *map(format_count, acked)],
-        ["per second", *per_second(acked)],
+        ["sends ended", *(format_count(int(part.ended.sum())) for part in parts)],
+        *_rate_rows("acknowledged", [(int((part.ended & run.acked).sum()), part.lasted_s) for part in parts]),
     ]
     if len(run.received_s):
-        lines += [["received", *map(format_count, received)], ["per second", *per_second(received)]]
-    note = "Each send is counted when it ends."
+        counts = [(int(part.received.sum()), part.lasted_s) for part in run.parts(run.received_s.max())]
+        lines += _rate_rows("received", counts)
+    note = "Each send is counted when it ends. The table leaves out the time after the last send or delivery."
     if len(run.edges_s) > len(next(iter(curves.values())).edges_s):
         note += " The pale band spans from the slowest to the fastest second of each step."
     table = TextTable(["", *(part.name for part in parts)], lines)
     return FigureBlock("throughput", "Throughput", note + _shading_note(run), table, figure)
+
+
+def _rate_rows(name: str, counts: Sequence[tuple[int, float]]) -> list[list[str]]:
+    """Return the rows of a table for numbers of messages, each with the seconds that they took."""
+    return [
+        [name, *(format_count(count) for count, _ in counts)],
+        ["within", *(format_seconds(time_s, 1) for _, time_s in counts)],
+        ["per second", *(format_rate(count / time_s if time_s > 1e-6 else None) for count, time_s in counts)],
+    ]
 
 
 def _closeup(run: Analysis, number: int, begin_s: float, end_s: float) -> FigureBlock:
@@ -367,7 +367,7 @@ def _latency(run: Analysis) -> FigureBlock:
     _show_times(axes.yaxis)
     legend(axes)
     note = "The time from request to answer, on a logarithmic scale. Only acknowledged sends are included."
-    table = _distributions({part.name: run.latency_ms[part.ended & run.acked] for part in run.parts()})
+    table = _distributions({part.name: run.latency_ms[part.ended & run.acked] for part in run.parts(run.lasted_s)})
     return FigureBlock("latency", "Latency over time", note + _shading_note(run), table, figure)
 
 
@@ -485,7 +485,7 @@ def _lag(run: Analysis) -> FigureBlock:
                 sanitize_text(name),
                 format_count(lag.high[most]),
                 format_seconds(lag.edges_s[most + 1], 1),
-                format_count(lag.mean[-1]),
+                format_count(lag.last),
             ]
         )
     axes.set_ylim(bottom=0)
@@ -493,7 +493,8 @@ def _lag(run: Analysis) -> FigureBlock:
     return FigureBlock(
         "lag",
         "Consumer lag",
-        "A message counts from its acknowledgement until it was first delivered to the group." + _shading_note(run),
+        "A message of the group's topics counts from its acknowledgement, or the commit of its transaction, until its "
+        "first delivery to the group." + _shading_note(run),
         TextTable(["group", "highest", "at", "at the end"], table),
         figure,
     )

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 from browser import PHONE, browser, page, unreadable  # noqa: F401 - pytest finds the fixtures here
 from playwright.sync_api import Page, ViewportSize, expect
-from report_runs import big_history, fault, small_history
+from report_runs import SECOND, START, big_history, empty_history, fault, small_history
+from report_runs import send as send_record
 from trial_records import attempt, deliver, event, history_of, results_of, send, trial
 
 import rmqkit.errors
 from rmqkit.drills.checks import Thresholds, judge, traces
-from rmqkit.history import EventKind, History
+from rmqkit.history import EventKind, History, Outcome, ReceiveRecord
+from rmqkit.history.history import WorkloadRecord
 from rmqkit.report import write_report
 from rmqkit.report.trials import render_page
 
@@ -39,6 +41,63 @@ def test_a_report_is_readable_on_every_screen(page: Page, tmp_path: Path) -> Non
         expect(page.get_by_role("img")).to_have_count(page.locator("figure").count())
         expect(page.locator("#timeline").get_by_text("+5.200 s")).to_be_visible()
     expect(page.locator(".numbers").get_by_text("1 consumer", exact=True)).to_be_visible()
+
+
+def several_workloads() -> History:
+    """Three topics, with ten sends a second each for 20 s. A fault lasts from 10 to 15.83 s, and the run for 29.13 s.
+
+    Every second transaction is rolled back. The group of ``ordered`` misses the last three messages.
+    """
+    history = empty_history()
+    for topic in ("plain", "ordered", "transaction"):
+        history.workloads.append(WorkloadRecord(topic, topic))
+        for number in range(200):
+            is_refused = 100 <= number < 160
+            outcome = Outcome.REFUSED if is_refused else Outcome.ACKNOWLEDGED
+            record = send_record(number, outcome, start_s=number / 10, took_ms=2, reason="no route" * is_refused)
+            record = replace(record, topic=topic, message_id=f"run-{topic}-{number}")
+            is_delivered = not is_refused and (topic != "ordered" or number < 197)
+            if topic == "transaction":
+                record = replace(record, transaction="half")
+                is_delivered = is_delivered and number % 2 == 1
+                if not is_refused:
+                    decision = "commit" if is_delivered else "rollback"
+                    history.add_send(replace(record, transaction=decision, outcome=Outcome.UNKNOWN))
+            history.add_send(record)
+            if is_delivered:
+                at_ns = START + number * SECOND // 10 + SECOND // 100
+                history.add_receive(ReceiveRecord(f"{topic}_group/0", record.message_id, topic, 0, number, at_ns))
+    fault(history, 10.0)
+    return history
+
+
+def test_every_figure_of_several_workloads_agrees_with_the_history(page: Page, tmp_path: Path) -> None:
+    def rows(section: str) -> list[list[str]]:
+        cells = "rows => rows.map(row => [...row.cells].map(cell => cell.textContent.trim()))"
+        return list(page.locator(f"#{section} tbody tr").evaluate_all(cells))
+
+    open_report(page, several_workloads(), tmp_path)
+    assert rows("throughput") == [
+        ["sends ended", "600", "300", "177", "123"],
+        ["acknowledged", "420", "300", "0", "120"],
+        ["within", "19.9 s", "10.0 s", "5.8 s", "4.1 s"],
+        ["per second", "21", "30", "0", "29"],
+        ["received", "347", "250", "0", "97"],
+        ["within", "19.9 s", "10.0 s", "5.8 s", "4.1 s"],
+        ["per second", "17", "25", "0", "24"],
+    ]
+    assert [(group, highest, at_end) for group, highest, _, at_end in rows("lag")] == [
+        ("ordered_group", "3", "3"),
+        ("plain_group", "0", "0"),
+        ("transaction_group", "0", "0"),
+    ]
+    assert rows("errors") == [["a", "refused", "no route", "180", "10.0 s", "15.9 s"]]
+    assert rows("latency")[0] == ["sends", "420", "300", "0", "120"]
+    assert {tuple(times) for _, *times in rows("latency")[1:]} == {("2.00 ms", "2.00 ms", "\N{EN DASH}", "2.00 ms")}
+    assert [value for _, value in rows("latency-cdf")] == ["420", *["2.00 ms"] * 6]
+    assert rows("outages") == [["built-in", "5.90 s", "6.10 s", "6.10 s", "180", "0"]]
+    for text in ("70.0 % of 600 sends; 180 refused, 0 unknown", "over 19.9 s", "acknowledgements, at 9.9 s"):
+        expect(page.get_by_text(text)).to_be_visible()
 
 
 def test_a_failed_report_names_no_installed_file_and_says_what_it_does_not_draw(

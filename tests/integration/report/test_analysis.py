@@ -53,7 +53,7 @@ def test_percentiles_over_time_have_gaps_without_sends() -> None:
 
 def test_every_send_belongs_to_one_part_of_the_run() -> None:
     run = Analysis(small_history())
-    whole, before, fault, after = run.parts()
+    whole, before, fault, after = run.parts(run.lasted_s)
     assert [int(part.ended.sum()) for part in (whole, before, fault, after)] == [300, 100, 59, 141]
     assert [int((part.ended & run.acked).sum()) for part in (whole, before, fault, after)] == [240, 100, 0, 140]
     assert (before.lasted_s, fault.lasted_s) == (10.0, pytest.approx(5.83))
@@ -63,7 +63,7 @@ def test_every_send_belongs_to_one_part_of_the_run() -> None:
 def test_overlapping_faults_are_counted_once() -> None:
     history = small_history()
     fault(history, 12.0, kind="stop-leader")
-    _, before, during, after = Analysis(history).parts()
+    _, before, during, after = Analysis(history).parts(31.13)
     assert (before.lasted_s, during.lasted_s) == (10.0, pytest.approx(7.83))
     assert after.lasted_s == pytest.approx(31.13 - 17.83)
 
@@ -84,6 +84,14 @@ def test_lag_starts_at_the_acknowledgement() -> None:
         history.add_receive(ReceiveRecord(consumer, f"run-{number}", "T", 0, number, START + round(at_s * SECOND)))
     found = {group: lag.mean.tolist() for group, lag in Analysis(history).lag.items()}
     assert found == {"g": [2, 2, 1, 1, 1], "other": [4, 3, 3, 3, 3]}
+
+
+def test_the_lag_at_the_end_of_a_long_run_is_not_a_mean() -> None:
+    history = empty_history()
+    history.add_send(send(0, Outcome.ACKNOWLEDGED, start_s=0))
+    history.add_receive(ReceiveRecord("g/0", "run-0", "T", 0, 0, START + 4 * MAX_POINTS * SECOND))
+    lag = Analysis(history).lag["g"]
+    assert (lag.mean[-1], lag.last) == (0.75, 0)
 
 
 def test_errors_are_grouped_by_reason() -> None:

@@ -125,7 +125,7 @@ def check_fits(size: int, *, what: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class OutgoingMessage:
-    """A message to send. ``message_id`` is sent as UNIQ_KEY, and is the key of a message that has no ``keys``.
+    """A message to send. ``message_id`` is sent as UNIQ_KEY, and with ``id_as_key`` also in place of ``keys``.
 
     ``delay_level`` is the broker's delay level (messageDelayLevel: 1 is 1 s, 2 is 5 s, … 18 is 2 h), or 0 for no delay.
     Messages with the same ``sharding_key`` go to the same queue: see :class:`~rmqkit.client.producer.Producer`. Raises
@@ -140,6 +140,7 @@ class OutgoingMessage:
     message_id: str = field(default_factory=new_message_id, kw_only=True)
     delay_level: int = field(default=0, kw_only=True)
     sharding_key: str = field(default="", kw_only=True)
+    id_as_key: bool = field(default=True, kw_only=True)
     encoded_properties: str = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -164,9 +165,9 @@ class OutgoingMessage:
 
     def _encode_properties(self) -> str:
         properties = dict(self.properties)
-        own = self.message_id
-        properties[KEYS] = " ".join(self.keys) or own
-        properties[UNIQUE_KEY] = own
+        if self.keys or self.id_as_key:
+            properties[KEYS] = " ".join(self.keys) or self.message_id
+        properties[UNIQUE_KEY] = self.message_id
         if self.tags:
             properties[TAGS] = self.tags
         if self.delay_level:

@@ -430,6 +430,7 @@ class Producer:
         properties: Mapping[str, str] | None = None,
         delay_level: int = 0,
         sharding_key: str = "",
+        id_as_key: bool = True,
         queue_id: int | None = None,
         retries: int = 0,
     ) -> SendOutcome:
@@ -448,6 +449,7 @@ class Producer:
             properties=properties or {},
             delay_level=delay_level,
             sharding_key=sharding_key,
+            id_as_key=id_as_key,
         )
         return self.send_message(message, queue_id=queue_id, retries=retries)
 

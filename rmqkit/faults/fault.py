@@ -74,6 +74,7 @@ class CountedRevert:
     """The :data:`Revert` of a fault that counts its ``hits``. ``wait`` waits for those that are under way."""
 
     hits: Callable[[], int]
+    is_used_up: Callable[[], bool]
     wait: Callable[[], None]
     undo: Callable[[], None]
 

@@ -218,6 +218,11 @@ class Injection:
         return self._revert.hits() if isinstance(self._revert, CountedRevert) else None
 
     @property
+    def is_used_up(self) -> bool:
+        """Whether a message fault has had all its ``times``, and hits nothing more."""
+        return isinstance(self._revert, CountedRevert) and self._revert.is_used_up()
+
+    @property
     def victim(self) -> Peer:
         """The first peer that the fault was applied to. Raises LookupError if it was not applied to a peer."""
         if not self.targets:

@@ -4,12 +4,14 @@
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 30000;
 const TYPING_MS = 200;
+const AIMING_MS = 5000;
 const byId = (id) => document.getElementById(id);
 const regions = [...document.querySelectorAll("[data-source]")];
 const newestRequest = new Map();
 const searchInputs = byId("search").querySelectorAll("[name]");
 let pressed = null;
 let typing = null;
+let aimingUntil = 0;
 
 // -- Requests
 
@@ -125,7 +127,10 @@ function isHeld(region) {
   const isEmpty = region.querySelector(".empty"); // copying the address there must not hide the first message
   const isSelected = !isEmpty && !selection.isCollapsed && selection.containsNode(region, true);
   region.classList.toggle("held", isSelected);
-  return isSelected || byId("pause").checked;
+  // New messages and findings push the rows down, so a click would open another message than the one aimed at.
+  const isAimedAt = byId("inbox").contains(region) && Date.now() < aimingUntil;
+  region.classList.toggle("aimed", isAimedAt);
+  return isSelected || isAimedAt || byId("pause").checked;
 }
 
 function showFailure(region, error) {
@@ -205,6 +210,7 @@ addEventListener("keydown", (event) => {
 });
 addEventListener("click", (event) => {
   const button = event.target.closest("button");
+  aimingUntil = 0;
   // The first click of a double click may be finished, and another button may have taken its place.
   if (button && event.detail > 1 && !button.closest("nav")) return event.preventDefault();
   if (button?.dataset.opens) byId(button.dataset.opens).showModal();
@@ -219,6 +225,9 @@ addEventListener("click", (event) => {
     if (keepsList) refresh(byId("message"), { byUser: true });
     else refreshAll();
   }
+});
+addEventListener("pointermove", (event) => {
+  aimingUntil = event.target.closest?.("#messages .row") ? Date.now() + AIMING_MS : 0;
 });
 addEventListener("pointerdown", (event) => (pressed = event.target));
 for (const name of ["pointerup", "pointercancel", "contextmenu"]) addEventListener(name, () => (pressed = null));

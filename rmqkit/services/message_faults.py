@@ -126,6 +126,7 @@ class MessageFault(Fault):
         interceptor.add_trigger(trigger)
         return CountedRevert(
             hits=lambda: trigger.hits,
+            is_used_up=trigger.is_used_up,
             wait=lambda: interceptor.finish_trigger(trigger) if self.outlasts_block else None,
             undo=lambda: interceptor.remove_trigger(trigger),
         )

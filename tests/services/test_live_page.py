@@ -313,7 +313,7 @@ def test_a_search_covers_the_whole_message(page: Page, topic: str, producer: Pro
     expect(page.locator("#about-body")).to_have_text("300,006 bytes, of which the first 65,536 are shown.")
 
 
-def test_a_search_says_that_it_cannot_read_a_message(
+def test_a_search_is_incomplete_only_if_a_broker_may_have_the_rest(
     page: Page, api: ApiServer, topic: str, producer: Producer
 ) -> None:
     call(api, "POST /faults", fault="busy", times=1)
@@ -321,7 +321,34 @@ def test_a_search_says_that_it_cannot_read_a_message(
     open_message(page, "refused")
     expect(page.locator("#about-body")).to_contain_text("These are its first 200 characters")
     page.get_by_role("searchbox").fill("fragile")
+    expect(page.locator(".empty")).to_contain_text("No broker has a refused message")
+    expect(page.get_by_text("The search is incomplete")).to_be_hidden()
+
+    producer.send(topic, b"y" * 300 + b"urgent")
+    call(api, "POST /faults", fault="pause", allow_quorum_loss=True)
+    page.get_by_role("searchbox").fill("urgent")
     expect(page.locator(".pager")).to_contain_text("only the first 200 characters of 1 message,")
+
+
+def test_a_one_way_message_is_read_before_anybody_consumes_it(page: Page, topic: str, producer: Producer) -> None:
+    body = "x" * 300 + "fragile"
+    producer.send_oneway(OutgoingMessage(topic, body.encode(), keys=["one-way"]))
+    open_message(page, "one-way")
+    expect(page.locator("#message pre")).to_have_text(body)
+    expect(page.locator("#about-body")).to_have_text("307 bytes.")
+    page.get_by_role("searchbox").fill("fragile")
+    expect(page.locator(".pager")).to_contain_text("1 message with fragile")
+
+
+def test_escapes_in_json_are_shown_and_found_as_letters(page: Page, topic: str, producer: Producer) -> None:
+    producer.send(topic, json.dumps({"city": "北京", "items": "x" * 200, "note": "易碎"}).encode())
+    producer.send(topic, rb"not JSON: \u5317\u4eac")
+    for text, count in (("北京", "1 message"), (r"\u5317", "2 messages"), ("易碎", "1 message")):
+        page.get_by_role("searchbox").fill(text)
+        expect(page.locator(".pager")).to_contain_text(f"{count} with {text}")
+    open_message(page, "北京")
+    expect(page.locator("#message pre")).to_contain_text('"note": "易碎"')
+    expect(page.locator("#about-body")).to_contain_text("Its escapes are shown as the characters")
 
 
 @pytest.mark.parametrize(
@@ -401,6 +428,64 @@ def test_a_double_click_or_a_held_key_is_one_action(page: Page, api: ApiServer, 
     assert stored() == 3
     button.click()
     expect(page.locator(".path tbody tr")).to_have_count(4)
+
+
+def test_a_message_without_a_key_arrives_without_one(page: Page, api: ApiServer, topic: str) -> None:
+    send(page, topic=topic, body="without")
+    send(page, topic=topic, body="with", keys="order-1")
+    with RmqConsumer(api.addresses.namesrv_addr, topic=topic) as consumer:
+        keys = {message.body: list(message.keys) for message in consumer.expect(2)}
+    assert keys == {b"without": [], b"with": ["order-1"]}
+
+
+def test_the_row_under_the_pointer_stays_there(page: Page, topic: str, producer: Producer) -> None:
+    rows = page.locator("#messages .row")
+    producer.send(topic, b"aimed")
+    page.clock.set_fixed_time(0)  # however busy the machine is, the time for aiming does not run out
+    rows.hover()
+    expect(page.locator("#messages")).to_have_class("aimed")
+    producer.send(topic, b"newer")
+    with page.expect_response(lambda answer: "/page/messages" in answer.url and "newer" in answer.text()):
+        pass
+    with page.expect_request("**/page/messages?*"):  # the next poll, so the page has dealt with that answer
+        pass
+    page.mouse.down()
+    page.mouse.up()
+    expect(page.locator("#message pre")).to_have_text("aimed")
+    expect(rows).to_have_count(2)
+
+    rows.first.hover()
+    expect(page.locator("#messages")).to_have_class("aimed")
+    producer.send(topic, b"newest")
+    page.clock.set_fixed_time(10)  # a pointer that rests on the list must not stop it for good
+    expect(rows).to_have_count(3)
+
+
+def test_a_fault_stays_in_sight_and_says_when_it_is_used_up(
+    page: Page, api: ApiServer, topic: str, producer: Producer
+) -> None:
+    for number in range(15):
+        call(api, "POST /topics", name=f"{topic}-{number}", queues=1)
+        producer.send(f"{topic}-{number}", b"x")
+    page.locator("#traffic .row").nth(14).scroll_into_view_if_needed()
+    click(page, "Add a fault")
+    dialog = page.locator("#new-fault")
+    for kind, meaning in {"no-route": "5 times", "busy": "repeatedly until you undo it"}.items():
+        dialog.get_by_text(kind, exact=True).click()
+        expect(dialog.locator(".fields .note:visible")).to_contain_text(f"If times is empty, this fault hits {meaning}")
+    dialog.locator("[name=times]").fill("2")
+    click(page, "Switch on")
+    expect(page.get_by_role("button", name="Undo")).to_be_in_viewport()
+    page.set_viewport_size(PHONE)
+    expect(page.get_by_role("button", name="Undo")).to_be_in_viewport()
+    assert unreadable(page) == []
+
+    faults = page.locator("#faults")
+    producer.send(topic, b"paid")
+    expect(faults).to_contain_text("1 hit")
+    expect(faults).not_to_contain_text("used up")
+    producer.send(topic, b"paid")
+    expect(faults).to_contain_text("used up")
 
 
 def test_a_delay_ends_without_a_consumer(page: Page, topic: str) -> None:

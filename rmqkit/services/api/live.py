@@ -25,7 +25,7 @@ from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitEr
 from rmqkit.history import TEST_PRODUCER, ClientEvent, EventKind, History
 from rmqkit.history.history import Event
 from rmqkit.history.table import escape_surrogates
-from rmqkit.services.api.stored import TIMEOUT_S, TRANSFERS, Identity, StoredMessages, identity
+from rmqkit.services.api.stored import TIMEOUT_S, TRANSFERS, Identity, StoredMessages, contains, identity, may_be_stored
 from rmqkit.services.api.window import KEPT_EVENTS, Dropped, Totals, Window
 from rmqkit.services.delays import store_copy
 from rmqkit.services.interceptor.deliveries import fields_of
@@ -123,7 +123,7 @@ class MessagePage:
 
     Pass ``newer`` or ``older`` as ``start`` to get the previous or next page. Each is None if there is no such page.
     An empty ``start`` selects the first page. ``partly_searched`` other messages do not match in their recorded
-    beginning, and their rest could not be read.
+    beginning, and their rest could not be read. That leaves out refused messages, which no broker has.
     """
 
     messages: list[Message]
@@ -354,6 +354,7 @@ class Live:
         if start:
             first = next((index for index, each in enumerate(found) if _id_of(each) == start), len(found))
         end = first + limit
+        stored = {identity(event) for event in listed if may_be_stored(event)}
         newer = _id_of(found[first - limit]) if first > limit else ""
         return MessagePage(
             messages=self._follow(found[first:end], events),
@@ -361,16 +362,14 @@ class Live:
             skipped=first,
             newer=newer if first else None,
             older=_id_of(found[end]) if end < len(found) else None,
-            partly_searched=len(newest_first) - len(matches),
+            partly_searched=len(stored - matches.keys()),
         )
 
     def _search(self, key: str, events: Sequence[ClientEvent]) -> dict[Identity, bool]:
         """Return whether each message has a key, as far as that is known. The query of ``traces`` is too slow."""
         matches = {}
         for event in events:
-            if not key or any(
-                key in text.casefold() for text in (event.message_id, event.keys, event.tags, event.body)
-            ):
+            if not key or contains(key, event.body, event.message_id, event.keys, event.tags):
                 matches[identity(event)] = True
         others = [event for event in events if identity(event) not in matches]
         return matches | self._stored.search(key, others) if others else matches

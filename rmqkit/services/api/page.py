@@ -14,7 +14,7 @@ from rmqkit.errors import NotFoundError, plural
 from rmqkit.faults.registry import fault_schemas, registered_faults
 from rmqkit.history import EventKind
 from rmqkit.report.bodies import hex_dump, is_plain_text, preformatted
-from rmqkit.report.json_text import indent_json
+from rmqkit.report.json_text import indent_json, without_escapes
 from rmqkit.report.message_path import path_of
 from rmqkit.report.templating import TEMPLATE_FOLDER, prepare_value, style, templates
 from rmqkit.services.api.session import Addresses, Session
@@ -122,7 +122,7 @@ def _read(name: str) -> str:
 @cache
 def _templates() -> Environment:
     environment = templates(finalize=prepare_value)
-    functions = (hex_dump, indent_json, is_plain_text, path_of, plural, preformatted)
+    functions = (hex_dump, indent_json, is_plain_text, path_of, plural, preformatted, without_escapes)
     environment.globals.update({each.__name__: each for each in functions})
     environment.globals.update(EventKind=EventKind, BODY_CHARACTERS=BODY_CHARACTERS)
     return environment

@@ -258,7 +258,9 @@ def undo_fault(session: CurrentSession, fault_id: int) -> FaultStatus:
 def send_message(session: CurrentSession, message: NewMessage) -> dict[str, Any]:
     """Send a message in place of another service. Returns `message_id`, `queue` and `offset`."""
     try:
-        outcome = session.sandbox.send(body=message.body.encode(), **message.model_dump(exclude={"body"}))
+        outcome = session.sandbox.send(
+            body=message.body.encode(), id_as_key=False, **message.model_dump(exclude={"body"})
+        )
     except NotFoundError, ClusterError:
         session.live.require_masters()  # without one, the topic is not to blame
         raise

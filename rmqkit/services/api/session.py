@@ -43,7 +43,10 @@ class Addresses:
 
 @dataclass(frozen=True, slots=True)
 class FaultStatus:
-    """A fault that was injected through the API. It is active until it is undone. Only message faults have hits."""
+    """A fault that was injected through the API. It is active until it is undone. Only message faults have hits.
+
+    One that is `used_up` has had all its `times`, and hits nothing more.
+    """
 
     id: int
     fault: str
@@ -51,6 +54,7 @@ class FaultStatus:
     target: str
     active: bool
     hits: int | None
+    used_up: bool
 
 
 class Session:
@@ -122,7 +126,10 @@ class Session:
         if isinstance(injection, FaultStatus):
             return injection
         fault = injection.fault
-        return FaultStatus(fault_id, fault.kind, str(fault), injection.target, fault_id in self._active, injection.hits)
+        active = fault_id in self._active
+        return FaultStatus(
+            fault_id, fault.kind, str(fault), injection.target, active, injection.hits, injection.is_used_up
+        )
 
     def faults(self) -> list[FaultStatus]:
         """Return all faults, including those that were undone."""

@@ -17,7 +17,8 @@ from rmqkit.client.protocol.messages import StoredMessage
 from rmqkit.client.pull import pull_once
 from rmqkit.cluster.cluster import Cluster
 from rmqkit.errors import FaultError, RemoteError, RmqkitError, TransportError, WireError
-from rmqkit.history import ClientEvent, Delay, EventKind
+from rmqkit.history import ClientEvent, Delay, EventKind, Outcome
+from rmqkit.report.json_text import without_escapes
 from rmqkit.services.delays import LEVEL_TOPIC, TIMER_TOPIC
 from rmqkit.services.interceptor.deliveries import fields_of, identity_of
 from rmqkit.settings import parse_duration
@@ -34,6 +35,16 @@ Identity = tuple[str, int]
 
 def identity(event: ClientEvent) -> Identity:
     return event.message_id, event.checksum
+
+
+def may_be_stored(event: ClientEvent) -> bool:
+    """Return whether an event is a delivery, or a send that was not refused."""
+    return event.kind in TRANSFERS and (event.kind is EventKind.DELIVER or event.outcome is not Outcome.REFUSED)
+
+
+def contains(text: str, body: str, *others: str) -> bool:
+    """Return whether the casefolded ``text`` is in a body, as it was sent or as the page shows it, or in ``others``."""
+    return any(text in part.casefold() for part in (body, without_escapes(body), *others))
 
 
 class StoredMessages:
@@ -76,8 +87,8 @@ class StoredMessages:
         with suppress(RmqkitError):
             for event, message in self.read(event for event in events if identity(event) not in earlier):
                 with suppress(WireError):  # a compression that rmqkit cannot read
-                    parts = [message.body.decode(errors="replace"), *map("=".join, message.properties.items())]
-                    results[identity(event)] = any(text in part.casefold() for part in parts)
+                    properties = map("=".join, message.properties.items())
+                    results[identity(event)] = contains(text, message.body.decode(errors="replace"), *properties)
                 if deadline.passed:
                     break
         with self._lock:
@@ -87,9 +98,8 @@ class StoredMessages:
     def read(self, events: Iterable[ClientEvent]) -> Iterator[tuple[ClientEvent, StoredMessage]]:
         """Yield each message that is still where one of its events saw it, once. Raises RmqkitError."""
         queues: defaultdict[tuple[str, str, int], list[ClientEvent]] = defaultdict(list)
-        for event in events:
-            if event.kind in TRANSFERS and event.offset >= 0:
-                queues[event.broker_group, *_queue_of(event)].append(event)
+        for event in filter(may_be_stored, events):
+            queues[event.broker_group, *_queue_of(event)].append(event)
         masters = {group: self.master(group) for group in {group for group, _, _ in queues}}
         found = set()
         for (group, topic, queue), own in queues.items():
@@ -107,7 +117,10 @@ class StoredMessages:
         end = master.max_offset(topic, queue) if events else 0  # a pull beyond it makes the broker store an event
         pulled: dict[int, StoredMessage] = {}
         for event in sorted(events, key=lambda event: event.offset):
-            if event.offset not in pulled and event.offset < end:
+            if event.offset < 0 and event.message_id:  # a send without a receipt, such as a one-way send
+                indexed = master.query_messages(topic, event.message_id, unique=True)
+                yield from ((event, message) for message in indexed if _is_of(event, message))
+            if event.offset not in pulled and 0 <= event.offset < end:
                 pulled = dict(enumerate(pull(offset=event.offset).messages, event.offset))
             if event.offset in pulled and _is_of(event, pulled[event.offset]):
                 yield event, pulled[event.offset]

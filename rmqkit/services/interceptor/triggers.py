@@ -84,6 +84,12 @@ class Trigger:
             return self._attempts_of_first <= self.times
         return self._seen < self.nth + self.times
 
+    def is_used_up(self) -> bool:
+        """Return whether nothing will be due again."""
+        if not self.times or (self.follows_first_message and self._attempts_of_first < self.times):
+            return False
+        return self._seen + 1 >= self.nth + self.times
+
 
 class Hit:
     """One request or message that a fault got. ``record`` adds it to the history."""

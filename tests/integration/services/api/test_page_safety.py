@@ -37,7 +37,7 @@ def hostile_session() -> Mock:
     session = Mock()
     session.addresses_for.return_value = Addresses(EVIL, EVIL, EVIL, {}, {})
     session.with_names = lambda error: error
-    session.faults.return_value = [FaultStatus(1, EVIL, EVIL, EVIL, active=True, hits=None)]
+    session.faults.return_value = [FaultStatus(1, EVIL, EVIL, EVIL, active=True, hits=None, used_up=False)]
     session.live.dropped = Dropped(events=7, text="7 events were dropped", flows=8)
     session.live.messages.return_value = MessagePage(messages=[message], total=3, skipped=1, newer="", older="2")
     session.live.brokers.return_value = [BrokerStatus(EVIL, EVIL, "leader")]

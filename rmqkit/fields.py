@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import reprlib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import MISSING, fields
 from functools import cache
 from typing import Annotated, Any, get_type_hints
@@ -12,6 +13,7 @@ from typing import Annotated, Any, get_type_hints
 from pydantic import BaseModel, ConfigDict, Field, StrictBool, ValidationError, create_model
 
 from rmqkit.errors import FieldError
+from rmqkit.settings import parse_duration
 
 _Int = Annotated[int, Field(strict=True, ge=-(2**63), lt=2**63)]
 _Float = Annotated[float, Field(strict=True, ge=-(2**63), lt=2**63)]
@@ -56,7 +58,7 @@ def read_fields(
         if name not in known:
             raise FieldError(f"{owner} has no field {name!r}", hint=f"fields: {', '.join(known) or 'none'}")
     try:
-        checked = model.model_validate(dict(values), strict=False if from_text else None)
+        checked = model.model_validate(_with_seconds(values), strict=False if from_text else None)
     except ValidationError as error:
         problem = error.errors()[0]
         name = str(problem["loc"][0])
@@ -71,6 +73,16 @@ def read_fields(
             hint = "write a number, without quotes"
         raise FieldError(f"{name}={reprlib.repr(values[name])} of {owner} {reason}", hint=hint) from error
     return {name: getattr(checked, name) for name in values}
+
+
+def _with_seconds(values: Mapping[str, object]) -> dict[str, object]:
+    """Replace a duration such as ``2m`` with its seconds in each field that ends in ``_s``."""
+    converted = dict(values)
+    for name, value in values.items():
+        if name.endswith("_s") and isinstance(value, str) and value[-1:].isalpha():
+            with suppress(ValueError):
+                converted[name] = parse_duration(value)
+    return converted
 
 
 @cache

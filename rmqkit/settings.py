@@ -216,12 +216,12 @@ def _validated(name: str, source: str, value: object) -> Any:
         raise UsageError(f"{source} is {str(value)!r}: {reason}", hint="correct it, or leave it unset") from None
 
 
-_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([smhd])")
+_UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+_DURATION = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*(ms|[smhd])")
 
 
 def parse_duration(text: str) -> float:
-    """Parse ``15``, ``15s``, ``1.5m``, ``72h`` or ``3d`` into seconds. Raises ValueError for other text."""
+    """Parse ``15``, ``500ms``, ``15s``, ``1.5m``, ``72h`` or ``3d`` into seconds. Raises ValueError for other text."""
     match = _DURATION.fullmatch(text.strip())
     if match:
         return float(match[1]) * _UNITS_S[match[2]]

@@ -20,7 +20,11 @@ HISTORY_MB: Final = 1536
 """Operations are usually in Parquet files, which have no limit. As lines of JSON, an hour of chaos has about 850 MB."""
 MAX_DEPTH: Final = 50
 TOO_DEEP: Final = f"more than {MAX_DEPTH} levels deep"
-_DEEP_TOML_KEY: Final = re.compile(rf"""(?:\.[\w"' \t-]++){{{MAX_DEPTH}}}""")
+_DEEP_TOML_KEY: Final = re.compile(rf"(?:\.[\w \t-]++){{{MAX_DEPTH}}}")
+_TOML_STRING_OR_COMMENT: Final = re.compile(
+    r'"{3}(?:[^"\\]|\\[\s\S]|"(?!""))*+"{0,5}|"(?:[^"\\\n]|\\.)*+"?'
+    r"|'{3}(?:[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?|#.*"
+)
 
 
 def read_bytes(path: Path, *, limit_mb: int, hint: str) -> bytes:
@@ -58,7 +62,8 @@ def parse_json(text: str, *, numbers_as_text: bool = False) -> Any:
 
 def parse_toml(text: str) -> Any:
     """Parse TOML. Raises ValueError, also for deep nesting."""
-    if _DEEP_TOML_KEY.search(text):  # tomllib needs quadratic memory for a key like a.b.c
+    # tomllib needs quadratic memory for a key like a.b.c
+    if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("text", text)):
         raise ValueError(TOO_DEEP)
     return _parse(tomllib.loads, text)
 

@@ -27,6 +27,8 @@ from rmqkit.user_files import SETTINGS_MB, parse_toml, read_text
 
 OPTIONS_FILE: Final = "rmqkit.toml"
 _USE_OPTION: Final = "give it on the command line instead"
+_LISTS_OF_NAMES: Final = ("namesrv_env", "test_group", "topic", "consumer_group", "only", "experiment")
+"""As in pytest.ini, commas and spaces separate these. A file name or a key of broker.conf may contain both."""
 _ADDRESS_VARIABLE: Final = re.compile(r"NAME[_.-]?SE?RV|MQ.*(ADDR|SERVER|HOST|URL|ENDPOINT)", re.IGNORECASE)
 """In another variable, such as PATH or LD_PRELOAD, an address could name a file of the project."""
 
@@ -88,6 +90,11 @@ def _read_value(plan: type, name: str, value: object) -> Any:
     kind, _ = declared_options(plan)[name]
     if isinstance(value, str) and kind == tuple[str, ...]:
         value = [value]
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
+        if name in _LISTS_OF_NAMES:
+            value = " ".join(value).replace(",", " ").split()
+        elif name == "faults":
+            value = ",".join(value)
     if isinstance(value, str) and name.endswith("_s"):
         try:
             value = parse_duration(value)

@@ -134,8 +134,9 @@ def check_duration(option: str, seconds: float) -> float:
 def check_namesrv_env(names: Iterable[str]) -> None:
     """Raise UsageError unless each ``--namesrv-env`` is the name of an environment variable."""
     for name in names:
-        if not name or "=" in name:
-            raise UsageError(f"--namesrv-env {name!r} is not the name of a variable", hint="for example MQ_ADDRESS")
+        if not re.fullmatch(r"[^=,\s]+", name):
+            hint = "for example MQ_ADDRESS; repeat the option for each variable"
+            raise UsageError(f"--namesrv-env {name!r} is not the name of a variable", hint=hint)
 
 
 def broker_keys(options: Iterable[str] | None, *, version: str = "") -> dict[str, str]:

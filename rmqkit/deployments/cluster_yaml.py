@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from functools import cache
@@ -139,7 +140,7 @@ def _plain_value(node: yaml.Node, location: Location, result: ParsedDeployment) 
     """
     if isinstance(node, yaml.ScalarNode):
         # Not None, which optional keys accept: an empty `acl:` must not turn access control off silently.
-        return _EMPTY if node.tag == "tag:yaml.org,2002:null" else node.value
+        return _EMPTY if node.tag == "tag:yaml.org,2002:null" else _usual_spelling(location[-1], node.value)
     if isinstance(node, yaml.SequenceNode):
         items = []
         for index, item in enumerate(node.value):
@@ -154,6 +155,16 @@ def _plain_value(node: yaml.Node, location: Location, result: ParsedDeployment) 
             result.report((*location, key), "occurs twice; YAML would silently use the last one", "keep one of them")
         entries[key] = _plain_value(value, (*location, key), result)
     return entries
+
+
+def _usual_spelling(key: str | int, text: str) -> str | list[str]:
+    """Return a list without brackets as a list, and a size such as 8Gi or 8 GB as 8g."""
+    if key in ("client_networks", "cluster_hosts", "on", "runs"):
+        return text.replace(",", " ").split()
+    size = re.fullmatch(r"([0-9]+) ?([mg])i?b?", text.lower())
+    if size and key in ("memory", "memory_limit", "heap", "direct", "store_size"):
+        return size[1] + size[2]
+    return text
 
 
 def _path(location: Location) -> str:

@@ -27,7 +27,7 @@ from rmqkit.cluster.spec.spec import (
     Topology,
     check_unique,
 )
-from rmqkit.cluster.spec.versions import DLEDGER_BRANCH, FIXED_RELEASES, check_version, release
+from rmqkit.cluster.spec.versions import DLEDGER_BRANCH, FIXED_RELEASES, check_version, is_possible_release, release
 from rmqkit.errors import SpecError, did_you_mean, plural
 from rmqkit.timing import STOCK, heartbeat_ms, timing_of
 
@@ -197,7 +197,7 @@ class BrokerSettings:
             )
         zones = zoneinfo.available_timezones() if self.timezone else set()  # Windows has none; the image checks, too
         if zones and self.timezone not in zones:
-            hint = did_you_mean(self.timezone, zones) or "write a name like Asia/Shanghai"
+            hint = did_you_mean(self.timezone, zones, cutoff=0.85) or "write a name like Asia/Shanghai, not an offset"
             raise SpecError(f"timezone={self.timezone!r} is not a time zone", field="timezone", hint=hint)
         if not 1024 <= self.nofile <= 2**30:
             raise SpecError(f"nofile={self.nofile} is not a valid open-file limit", field="nofile", hint="give 655350")
@@ -326,6 +326,9 @@ class Deployment:
     def __post_init__(self) -> None:
         rules.check_project_name("name", self.name)
         check_version("version", self.version)
+        if re.fullmatch(r"[vV]?[0-9.]+", self.version) and not is_possible_release(self.version):
+            hint = "write a release with three numbers, such as 4.9.8"
+            raise SpecError(f"there is no RocketMQ {self.version} with DLedger", field="version", hint=hint)
         with_failover = [name for name, mode in MODES.items() if not mode.no_election_reason]
         if self.mode not in with_failover:
             raise SpecError(
@@ -350,6 +353,9 @@ class Deployment:
                     field=f"{section}.config.flushDiskType",
                     hint="write `flushDiskType: ASYNC_FLUSH`, or use `version: 4.9.8` without `fixes: false`",
                 )
+            if MODES[self.mode].has_raft and not lacks_fixes and int(config.get("maxMessageSize", 0)) > 4 << 20:
+                what = "DLedger stores at most 4 MiB, and with the fixes a broker does not start with a higher limit"
+                raise SpecError(what, field=f"{section}.config.maxMessageSize", hint="write 4194304 or less")
 
     def host(self, name: str) -> HostSpec:
         """Return the host with that name, which must exist."""

@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import disk_clock, network, pods, process
-from rmqkit.faults.fault import Fault
+from rmqkit.faults.fault import ROLES, Fault, PeerFault
 from rmqkit.faults.fault import UnderTest as UnderTest  # noqa: PLC0414 - a parameter of parse_faults
 from rmqkit.fields import changed_fields, model_of, read_fields
 from rmqkit.history.traffic import Traffic
@@ -93,7 +93,17 @@ def parse_kind(name: str) -> type[Fault]:
 def create_fault(kind: str | type[Fault], /, **values: object) -> Fault:
     """Create a fault from plain values, as JSON has them. Raises UsageError for an invalid kind, field or value."""
     fault = parse_kind(kind) if isinstance(kind, str) else kind
-    return fault(**read_fields(fault, values, owner=f"fault {fault.kind!r}"))
+    return _with_possible_targets(fault(**read_fields(fault, values, owner=f"fault {fault.kind!r}")))
+
+
+def _with_possible_targets(fault: Fault) -> Fault:
+    """Raise UsageError for a word that is no role, before a cluster is started. The id of a peer has a digit."""
+    targets = (fault.target, getattr(fault, "to", "leader")) if isinstance(fault, PeerFault) else ()
+    for target in targets:
+        if re.fullmatch(r"[A-Za-z]+", word := target.rpartition("/")[2]) and word not in ROLES:
+            hint = f"write a peer such as n1, or a role: {', '.join(ROLES)}; the master is the leader"
+            raise UsageError(f"there is no peer or role {word!r} for fault {fault.kind!r}", hint=hint)
+    return fault
 
 
 def fault_schemas() -> list[dict[str, Any]]:
@@ -144,7 +154,7 @@ class FaultChoice:
 
         field_texts = {key: value for key, value in texts.items() if key not in timing_keys}
         choice = cls(text, kind, read_fields(kind, field_texts, owner=owner, from_text=True), **timing)
-        choice.create()  # the fault checks its own limits
+        _with_possible_targets(choice.create())  # the fault checks its own limits
         return choice
 
     @classmethod

@@ -21,6 +21,7 @@ from script_machine import run
 
 from rmqkit.cluster.backends import java
 from rmqkit.cluster.spec.layout import EVERYWHERE
+from rmqkit.cluster.spec.security import AclFile
 from rmqkit.cluster.spec.spec import ClusterSpec
 from rmqkit.cluster.spec.versions import LAST_PATCH, vulnerabilities
 from rmqkit.deployments.deployment import check_network
@@ -484,7 +485,7 @@ def test_without_the_fixes_the_default_is_async_flush_with_a_note(
         ("RMQ_BROKER_CONFIG", "deleteWhen=03;flushDiskType=SYNC_FLUSH"),
         ("a file", "flushDiskType=SYNC_FLUSH\n"),
         ("a file", " flushDiskType : SYNC_FLUSH\r\n"),
-        ("a file", "flushDiskType=ASYNC_FLUSH\nflushDiskType SYNC_FLUSH"),
+        ("a file", "flushDiskType=SYNC_FLUSH\nflushDiskType SYNC_FLUSH"),
     ],
 )
 @pytest.mark.parametrize("with_compose", [True, False])
@@ -645,7 +646,7 @@ def test_the_way_a_mounted_file_was_typed_changes_nothing(
 @seeded
 @given(
     start=st.sampled_from(["", "\ufeff", "# RMQ_OLD=1\r\n\r\n", "COMPOSE_PROFILES=proxy\n  ", "export\t"]),
-    name=st.sampled_from(["RMQ_VERSION", "RMQ_N0_STORE", "RMQ_BROKER_HEAP"]),
+    name=st.sampled_from(["RMQ_VERSION", "RMQ_N0_STORE", "RMQ_ROCKETMQ_REF"]),
     place=st.integers(4, 10),
     rest=st.from_regex(r" ?[=:] ?[ -~]{0,12}\r?\n?", fullmatch=True),
 )
@@ -674,6 +675,10 @@ def test_the_entrypoint_reads_a_switch_as_the_broker_does(rmq: Rmq, tmp_path: Pa
         ("aclEnable=", "aclEnable='' is not true or false"),
         ("listenPort=70000", "is not a port from 1 to 65535; check line 1"),
         ("brokerName=a # first", "a comment would become part of brokerName"),
+        ('storePathRootDir="/data/store"', "has quotes, .*; check line 1"),
+        ("storePathRootDir=~/store", "is not a whole path"),
+        ("storePathCommitLog=${user.home}/log", "is not a whole path"),
+        ("fileReservedTime=72\n\nfileReservedTime = 720", "fileReservedTime has another value in line 1; check line 3"),
         ("regionId=上海", "is not ASCII"),
         ("aclEnable=true".encode("utf-16"), "save the file as UTF-8"),
         ("#" * 2**20 + "\n", "larger than the limit of 1 MiB"),
@@ -699,6 +704,9 @@ def test_a_mistake_in_a_mounted_file_is_refused(rmq: Rmq, tmp_path: Path, conten
 @example(key="messageDelayLevel", value="1s 2m")
 @example(key="messageDelayLevel", value="1s,2m")
 @example(key="brokerRole", value="slave")
+@example(key="regionId", value='"east"')
+@example(key="storePathEpochFile", value="~/epoch")
+@example(key="storePathEpochFile", value="/data/~epoch")
 def test_a_setting_means_the_same_from_every_source(rmq: Rmq, tmp_path: Path, key: str, value: str) -> None:
     try:
         expected = ClusterSpec.local(base_port=20000, config={key: value}).config[key]
@@ -775,6 +783,77 @@ def test_the_whole_env_example_passes_the_check_and_so_does_a_missing_file(rmq: 
     assert rmq("check-env", mount(tmp_path, text)).stderr == ""
     missing = rmq("check-env", str(tmp_path / ".env"))
     assert (missing.returncode, "no names were checked" in missing.stderr) == (0, True)
+
+
+@pytest.mark.parametrize("mode", ["dledger", "controller"])
+def test_check_env_refuses_a_wrong_value_of_every_variable_that_reaches_a_process(
+    rmq: Rmq, tmp_path: Path, mode: str
+) -> None:
+    names = re.findall(r"^#(\w+)=", (RUNTIME.parents[2] / "compose" / ".env.example").read_text(), re.MULTILINE)
+    text = (RUNTIME.parents[2] / "compose" / f"docker-compose.{mode}.yml").read_text()
+    environments = str(
+        [service.get("environment") for service in yaml.load(text, yaml.CSafeLoader)["services"].values()]
+    )
+    reaching = [name for name in names if f"${{{name}:" in environments]
+    assert {"RMQ_BROKER_HEAP", "RMQ_N2_PORT", "TZ"} < set(reaching)
+    for name in reaching:
+        line = refusal(rmq("check-env", mount(tmp_path, f"{name}=wrong!")))
+        assert ("wrong!" in line, name in line) == (True, True), line
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("fileReservedTime=720", "fileReservedTime in line 1 of .env is not a variable"),
+        ("RMQ_RETENTION_HOURS='7d' # a week\r\n", "'7d' is not a number of hours"),
+        ("\nRMQ_N1=true", "RMQ_N1='true' is not 1 or 0; check line 2"),
+        ('RMQ_BROKER_CONFIG="traceOn=true; maxMesageSize=1"', "did you mean maxMessageSize?"),
+        ("RMQ_BROKER_CONFIG=traceOn=true;traceOn=false", "sets traceOn twice"),
+        ("RMQ_BROKER_CONFIG=fileReservedTime=720", "which is already set"),
+        ("RMQ_BROKER_HEAP=8g\nRMQ_BROKER_MEMORY=8192m", "is not enough for a heap of 8g"),
+        ("RMQ_CLIENT_NETWORKS=10.0.1.5/24", "which is not an IP address or a CIDR range"),
+    ],
+)
+def test_check_env_names_the_cause(rmq: Rmq, tmp_path: Path, text: str, problem: str) -> None:
+    assert problem in refusal(rmq("check-env", mount(tmp_path, text)))
+
+
+def test_check_env_reads_values_as_compose_does(rmq: Rmq, tmp_path: Path) -> None:
+    text = 'RMQ_N0_PORT=none\nRMQ_N0_PORT = "1" # a\r\nRMQ_N1_PORT=${PORT}\nRMQ_N2_PORT=\nRMQ_FIXES=True # b\nOTHER=a b'
+    done = rmq("check-env", mount(tmp_path, text))
+    assert (done.returncode, done.stderr) == (0, "rmq: warning: RMQ_N0_PORT in line 2 of .env overrides line 1\n")
+
+
+def test_other_usual_spellings_start_the_same_broker(rmq: Rmq, tmp_path: Path) -> None:
+    def start(**variables: str) -> tuple[str, str]:
+        assert rmq("check-env", mount(tmp_path, "".join(f"{k}={v}\n" for k, v in variables.items()))).stderr == ""
+        done = rmq("broker", **service_environment("dledger", "n0", **variables))
+        assert "fixes.jar" in done.stdout, done.stderr
+        return done.stdout, (tmp_path / "data/conf/broker.conf").read_text()
+
+    for name in ("fixes", "listen_on"):
+        (tmp_path / f"lib/{name}.jar").touch()
+    clean = {"RMQ_NAMESRV_ADDR": "127.0.0.1:1;127.0.0.1:2", "RMQ_BROKER_CONFIG": "traceOn=true;regionId=east"}
+    typed = {name: value.replace(";", "; ").replace("=", " = ") for name, value in clean.items()}
+    assert start(RMQ_FIXES="True", RMQ_BROKER_HEAP="1Gi", **typed) == start(RMQ_BROKER_HEAP="1g", **clean)
+
+
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        ("globalWhiteRemoteAddresses: [10.0.0.0/24]", "CIDR range"),
+        ("accounts: [{accessKey: operator, secretKey: 012345670}]", "looks like a number"),
+    ],
+)
+def test_accounts_that_a_broker_would_misread_are_refused(rmq: Rmq, tmp_path: Path, line: str, problem: str) -> None:
+    (tmp_path / "home/lib").mkdir()
+    (tmp_path / "home/lib/acl.jar").write_text("org/apache/rocketmq/acl/plain/PlainAccessValidator.class")
+    text = f"# not 10.0.0.0/8\n{line}\n"
+    (tmp_path / "home/conf/plain_acl.yml").write_text(text)
+    error = refusal(rmq("broker", RMQ_CONF_aclEnable="true"))
+    assert (problem in error, "line 2 " in error, "012345670" in error) == (True, True, False)
+    with pytest.raises(SpecError, match=f"acl:2: .*{problem}"):
+        AclFile.parse(text, where="acl")
 
 
 def on_hosts(mode: str, service: str, **variables: str) -> dict[str, str]:

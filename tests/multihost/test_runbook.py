@@ -93,7 +93,7 @@ def test_an_upgrade_stops_at_a_failed_host_and_loses_nothing(runner: DocRunner, 
     runner.check_output(SHELL + copy_image)
     before = runner.containers()
     with under_load(cluster, "upgrade", rate=RATE, acked=ACKED) as load, load.restarting():
-        runner.check_output(shell + 'on $first "echo RMQ_BROKER_HEAP=wrong >> .env"')
+        runner.check_output(shell + 'on $first "echo RMQ_BROKER_JAVA_OPTS=-XX:Only=wrong >> .env"')
         for block in (f"RMQKIT_TIMEOUT=10\n{upgrade}", f"RMQKIT_TIMEOUT=1\n{BACK_UP}"):
             failed = runner.run(f"{shell}set +e\n{block}")  # as in a terminal
             assert "do not stop another host" in failed.err, str(failed)

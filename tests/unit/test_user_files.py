@@ -179,6 +179,63 @@ def test_the_limit_of_nesting_is_exact_and_counts_dotted_keys() -> None:
     assert parse_toml(f"# {'.' * 100}\na.b = 1") == {"a": {"b": 1}}
     with pytest.raises(ValueError, match="levels deep"):
         parse_toml("a" + ".a" * 100_000 + " = 1")
+    with pytest.raises(ValueError, match="levels deep"):
+        parse_toml("b = 'it \"is'\n" + '"#".' * 100_000 + "a = 1")
+
+
+@pytest.mark.parametrize("template", ['a = "@"', "a = '@'", 'a = """\n"@"\n"""', "a = 1 # @"])
+def test_dots_in_strings_and_comments_are_no_nesting(template: str) -> None:
+    assert parse_toml(template.replace("@", " ".join(["10.0.0.1"] * 100)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "template", "clean", "typed"),
+    [
+        (KINDS[0], CLUSTER.replace("8g", "@"), "8g", ["8Gi", "8G", "8GB", "8 GiB"]),
+        (KINDS[0], CLUSTER + "brokers: {heap: @, memory_limit: 4Gi}", "512m", ["512Mi", "512M"]),
+        (KINDS[0], CLUSTER + "client_networks: @", "[10.0.1.0/24]", ["10.0.1.0/24"]),
+        (KINDS[0], CLUSTER + "nameservers:\n  on: @", "[a, c]", ["a, c", "a c"]),
+        (KINDS[0], CLUSTER + "brokers: {config: {deleteWhen: @}}", "04;16", ["04; 16"]),
+        (
+            KINDS[1],
+            "namesrv-env = @",
+            '["MQ_ADDR", "APP_NAMESRV"]',
+            ['"MQ_ADDR,APP_NAMESRV"', '["MQ_ADDR, APP_NAMESRV"]'],
+        ),
+        (KINDS[1], "test-group = @", '["a", "b*"]', ['"a b*"']),
+        (KINDS[1], "faults = @", '"busy,kill"', ['["busy", "kill"]']),
+        (KINDS[3], '{"steps": [{"fault": "slow-ack", "hold_s": @, "delay_s": @}]}', "0.5", ['"0.5s"', '"500ms"']),
+    ],
+    ids=lambda value: value.name if isinstance(value, Kind) else "",
+)
+def test_other_usual_spellings_mean_the_same(
+    tmp_path: Path, *, kind: Kind, template: str, clean: str, typed: list[str]
+) -> None:
+    expected = kind.read(write(tmp_path / kind.name, template.replace("@", clean)))
+    for text in typed:
+        assert kind.read(write(tmp_path / kind.name, template.replace("@", text))) == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "cause"),
+    [
+        (KINDS[0], CLUSTER.replace("4.9.8", "4.98"), ":2: version: there is no RocketMQ 4.98"),
+        (KINDS[0], CLUSTER.replace("4.9.8", "4.9.9"), "there is no RocketMQ 4.9.9"),
+        (KINDS[0], CLUSTER.replace("4.9.8", "v4.9.8"), "such as 4.9.8"),
+        (KINDS[0], CLUSTER + "brokers: {config: {maxMessageSize: 4194305}}", "maxMessageSize: DLedger stores at most"),
+        (KINDS[0], CLUSTER + "brokers: {timezone: GMT+8}", "Asia/Shanghai, not an offset"),
+        (KINDS[0], CLUSTER + "brokers: {timezone: Asia/Beijing}", "write a name like Asia/Shanghai"),
+        (KINDS[0], CLUSTER + "client_networks: 10.0.1.5/24", ":9: client_networks.* is not the first address"),
+        (KINDS[1], 'faults = "kill:target=slave"', "no peer or role 'slave'"),
+        (KINDS[3], '{"steps": [{"fault": "kill", "target": "master"}]}', "step 1: there is no peer or role 'master'"),
+        (KINDS[3], '{"steps": [{"fault": "cut-link", "to": "a/Leader"}]}', "no peer or role 'Leader'"),
+        (KINDS[3], '{"steps": [{"fault": "kill", "hold_s": "10 weeks"}]}', "hold_s='10 weeks'"),
+    ],
+    ids=lambda value: value.name if isinstance(value, Kind) else "",
+)
+def test_what_would_fail_later_is_refused_with_its_cause(tmp_path: Path, kind: Kind, text: str, cause: str) -> None:
+    with pytest.raises(UsageError, match=cause):
+        kind.read(write(tmp_path / kind.name, text))
 
 
 def test_aliases_may_repeat_a_section_but_not_explode(tmp_path: Path) -> None:

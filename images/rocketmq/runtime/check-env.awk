@@ -1,5 +1,6 @@
-# Reads Compose's `.env`, and fails with one line if it sets a variable RMQ_* that the Compose files do not use.
-# Needs values.awk. The names are those of compose/.env.example.
+# Reads Compose's `.env`, and fails with one line if it has a wrong value, or a variable RMQ_* that the Compose files do
+# not use. Prints the values as NAME=VALUE, for the checks in `rmq`. Needs values.awk, and -v table=broker_keys.txt.
+# The names are those of compose/.env.example.
 
 function allow(text,   names, i) { for (i = split(text, names); i > 0; i--) known["RMQ_" names[i]] = 1 }
 
@@ -17,10 +18,72 @@ BEGIN {
     allow("SEND_THREADS SOURCE STOP_GRACE TIMING TLS_CA TLS_CERTIFICATE TLS_KEY VERSION")
 }
 
+BEGIN {
+    while ((getline line < table) > 0) if (line ~ /^ /) for (i = split(line, words); i > 0; i--) is_key[words[i]] = 1
+}
+
+# Returns the value as Compose reads it, or "" if that depends on other variables, escapes or further lines.
+function literal(text) {
+    text = trimmed(text)
+    if (text ~ /^'/) return match(text, /^'[^'\\]*'/) ? substr(text, 2, RLENGTH - 2) : ""
+    if (text ~ /^"/) return match(text, /^"[^"\\$]*"/) ? substr(text, 2, RLENGTH - 2) : ""
+    sub(/ #.*/, "", text)
+    return text ~ /\$/ ? "" : trimmed(text)
+}
+
 {
     sub(/^(\357\273\277)?[ \t]*(export[ \t]+)?/, "")
-    name = match($0, /[=: \t\r]/) ? substr($0, 1, RSTART - 1) : $0
-    if (toupper(name) !~ /^(RMQ|RQM)_/ || name in known) next
-    remedy = name ~ /^RMQ_CONF_/ ? "put keys of broker.conf in RMQ_BROKER_CONFIG" : advice(name, known)
-    fail(substr(name, 1, 80) " in line " NR " of .env is not a variable of .env.example; " remedy)
+    sub(/\r$/, "")
+    name = match($0, /[=: \t]/) ? substr($0, 1, RSTART - 1) : $0
+    place = substr(name, 1, 80) " in line " NR " of .env"
+    if (name ~ /^RMQ_CONF_/ || name in is_key)
+        fail(place " is not a variable of .env.example; use the one that it has for this key of broker.conf, or else RMQ_BROKER_CONFIG")
+    if (toupper(name) !~ /^(RMQ|RQM)_/ && name != "TZ") next
+    if (!(name in known) && name != "TZ") fail(place " is not a variable of .env.example; " advice(name, known))
+    value = literal(sub(/^[^=:]*[=:]/, "") ? $0 : "")
+    # No error, because the runbook adds a broker group by appending its lines to a copy of the file.
+    if (name in values && value != values[name]) overrides[name] = place " overrides line " line_of[name]
+    values[name] = value; line_of[name] = NR
+}
+
+function reject(name, value, expected) { refuse(name, value, "is not " expected, "check line " line_of[name] " of .env") }
+
+function check(names, kind, expected,   name) {
+    for (name in values)
+        if (name ~ "^RMQ_(" names ")$" && values[name] != "" && !is(kind, values[name])) reject(name, values[name], expected)
+}
+
+function check_pattern(names, pattern, expected,   name) {
+    for (name in values)
+        if (name ~ "^RMQ_(" names ")$" && values[name] != "" && values[name] !~ pattern) reject(name, values[name], expected)
+}
+
+function megabytes(text) {
+    text = java_size(text)
+    return int(text) * (text ~ /g$/ ? 1024 : text ~ /m$/ ? 1 : 1 / 1024)
+}
+
+function check_memory(prefix,   limit, heap) {
+    limit = values[prefix "_MEMORY"]; heap = values[prefix "_HEAP"]
+    if (is_size(limit) && heap != "" && megabytes(limit) <= megabytes(heap))
+        reject(prefix "_MEMORY", limit, "enough for a heap of " heap)
+}
+
+# The values that reach a process unchanged are left to check-variables.awk and make-conf.awk.
+END {
+    if (has_failed) exit 64
+    check(".*_HEAP|BROKER_DIRECT", "size", "a size of at least 16m, like 512m or 8g")
+    check(".*_PORT", "port", "a port from 1 to 65535")
+    check(".*_HOST", "host", "the IPv4 address or name of a host")
+    check("CONTROLLER_ADDR", "list of address", "a list like HOST:PORT;HOST:PORT")
+    check("CONTROLLER_PEERS", "list of peer", "a list like n0-10.0.0.1:9877;n1-10.0.0.2:9877")
+    check("N[012]_ID", "id", "one letter and a number, like n0")
+    check("NAMESRV_TLS_MODE", "tls", "disabled, permissive or enforcing")
+    check_pattern("(N|NAMESRV)[012]", "^[01]$", "1 or 0")
+    check_pattern("RESTART", "^(no|always|unless-stopped|on-failure(:[0-9]+)?)$", "no, always, unless-stopped or on-failure")
+    check_pattern(".*_JAVA_OPTS", "^ *-", "a list of JVM options, which begin with a dash")
+    check_memory("RMQ_BROKER")
+    check_memory("RMQ_NAMESRV")
+    for (name in overrides) print "rmq: warning: " overrides[name] > "/dev/stderr"
+    for (name in values) print name "=" values[name]
 }

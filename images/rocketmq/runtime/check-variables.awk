@@ -1,10 +1,12 @@
 # Fails with one line if an environment variable RMQ_* is unknown or has a wrong value. Needs values.awk.
-# make-conf.awk checks the keys of the configuration.
+# Prints shell commands that give switches and sizes their usual spelling. make-conf.awk checks the configuration.
 
 # `variables` are those in `.env` from which the Compose files take the value, if their names differ.
 function check(name, kind, expected, variables) {
     known[name] = 1
     if (ENVIRON[name] != "" && !is(kind, ENVIRON[name])) refuse(name, ENVIRON[name], "is not " expected, in_env(variables))
+    if (ENVIRON[name] != "" && kind == "switch") print name "=" tolower(ENVIRON[name])
+    if (ENVIRON[name] != "" && kind == "size") print name "=" java_size(ENVIRON[name])
 }
 
 function check_networks(name, kind, expected,   items, count, i) {

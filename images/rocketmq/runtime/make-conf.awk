@@ -18,11 +18,6 @@ function value_of(line) {
 
 function continued(line) { return match(line, /\\+$/) && RLENGTH % 2 == 1 }
 
-function trimmed(text) {
-    sub(/^[ \t\f]+/, "", text)
-    return match(text, /.*[^ \t\f]/) ? substr(text, 1, RLENGTH) : ""
-}
-
 function escaped(text) {
     gsub(/\\/, "&&", text); gsub(/\t/, "\\t", text)
     if (text ~ /^ /) text = "\\" text
@@ -65,6 +60,9 @@ function has_type(value, type) {
 function accept(key, value, source) {
     if (knows_all_keys && !(key in own_keys))
         fail(substr(key, 1, 80) " is not a known key of " role ".conf; " source "; " advice(key, own_keys))
+    if (key ~ /Addr$|Peers$|^deleteWhen$/) gsub(/[ \t]*;[ \t]*/, ";", value)
+    if (value ~ /^(".*"|'.*')$/) refuse(key, value, "has quotes, which RocketMQ would take as part of the value", source)
+    if (key ~ /Path/ && value ~ /^[~$]/) refuse(key, value, "is not a whole path, and RocketMQ expands neither ~ nor $", source)
     if (!is_text(key)) {
         value = trimmed(value)
         if (!has_type(value, type_of[key])) refuse(key, value, "is not " description[type_of[key]], source)
@@ -85,8 +83,10 @@ function read_environment(   rows, i, key, name) {
         env[substr(name, 10)] = ENVIRON[name]; variable_of[substr(name, 10)] = name
     }
     for (i = split(ENVIRON["RMQ_BROKER_CONFIG"], rows, ";"); i > 0; i--) {
+        rows[i] = trimmed(rows[i])
         if (rows[i] == "") continue
         key = key_of(rows[i])
+        if (variable_of[key] == "RMQ_BROKER_CONFIG") fail("RMQ_BROKER_CONFIG sets " key " twice; keep one of them")
         if (env[key] != "")
             fail("RMQ_BROKER_CONFIG sets " key ", which is already set; remove it, and look for its variable in .env.example")
         env[key] = value_of(rows[i]); variable_of[key] = "RMQ_BROKER_CONFIG"
@@ -102,14 +102,18 @@ function read_environment(   rows, i, key, name) {
 }
 
 # Java would keep spaces and a comment as part of the value, and so read `true ` as false.
-function print_entry(entry, number,   key, value, source) {
+function print_entry(entry, number,   key, value, source, earlier) {
     key = key_of(entry); value = value_of(entry); source = "check line " number " of " file
     if (key in env) return
     if (!is_text(key)) sub(/[ \t]*#.*|[ \t]+;.*/, "", value)
     if (value ~ /[ \t]#|[ \t];[ \t]/) fail("a comment would become part of " key "; " source ", and give the comment its own line")
     if (key value ~ /[^\t -~]/) fail("a setting is not ASCII; " source ", save the file as UTF-8, and write other characters as \\uXXXX")
     if (value !~ /\\[ \t]+$/) value = trimmed(value)
-    print key "=" accept(key, value, source)
+    earlier = values[key]
+    value = accept(key, value, source)
+    if (key in line_of && value != earlier) fail(key " has another value in line " line_of[key] "; " source ", and keep one of them")
+    line_of[key] = number
+    print key "=" value
 }
 
 function print_file(   got, record, lines, total, i, line, number, entry) {

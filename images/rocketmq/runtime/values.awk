@@ -3,6 +3,7 @@
 function fail(text) {
     gsub(/[\r\n]/, " ", text)
     print "rmq: " text > "/dev/stderr"
+    has_failed = 1 # awk still runs the block END
     exit 64
 }
 
@@ -43,10 +44,22 @@ function advice(name, known,   each, best, least, edits) {
     return best == "" ? "check its spelling, or leave it out" : "did you mean " best "?"
 }
 
+function trimmed(text) {
+    sub(/^[ \t\f]+/, "", text)
+    return match(text, /.*[^ \t\f]/) ? substr(text, 1, RLENGTH) : ""
+}
+
+# Writes 8Gi, 8GB and 8 GiB as 8g.
+function java_size(text) {
+    text = tolower(text)
+    if (text ~ /^[0-9]+ ?[kmg]i?b?$/) gsub(/[ ib]/, "", text)
+    return text
+}
+
 function between(text, low, high) { return text ~ /^(0|[1-9][0-9]*)$/ && text + 0 >= low && text + 0 <= high }
 
 function is_size(text) {
-    text = tolower(text)
+    text = java_size(text)
     if (sub(/g$/, "", text)) return between(text, 1, 9999)
     if (sub(/k$/, "", text)) return between(text, 16384, 999999999)
     return sub(/m$/, "", text) && between(text, 16, 9999999)
@@ -100,20 +113,20 @@ function is_network(text,   parts, groups, count, width, prefix, i, free) {
 }
 
 function is_list(kind, text,   items, i) {
-    sub(/;$/, "", text)
-    for (i = split(text, items, ";"); i > 0; i--) if (!is(kind, items[i])) return 0
+    sub(/;[ \t]*$/, "", text)
+    for (i = split(text, items, ";"); i > 0; i--) if (!is(kind, trimmed(items[i]))) return 0
     return text != ""
 }
 
 function is(kind, text) {
-    if (kind == "switch") return text ~ /^(true|false)$/
+    if (kind == "switch") return tolower(text) ~ /^(true|false)$/
     if (kind == "size") return is_size(text)
     if (kind == "timing") return text ~ /^(stock|fast)$/ || (sub(/ms$/, "", text) && between(text, 100, 10000))
     if (kind == "slack") return between(text, 0, 999)
     if (kind == "count") return between(text, 1, 999999)
-    if (kind == "yes") return text ~ /^(yes|true)$/
+    if (kind == "yes") return tolower(text) ~ /^(yes|true)$/
     if (kind == "flush") return text ~ /^A?SYNC_FLUSH$/
-    if (kind == "setting") return text ~ /^[A-Za-z][A-Za-z0-9]*=[^=]*$/
+    if (kind == "setting") return text ~ /^[A-Za-z][A-Za-z0-9]* *=[^=]*$/
     if (kind == "tls") return text ~ /^(disabled|permissive|enforcing)$/
     if (kind == "name") return text ~ /^[A-Za-z0-9._-]+$/
     if (kind == "id") return sub(/^[A-Za-z]/, "", text) && between(text, 0, 999999)

@@ -55,7 +55,12 @@ def type_of(key: str) -> str:
 
 
 def checked_value(field: str, key: str, value: str) -> str:
-    """Return a value, with a switch in lower case. Raises SpecError if RocketMQ would silently ignore it."""
+    """Return a value, with a switch in lower case. Raises SpecError if RocketMQ would ignore or misread it."""
+    if re.fullmatch(r"""(["']).*\1""", value) or ("Path" in key and value.startswith(("~", "$"))):
+        what = f"{field}: RocketMQ would take the {value[0]} as part of the value of {key}"
+        raise SpecError(what, field=f"{field}.{key}", hint="write the value without quotes, and a path in full")
+    if type_of(key) == "hours":
+        value = re.sub(r"\s*;\s*", ";", value)
     kind = _table().types.get(key)
     if kind is not None and not kind.accepts(value):
         raise SpecError(

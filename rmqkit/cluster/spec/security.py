@@ -244,6 +244,7 @@ class AclFile:
             mark = getattr(error, "problem_mark", None)
             line = f":{mark.line + 1}" if mark else ""
             raise SpecError(f"{where}{line} is not YAML", hint="fix the line's indentation or quoting") from None
+        _refuse_misread_lines(text, where)
         if not isinstance(data, dict) or not data:
             raise SpecError(f"{where} has no settings", hint="a broker with aclEnable=true needs accounts in this file")
         listed = _parse_list(data, "globalWhiteRemoteAddresses", where)
@@ -266,6 +267,22 @@ class AclFile:
     def unlisted(self, addresses: Iterable[str]) -> tuple[str, ...]:
         """Return the ``addresses`` that need an account."""
         return tuple(address for address in dict.fromkeys(addresses) if not self.allows(address))
+
+
+_MISREAD: Final = {
+    r"\d(\.\d{1,3}){3}/\d": ("RocketMQ cannot read a CIDR range", "write it as 10.0.0.* or 10.0.0.1-20"),
+    r"(access|secret)Key: +(0[0-7]+|0x[\da-fA-F]+|\d+[._eE]\d+)\s*([,}]|$)": (
+        "YAML would change this key, because it looks like a number",
+        "put it in quotes",
+    ),
+}
+
+
+def _refuse_misread_lines(text: str, where: str) -> None:
+    for number, line in enumerate(text.splitlines(), 1):
+        for pattern, (what, hint) in _MISREAD.items():
+            if re.search(pattern, re.sub(r"(^|\s)#.*", "", line)):
+                raise SpecError(f"{where}:{number}: {what}", hint=hint)
 
 
 def _parse_list(data: dict[str, Any], key: str, where: str) -> list[Any]:

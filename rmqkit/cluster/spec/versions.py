@@ -69,6 +69,11 @@ def in_ranges(number: tuple[int, ...] | None, ranges: Sequence[str]) -> bool:
     return False
 
 
+def is_possible_release(version: str) -> bool:
+    """Return whether a version is a release with DLedger, or is newer than those that rmqkit knows."""
+    return version in NOT_AVAILABLE or (release(version) is not None and not unavailable_reason(version))
+
+
 def unavailable_reason(version: str) -> str:
     """Return why this release cannot be built; "" if it probably can, or is newer than ``LAST_PATCH``."""
     if nearest := NOT_AVAILABLE.get(version):

@@ -157,7 +157,7 @@ MISTAKES: list[tuple[str, str, int, str, str]] = [
     ("groups: 2", "groups: 2\nbrokers: {heap: 8}", 12, "brokers.heap: heap='8'", "512m or 8g"),
     ("groups: 2", "groups: 2\nbrokers: {memory_limit: much}", 12, "brokers.memory_limit: memory_limit='much'", "512m"),
     ("groups: 2", "groups: 2\nbrokers: {java_opts: Xss1m}", 12, "brokers.java_opts: java_opts='Xss1m'", "java command"),
-    ("groups: 2", "groups: 2\nnameservers: {on: c}", 12, "nameservers.on: is not a list", "on: [a, b, c]"),
+    ("groups: 2", "groups: 2\nnameservers: {on: {c: 1}}", 12, "nameservers.on: is not a list", "on: [a, b, c]"),
     ("groups: 2", "groups: 2\nports: [1]", 12, "ports: is not a mapping", "listen, raft"),
     ("groups: 2", "groups: 2\nmode: single", 12, "mode='single' does not work on hosts", "dledger or controller"),
     ("groups: 2", "groups: 2\nmode: controller", 1, "RocketMQ 4.9.8 has no Controller mode", "later version"),

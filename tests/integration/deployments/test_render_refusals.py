@@ -133,7 +133,7 @@ def test_a_vulnerable_version_is_rendered_for_loopback(tmp_path: Path) -> None:
     [
         ("", "client_networks: [10.0.1.0/24]"),
         ("client_networks: []", "does not say who may connect"),
-        ("client_networks: 10.0.1.0/24", "write it as client_networks: ["),
+        ("client_networks: {a: b}", "write it as client_networks: ["),
         ("client_networks: [app.example]", ":4: client_networks[0]: 'app.example' is not an IP address"),
         ("client_networks: [10.0.2.7, 10.0.1.5/24]", "write 10.0.1.0/24 for the whole range, or 10.0.1.5 for one"),
     ],

@@ -5,13 +5,9 @@ import compileall
 import os
 
 import rmqkit
-from rmqkit.cluster.backends.distribution import (
-    Cache,
-    compile_agent,
-    compile_listen_on,
-    compile_program,
-    find_distribution,
-)
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.compiler import compile_listen_on
+from rmqkit.cluster.backends.distribution import compile_agent, compile_program, find_distribution
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.settings import Settings
 

@@ -93,7 +93,7 @@ def _resources(*, docker: bool) -> set[str]:
 
 
 def _runs_folder() -> Path:
-    """The folder of the process backend's clusters (rmqkit/cluster/backends/distribution.py)."""
+    """The folder of the process backend's clusters (rmqkit/cluster/backends/cache.py)."""
     base = Path(os.environ.get("XDG_CACHE_HOME", ""))
     if not base.is_absolute():
         base = Path(os.environ.get("HOME") or "/", ".cache")

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import build_if_missing, process_backend
-from rmqkit.cluster.backends.distribution import Cache, compile_program, find_distribution
+from rmqkit.cluster.backends.distribution import compile_program, find_distribution
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.build import image_name
 from rmqkit.errors import DistributionError
@@ -29,7 +30,7 @@ def upgrade(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (files / "java/launcher/Upgraded.java").write_text("class Upgraded {}")
     for script in ("fetch.sh", "compile.sh"):  # Docker's cache has no result of these either
         (files / "build" / script).write_text("exit 1")
-    for module in ("build", "backends.docker", "backends.distribution"):
+    for module in ("build", "backends.docker", "backends.distribution_build"):
         monkeypatch.setattr(f"rmqkit.cluster.{module}.images_dir", lambda: folder)
     return files
 

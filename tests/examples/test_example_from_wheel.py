@@ -20,7 +20,8 @@ import pytest
 import yaml
 from own_names import own_name
 
-from rmqkit.cluster.backends.distribution import Cache, find_distribution
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution import find_distribution
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples" / "python"

@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 from portable_commands import RMQKIT, VERSION, project, run  # noqa: F401 - project is a fixture
 
-from rmqkit.cluster.backends.distribution import Cache, fetch_compiler, find_distribution
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.compiler import fetch_compiler
+from rmqkit.cluster.backends.distribution import find_distribution
 from rmqkit.cluster.backends.java import find_javas, pick_java, required_java
 from rmqkit.system import platforms
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from rmqkit.cluster.backends.backend import PROCESS
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.drivers import GRPC, JAVA
 from rmqkit.fixtures.options import settings_for, versions
 from rmqkit.settings import DEFAULT_MODE, Settings

@@ -25,8 +25,9 @@ from typing import Any, NamedTuple
 from own_names import own_name
 
 from rmqkit.cluster.backends.backend import PROCESS
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import build_if_missing, connect_backend
-from rmqkit.cluster.backends.distribution import Cache, find_distribution
+from rmqkit.cluster.backends.distribution import find_distribution
 from rmqkit.drivers.line_process import LineProcess
 from rmqkit.errors import DriverError
 from rmqkit.resources import Closing

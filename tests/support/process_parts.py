@@ -8,7 +8,9 @@ from pathlib import Path
 
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.distribution import INFO_FILE, Cache, Distribution, publish
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.compiler import listen_on_folder
+from rmqkit.cluster.backends.distribution import INFO_FILE, Distribution, publish
 from rmqkit.cluster.backends.java import Java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.peers import from_spec
@@ -58,7 +60,7 @@ def fake_distribution(cache: Cache, version: str = "4.9.8", *, release: str = ""
         "build_jdk": "17.0.15",
     }
     (made / INFO_FILE).write_text(json.dumps(info), encoding="utf-8")
-    cache.listen_on.mkdir(parents=True, exist_ok=True)  # a fake Java cannot compile it
+    listen_on_folder(cache).mkdir(parents=True, exist_ok=True)  # a fake Java cannot compile it
     return publish(cache, version, made)
 
 

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rmqkit.cluster.backends import docker_command, features, java, process
 from rmqkit.cluster.backends.backend import AUTO, DOCKER, PROCESS, Builder, Launcher, RunningCluster
-from rmqkit.cluster.backends.distribution import Cache, jar_list
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution_build import jar_list
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.errors import BackendError, EngineError, MachineError

@@ -31,6 +31,8 @@ from rmqkit.cluster.backends.backend import (
     Sidecars,
     SidecarSpec,
 )
+from rmqkit.cluster.backends.cache import Cache, disk_errors
+from rmqkit.cluster.backends.compiler import compile_listen_on
 from rmqkit.cluster.backends.confinement import (
     choose_public_folder,
     is_public_folder,
@@ -41,17 +43,14 @@ from rmqkit.cluster.backends.confinement import (
 from rmqkit.cluster.backends.distribution import (
     IN_USE_LOCK,
     INFO_FILE,
-    Cache,
     Distribution,
-    build_distribution,
     compile_agent,
     compile_fixes,
-    compile_listen_on,
     compile_program,
-    disk_errors,
     find_distribution,
     folders_of,
 )
+from rmqkit.cluster.backends.distribution_build import build_distribution
 from rmqkit.cluster.backends.java import (
     Java,
     heap_mb,

@@ -24,8 +24,10 @@ from git_host import BRANCH, WARNING, make_repositories, redirect
 from logged import each_message
 from process_parts import fake_java
 
-from rmqkit.cluster.backends import distribution
-from rmqkit.cluster.backends.distribution import Cache, build_distribution, find_distribution
+from rmqkit.cluster.backends import distribution, distribution_build
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution import find_distribution
+from rmqkit.cluster.backends.distribution_build import build_distribution
 from rmqkit.cluster.backends.java import Java
 from rmqkit.cluster.build import BuildRequest, build_failure
 from rmqkit.errors import DistributionError, JavaError, MachineError, UsageError
@@ -183,7 +185,7 @@ def test_a_full_disk_is_reported(machine: Machine, monkeypatch: pytest.MonkeyPat
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device", "rocketmq")
 
-    monkeypatch.setattr(distribution, "publish", full)
+    monkeypatch.setattr(distribution_build, "publish", full)
     with pytest.raises(MachineError, match=r"could not write to rocketmq: No space left on device") as raised:
         build_distribution(REQUEST, cache=cache, javas=[java])
     assert "free some space" in str(raised.value)
@@ -193,7 +195,8 @@ def test_a_full_disk_is_reported(machine: Machine, monkeypatch: pytest.MonkeyPat
 BUILDS = """
 import sys
 from pathlib import Path
-from rmqkit.cluster.backends.distribution import Cache, build_distribution
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution_build import build_distribution
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.cluster.backends.java import find_javas
 build_distribution(
@@ -270,8 +273,8 @@ def test_a_distribution_is_made_of_published_jars_if_it_cannot_be_compiled(
         listed.append((hashlib.sha256(file.read_bytes()).hexdigest(), f"org/{name}"))
     (tmp_path / "list").write_text("".join(f"{digest} {path}\n" for digest, path in listed))
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(distribution, "jar_list", lambda _release: tmp_path / "list")
-    monkeypatch.setattr(distribution, "COMPILER", listed[1])
+    monkeypatch.setattr(distribution_build, "jar_list", lambda _release: tmp_path / "list")
+    monkeypatch.setattr(distribution_build, "COMPILER", listed[1])
     monkeypatch.setenv("MVN_FAILS", "COMPILATION ERROR")
     program = "#!/bin/sh\n"
     installed = [fake_java(tmp_path / number, number, program=program, jdk=jdk) for number, jdk in javas.items()]

@@ -15,8 +15,8 @@ from process_parts import fake_distribution
 from rmqkit.cli import main
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_USAGE
 from rmqkit.cluster import build
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import build_if_missing
-from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.docker import DockerBackend
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.build import BuildInfo, BuildLog

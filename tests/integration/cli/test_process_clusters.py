@@ -11,7 +11,7 @@ import pytest
 from process_parts import fake_distribution, fake_java
 
 from rmqkit.cli.output import EXIT_INTERRUPTED, EXIT_MACHINE, EXIT_OK, EXIT_USAGE
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.process import ProcessBackend, cluster_records, end_cluster
 from rmqkit.cluster.ownership import started_from
 from rmqkit.cluster.ports import reserve_block

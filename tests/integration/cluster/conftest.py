@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from process_parts import fake_distribution, fake_java
 
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.ports import reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec

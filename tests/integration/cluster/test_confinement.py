@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.backends import distribution
+from rmqkit.cluster.backends import compiler, download
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.confinement import readable_by_others
 from rmqkit.cluster.backends.process import ClusterRecord, end_cluster
 from rmqkit.cluster.ownership import Owner
@@ -38,8 +39,8 @@ def test_maven_settings_are_read_only_if_the_compiler_is_missing(
 ) -> None:
     (broken := tmp_path / "broken.xml").write_text("<")
     monkeypatch.setenv("RMQKIT_MAVEN_SETTINGS", str(broken))
-    cache = distribution.Cache(tmp_path)
+    cache = Cache(tmp_path)
     with pytest.raises(DistributionError, match=r"broken\.xml cannot be read"):
-        distribution.fetch_compiler(cache)
-    monkeypatch.setattr(distribution, "_has_checksum", lambda *_: True)
-    assert distribution.fetch_compiler(cache).suffix == ".jar"
+        compiler.fetch_compiler(cache)
+    monkeypatch.setattr(download, "has_checksum", lambda *_: True)
+    assert compiler.fetch_compiler(cache).suffix == ".jar"

@@ -15,7 +15,7 @@ from threading import Thread
 
 import pytest
 
-from rmqkit.cluster.backends.distribution import MAVEN_CENTRAL, Repository, download
+from rmqkit.cluster.backends.download import MAVEN_CENTRAL, Repository, download
 from rmqkit.errors import DistributionError, UsageError
 
 CONTENT = b"a jar"
@@ -138,7 +138,7 @@ def test_ctrl_c_does_not_wait_for_a_mirror_that_does_not_answer(tmp_path: Path) 
         silent.settimeout(60)
         code = (
             "import signal; signal.signal(signal.SIGINT, signal.default_int_handler);"
-            "from rmqkit.cluster.backends.distribution import *;"
+            "from rmqkit.cluster.backends.download import *;"
             f"download({{'a': ''}}, into=Path({str(tmp_path)!r}), ca_bundle=None,"
             f"repository=Repository('http://127.0.0.1:{silent.getsockname()[1]}'))"
         )

@@ -18,7 +18,7 @@ from process_parts import NOT_ROOT, cluster_of, fake_distribution, fake_java
 
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.process import SIDECARS_FOLDER, ProcessBackend, cluster_records, supervisor_answers
 from rmqkit.cluster.backends.supervisor import Supervisor
 from rmqkit.cluster.sidecar import copy_store, run_beside
@@ -201,7 +201,7 @@ def test_only_a_kept_cluster_survives_its_run(machine: ProcessBackend, spec: Clu
 OWNER = """
 import json, sys
 from pathlib import Path
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.spec.spec import ClusterSpec

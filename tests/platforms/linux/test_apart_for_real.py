@@ -18,7 +18,7 @@ from process_parts import cluster_of, fake_distribution, fake_java
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import features, process
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.backends.supervisor import Disk
 from rmqkit.cluster.ports import ports_in_use, reserve_block

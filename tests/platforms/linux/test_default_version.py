@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from git_host import BRANCH, WARNING, make_built_repositories, make_repositories, redirect
 
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import build_if_missing, process_backend
-from rmqkit.cluster.backends.distribution import Cache, unpack_jars
+from rmqkit.cluster.backends.distribution_build import unpack_jars
 from rmqkit.cluster.build import BuildRequest
 from rmqkit.settings import Settings
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from process_parts import AS_USER, USER
 
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]

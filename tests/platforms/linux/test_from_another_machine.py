@@ -19,8 +19,9 @@ from testcontainers.core.config import testcontainers_config
 
 from rmqkit import start_cluster
 from rmqkit.cluster.backends import process
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import build_if_missing
-from rmqkit.cluster.backends.distribution import Cache, find_distribution
+from rmqkit.cluster.backends.distribution import find_distribution
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.errors import MachineError
 from rmqkit.settings import Settings

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rmqkit.cluster.backends.distribution import compile_listen_on
+from rmqkit.cluster.backends.compiler import compile_listen_on
 from rmqkit.cluster.backends.java import LISTEN_ON, LISTEN_ON_OPENS, MAIN_CLASSES, jvm_options, pick_java, required_java
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.spec.layout import TEST_JAVA_OPTS

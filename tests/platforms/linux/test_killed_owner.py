@@ -16,7 +16,7 @@ import pytest
 
 from rmqkit.cluster import Cluster
 from rmqkit.cluster.backends import distribution
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.process import ANY_ADDRESS, ProcessBackend, cluster_records
 from rmqkit.cluster.ports import ports_in_use, reserve_block
 from rmqkit.cluster.spec.spec import ClusterSpec, local_ports_needed
@@ -31,7 +31,7 @@ OWNER = """
 import sys
 from pathlib import Path
 from rmqkit.cluster import Cluster
-from rmqkit.cluster.backends.distribution import Cache
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.cluster.spec.spec import ClusterSpec

@@ -15,7 +15,8 @@ import requests
 from portable_commands import RMQKIT, VERSION, project, run  # noqa: F401 - project is a fixture
 
 from rmqkit import start_cluster
-from rmqkit.cluster.backends.distribution import Cache, compile_program, find_distribution
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution import compile_program, find_distribution
 from rmqkit.cluster.backends.java import find_javas
 from rmqkit.errors import MachineError
 from rmqkit.waiting import Pending, wait_until

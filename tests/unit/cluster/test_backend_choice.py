@@ -11,8 +11,8 @@ import pytest
 from process_parts import fake_java
 
 from rmqkit.cluster.backends import docker
+from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.choice import connect_backend
-from rmqkit.cluster.backends.distribution import Cache
 from rmqkit.cluster.backends.process import ProcessBackend
 from rmqkit.errors import BackendError, EngineError, MachineError
 from rmqkit.settings import Settings

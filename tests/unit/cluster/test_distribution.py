@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from process_parts import fake_distribution
 
-from rmqkit.cluster.backends.distribution import IN_USE_LOCK, Cache, find_distribution
+from rmqkit.cluster.backends.cache import Cache
+from rmqkit.cluster.backends.distribution import IN_USE_LOCK, find_distribution
 from rmqkit.errors import DistributionError
 
 

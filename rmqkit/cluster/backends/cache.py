@@ -8,9 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from rmqkit.cluster.build import (
-    DISK_FULL,
-)
+from rmqkit.cluster.build import DISK_FULL
 from rmqkit.cluster.locks import try_file_lock, wait_for_lock
 from rmqkit.errors import MachineError
 

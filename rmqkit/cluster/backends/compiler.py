@@ -12,10 +12,7 @@ from typing import Final
 from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.download import fetch_jar
 from rmqkit.cluster.backends.java import LISTEN_ON, Java, jvm_locale
-from rmqkit.cluster.build import (
-    checksum_of,
-    own_files,
-)
+from rmqkit.cluster.build import checksum_of, own_files
 from rmqkit.errors import DistributionError
 
 COMPILER: Final = (

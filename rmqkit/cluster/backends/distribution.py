@@ -16,12 +16,7 @@ from rmqkit.cluster.backends.cache import Cache
 from rmqkit.cluster.backends.compiler import compiled, run_build_step
 from rmqkit.cluster.backends.download import fetch_jar, has_checksum
 from rmqkit.cluster.backends.java import Java
-from rmqkit.cluster.build import (
-    BuildInfo,
-    checksum_of,
-    own_files,
-    tag_of,
-)
+from rmqkit.cluster.build import BuildInfo, checksum_of, own_files, tag_of
 from rmqkit.cluster.locks import try_file_lock
 from rmqkit.cluster.spec.versions import vulnerabilities
 from rmqkit.errors import DistributionError, ImageError

@@ -19,12 +19,7 @@ from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree as ET
 
 from rmqkit.cluster.backends.cache import Cache
-from rmqkit.cluster.build import (
-    NO_REPOSITORY,
-    BuildRequest,
-    SparseProgress,
-    failure_hint,
-)
+from rmqkit.cluster.build import NO_REPOSITORY, BuildRequest, SparseProgress, failure_hint
 from rmqkit.errors import DistributionError, UsageError
 from rmqkit.resources import replacing
 from rmqkit.settings import Settings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -16,7 +17,6 @@ type Node = Commented | Mapping[str, Node] | Sequence[Node] | str | int | bool |
 
 _PLAIN = re.compile(r"[A-Za-z_/.][A-Za-z0-9_/.-]*")
 _NOT_TEXT = re.compile(r"(?i)y|n|yes|no|on|off|true|false|null|\.nan|[-+]?\.inf|\.|\.[0-9].*")
-_SHORT_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +56,8 @@ def _scalar(value: Node) -> str:
     if isinstance(value, str):
         if _PLAIN.fullmatch(value) and not _NOT_TEXT.fullmatch(value):
             return value
-        return '"' + "".join(_escape(char) for char in value) + '"'
+        return yaml.safe_dump(value, default_style='"', width=math.inf).removesuffix("\n")
     return "{}" if isinstance(value, Mapping) else "[]"
-
-
-def _escape(char: str) -> str:
-    if char in _SHORT_ESCAPES:
-        return _SHORT_ESCAPES[char]
-    return char if " " <= char <= "~" else f"\\U{ord(char):08x}"
 
 
 YAML_LOADER: Final[Any] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)

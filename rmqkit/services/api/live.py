@@ -152,10 +152,12 @@ class Content:
 class Live:
     """Follows the traffic of a sandbox until it is closed. Any thread may use it.
 
-    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all.
+    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all. With
+    ``bounded``, for ``rmqkit serve``, its histories get no events of clients, and only the newest ones are kept.
     """
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, *, bounded: bool = False) -> None:
+        self._bounded = bounded
         self._sandbox = sandbox
         self._interceptor = sandbox.interceptor
         self._stored = StoredMessages(sandbox.cluster)
@@ -165,7 +167,9 @@ class Live:
         self._judge_at = 0.0
         self._judging = threading.Lock()
         self._closing = threading.Event()
-        self._watch()
+        self._interceptor.watch(self._add, keep_history=not bounded)
+        if bounded:
+            self._interceptor.limit_deliveries(KEPT_EVENTS)
         self._thread = threading.Thread(target=self._keep_trimming, name="rmqkit-window", daemon=True)
         self._thread.start()
 
@@ -182,12 +186,6 @@ class Live:
             self._judged_events = 0
             self._judge_at = 0.0
 
-    def _watch(self) -> None:
-        self._interceptor.watch(self._add)
-
-    def _trim(self) -> None:
-        self._window.trim(keep_findings=False)
-
     def _add(self, event: ClientEvent) -> None:
         self._window.add(event)
 
@@ -195,7 +193,7 @@ class Live:
         pause_s = _TRIM_INTERVAL_S
         while not self._closing.wait(pause_s):
             try:
-                self._trim()
+                self._window.trim(keep_findings=self._bounded)
                 pause_s = _TRIM_INTERVAL_S
             except RmqkitError as error:
                 logger.warning("warning: old events cannot be dropped: %s", error)
@@ -205,7 +203,7 @@ class Live:
 
     @property
     def dropped_from_history(self) -> Dropped:
-        return Dropped()
+        return self.dropped if self._bounded else Dropped()
 
     @property
     def dropped(self) -> Dropped:
@@ -213,10 +211,16 @@ class Live:
 
     def history(self) -> History:
         """Return a history with the events of clients since the reset, as far as they were kept."""
-        return self._sandbox.history
+        if not self._bounded:
+            return self._sandbox.history
+        history = self._window.history()
+        history.start_ns = self._sandbox.history.start_ns
+        return history
 
     def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
         """Judge the clients since the reset."""
+        if self._bounded:
+            return self._window.verdict(fault_events)
         history = copy(self._sandbox.history)
         history.fault_events = list(fault_events)
         return judge_clients(history)
@@ -469,29 +473,6 @@ class Live:
             )
             messages.append(message)
         return messages
-
-
-class BoundedLive(Live):
-    """Keeps only the newest events, for ``rmqkit serve``. The sandbox's histories get no events of clients."""
-
-    def _watch(self) -> None:
-        self._interceptor.watch(self._add, keep_history=False)
-        self._interceptor.limit_deliveries(KEPT_EVENTS)
-
-    def _trim(self) -> None:
-        self._window.trim()
-
-    @property
-    def dropped_from_history(self) -> Dropped:
-        return self.dropped
-
-    def history(self) -> History:
-        history = self._window.history()
-        history.start_ns = self._sandbox.history.start_ns
-        return history
-
-    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
-        return self._window.verdict(fault_events)
 
 
 def _id_of(message: Identity) -> str:

@@ -13,7 +13,7 @@ from rmqkit.errors import FaultError, NotFoundError, RmqkitError
 from rmqkit.faults import Injection, Kill, Step
 from rmqkit.history import History
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.services.api.live import BoundedLive, Live
+from rmqkit.services.api.live import Live
 from rmqkit.services.interceptor.exposure import View
 from rmqkit.services.sandbox import Sandbox
 
@@ -74,7 +74,7 @@ class Session:
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
-        self.live = BoundedLive(sandbox) if bounded else Live(sandbox)
+        self.live = Live(sandbox, bounded=bounded)
 
     def addresses_for(self, client_host: str, own_host: str) -> Addresses:
         """Return the addresses for a client, given both ends of its connection."""

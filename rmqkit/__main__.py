@@ -1,7 +1,5 @@
 """Run the ``rmqkit`` command with ``python -m rmqkit``."""
 
-from __future__ import annotations
-
 import sys
 
 from rmqkit.cli import main

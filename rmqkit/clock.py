@@ -1,7 +1,5 @@
 """The real time, even in a test that freezes or shifts the clock. Brokers always use the real time."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """All exceptions of rmqkit."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

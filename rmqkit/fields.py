@@ -1,7 +1,5 @@
 """The fields of dataclasses as plain values. pydantic checks those that are read from JSON or from text."""
 
-from __future__ import annotations
-
 import inspect
 import reprlib
 from collections.abc import Callable, Mapping

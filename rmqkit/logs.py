@@ -3,8 +3,6 @@
 WARNING is for what the user must see, INFO for progress, and DEBUG for details such as the output of other programs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Package data, temporary files, and a base class for objects with a ``close`` method."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Settings from command-line options, the environment (``RMQKIT_*``) and an ini file, in this order of precedence."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

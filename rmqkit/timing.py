@@ -5,8 +5,6 @@ A profile is a heartbeat interval. With DLedger, followers elect a new leader af
 In Controller mode, every profile but ``stock`` connects slaves to a new master at once (docs/timing.md).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

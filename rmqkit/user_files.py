@@ -1,7 +1,5 @@
 """Read the files that users write or name, within limits of size and nesting (docs/install.md)."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

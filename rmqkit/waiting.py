@@ -1,7 +1,5 @@
 """Wait for conditions, with deadlines and helpful timeout errors. Use it instead of ``time.sleep``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass

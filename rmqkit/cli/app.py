@@ -1,7 +1,5 @@
 """The typer application. The module of a command is imported only to run the command or show its help."""
 
-from __future__ import annotations
-
 import inspect
 from importlib import import_module
 from typing import Annotated, Any, Final

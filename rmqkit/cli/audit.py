@@ -1,7 +1,5 @@
 """``audit``: check that consumers are idempotent, and that sends are atomic with database writes."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import typer

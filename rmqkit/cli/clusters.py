@@ -1,7 +1,5 @@
 """The commands that build, start and stop clusters, and ``kill-leader`` and ``logs``."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Mapping

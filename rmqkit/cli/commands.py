@@ -4,8 +4,6 @@ To add a command, write a function whose parameters are its options (``options``
 and add a line to :data:`COMMANDS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """``drill`` and ``chaos``: break a cluster under traffic, and look for lost messages."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """The keys of broker.conf that rmqkit.toml may set. The file is untrusted, so only harmless keys are allowed."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

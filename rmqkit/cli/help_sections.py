@@ -1,7 +1,5 @@
 """Divides a long list of options in ``--help`` into sections."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from typer.core import TyperCommand

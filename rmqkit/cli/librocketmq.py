@@ -1,7 +1,5 @@
 """The command ``install-librocketmq``."""
 
-from __future__ import annotations
-
 import sys
 from typing import Annotated
 

@@ -4,8 +4,6 @@ The defaults are those of the tutorial's benchmark: ten threads that send "Test"
 and a consumer of group test_consumer_group.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

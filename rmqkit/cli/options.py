@@ -4,8 +4,6 @@ A group of options that belong together is a dataclass. A command that has a par
 options, and gets them as one value.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import os

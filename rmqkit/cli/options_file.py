@@ -3,8 +3,6 @@
 The file may come from anybody, so it chooses no code and no path to write to, and gives no consent.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

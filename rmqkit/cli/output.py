@@ -1,7 +1,5 @@
 """The output of commands: the result on standard output, and an exit code."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

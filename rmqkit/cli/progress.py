@@ -1,7 +1,5 @@
 """Prints what rmqkit logs on standard error."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -1,7 +1,5 @@
 """``rmqkit render``: generate the files of a deployment from its ``cluster.yaml``."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

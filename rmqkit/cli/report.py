@@ -1,7 +1,5 @@
 """``report``: print the verdict of a saved run, and draw its page."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

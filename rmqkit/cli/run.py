@@ -1,7 +1,5 @@
 """``run``: run the user's tests against a new cluster, and repeat them under faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Annotated

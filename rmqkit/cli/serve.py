@@ -1,7 +1,5 @@
 """``serve``: run a cluster, its interceptor and the HTTP API for tests that rmqkit does not start."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Print the result of a run, and draw its page."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from pathlib import Path

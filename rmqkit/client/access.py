@@ -1,7 +1,5 @@
 """Credentials and TLS options, read from the settings or from a client configuration file."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

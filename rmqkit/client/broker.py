@@ -1,7 +1,5 @@
 """Administration requests to one broker, its runtime statistics, and the features of its version."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ and releases queues, and commits offsets. The pull thread reads the brokers' ans
 each queue. If a queue has no new message, the broker holds the pull until one arrives (PullRequestHoldService).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

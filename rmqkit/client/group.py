@@ -3,8 +3,6 @@
 Sources: HeartbeatData, ConsumerData, ProducerData, SubscriptionData, FilterAPI and ClientManageProcessor.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """Messages to send, their ids, and message queues."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """NameServers: topic routes and cluster information."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence

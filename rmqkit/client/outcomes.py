@@ -5,8 +5,6 @@ the source shows that the leader did not append the entry. An appended entry may
 was.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import suppress

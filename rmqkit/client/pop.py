@@ -1,7 +1,5 @@
 """A consumer in POP mode (RocketMQ 5): every member reads all queues, and acknowledges each message by itself."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

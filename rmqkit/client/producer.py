@@ -1,7 +1,5 @@
 """Send messages: to a given queue of a broker, or to the masters of a topic's route."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import secrets

@@ -6,8 +6,6 @@ offset out of range makes a leader write an OffsetMovedEvent message, so the fun
 range first.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Turn the outcome of a send into a record of the history."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rmqkit.client.outcomes import Acknowledged, Refused, SendOutcome

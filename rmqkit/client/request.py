@@ -1,7 +1,5 @@
 """Send one request and check its answer. Access control errors get a hint."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ every transactionCheckInterval (60 s), up to 15 times. Then it drops the message
 (TransactionalMessageServiceImpl.check). Only the leader asks; after a failover, the new leader does.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict, deque

@@ -1,7 +1,5 @@
 """RocketMQ builds: requests, build information and progress output."""
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import json

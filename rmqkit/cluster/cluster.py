@@ -1,7 +1,5 @@
 """``Cluster``: a running RocketMQ cluster that rmqkit started or attached to."""
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Locks that exclude the other processes of this machine, for ports, builds and sidecars."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import logging

@@ -4,8 +4,6 @@ rmqkit only removes what it started itself, and only if the owner has exited and
 every container, network and volume name the cluster, its owner and the machine.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

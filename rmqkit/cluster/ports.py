@@ -1,7 +1,5 @@
 """Free ports for new clusters."""
 
-from __future__ import annotations
-
 import errno
 import random
 import socket

@@ -3,8 +3,6 @@
 Separate from ``status``, because importing the producer takes as long as a whole status query.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Sequence

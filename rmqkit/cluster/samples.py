@@ -1,7 +1,5 @@
 """Sample a cluster's status in the background."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

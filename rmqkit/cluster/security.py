@@ -5,8 +5,6 @@ never appear in the Compose file, the environment, a command line or a label. Th
 containers.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Sequence

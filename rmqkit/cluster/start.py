@@ -1,7 +1,5 @@
 """Start a cluster, or attach to one, as the commands and the fixtures do."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping

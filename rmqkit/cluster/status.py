@@ -9,8 +9,6 @@ A single query cannot tell whether a replica is behind, because under traffic ev
 :class:`LagTracker` compares several.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

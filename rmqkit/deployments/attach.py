@@ -1,7 +1,5 @@
 """Attach to any running cluster. The containers of a deployment are controlled through the engines of its hosts."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Mapping, Sequence

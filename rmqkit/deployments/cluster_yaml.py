@@ -1,7 +1,5 @@
 """Parse a ``cluster.yaml``, and report every mistake with its line."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Mapping, Sequence

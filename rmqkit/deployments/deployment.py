@@ -1,7 +1,5 @@
 """A deployment as ``cluster.yaml`` describes it, and the placement of its processes on the hosts."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import zoneinfo

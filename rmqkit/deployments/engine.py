@@ -1,7 +1,5 @@
 """Ask the Docker engines of a deployment's hosts for its containers."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterable, Mapping, Sequence

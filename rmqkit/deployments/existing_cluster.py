@@ -1,7 +1,5 @@
 """Let the fixtures use a cluster that was up before the tests."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Render the ``.env`` files with which a deployment's hosts run the files in ``compose/``, and write a folder."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Compare the containers on a deployment's hosts with its ``cluster.yaml``."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What ``rmqkit render`` refuses although ``cluster.yaml`` is valid: unsafe clusters, and changes that lose stores."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The checks of a rolling change, for ``rmqkit status --wait``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

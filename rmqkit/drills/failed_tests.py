@@ -1,7 +1,5 @@
 """The report of a failed test: the state of its cluster, and its artifacts. Also the Markdown summary of all tests."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

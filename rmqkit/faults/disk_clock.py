@@ -1,7 +1,5 @@
 """Faults of disks and clocks: power failures, full or slow disks, damaged stores, and skewed clocks."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 from collections.abc import Collection, Mapping, Sequence

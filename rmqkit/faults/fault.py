@@ -1,7 +1,5 @@
 """The interface of faults, the selection of their targets, and how they are reverted."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

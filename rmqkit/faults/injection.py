@@ -1,7 +1,5 @@
 """Inject any fault safely: check the cluster first, record each step and change of leader, always revert the fault."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

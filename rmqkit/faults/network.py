@@ -1,7 +1,5 @@
 """Network faults: partitions, packet loss and slow links, and the iptables and tc rules that cause them."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

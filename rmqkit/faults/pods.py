@@ -1,7 +1,5 @@
 """Faults on Kubernetes: delete a pod, or drain its node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """Process faults: kill, stop, restart or freeze brokers and NameServers; transfer leadership."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

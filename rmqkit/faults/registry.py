@@ -1,7 +1,5 @@
 """All faults by name, and the parser of lists such as ``all,busy:times=5,kill``."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Schedules of faults: generated from a seed, or read from JSON."""
 
-from __future__ import annotations
-
 import json
 import math
 import reprlib

@@ -1,7 +1,5 @@
 """Compute the numbers of a run for figures and tables."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An assessment of a service as text: for a terminal, and as Markdown."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Show the body of a message: as text if that is exact, and otherwise as bytes."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Without pyplot and with fixed settings, equal data gives equal bytes. Text from the run is never parsed as markup.
 """
 
-from __future__ import annotations
-
 import io
 import warnings
 from collections.abc import Iterator, Mapping, Sequence

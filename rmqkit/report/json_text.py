@@ -1,7 +1,5 @@
 """Make JSON readable without changing its values. ``json.dumps`` would round decimals and merge repeated keys."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

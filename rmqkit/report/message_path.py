@@ -1,7 +1,5 @@
 """Lay out the events of one message as a sequence diagram: senders, the broker and handlers, from left to right."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

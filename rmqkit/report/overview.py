@@ -1,7 +1,5 @@
 """The beginning of every result, in the terminal and on the page: the verdict's reason, and a row for each fault."""
 
-from __future__ import annotations
-
 from rmqkit.drills.checks import Timeline, Verdict
 from rmqkit.history.history import (
     CAUGHT_UP,

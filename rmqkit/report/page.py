@@ -1,7 +1,5 @@
 """Create the HTML page of a run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The templates, colours and style that all pages share. They do not need the extra ``report``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

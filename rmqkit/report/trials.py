@@ -1,7 +1,5 @@
 """Save the results of trials or of an audit, and draw their page."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The end of the module has the parsers of their two formats: JSON as fastjson writes it, and Java properties.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

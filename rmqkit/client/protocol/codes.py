@@ -1,7 +1,5 @@
 """Request and response codes of NameServers, brokers and DLedger."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -5,8 +5,6 @@ Headers are JSON. Servers with ``rocketmq.serialize.type=ROCKETMQ`` answer with 
 Sources: RemotingCommand, RocketMQSerializable and NettyDecoder of RocketMQ's remoting module.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -4,8 +4,6 @@ Sources: MessageDecoder, MessageSysFlag, MessageVersion and UtilAll of RocketMQ'
 SendMessageRequestHeaderV2.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import struct

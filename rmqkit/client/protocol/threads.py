@@ -1,7 +1,5 @@
 """The thread dump that RocketMQ's Java client adds to its running info (UtilAll.jstack)."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from itertools import takewhile

@@ -8,8 +8,6 @@ example to check a transaction. The current reader handles them; :func:`read_any
 The socket is non-blocking, because MSG_DONTWAIT is missing on Windows and does not apply to sending on macOS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import select

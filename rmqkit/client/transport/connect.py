@@ -1,7 +1,5 @@
 """Connecting to a server: credentials and TLS settings, addresses, and TCP connections with a deadline."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -1,7 +1,5 @@
 """A pool of channels: one for each address, opened on first use and replaced after it breaks."""
 
-from __future__ import annotations
-
 import math
 import socket
 import threading

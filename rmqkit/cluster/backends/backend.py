@@ -1,8 +1,6 @@
 """The roles of backends, which run clusters. A backend inherits only from the roles that it can fill."""
 # ruff: noqa: ARG002 - the defaults of the interface ignore their arguments
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """What plain processes can reach: the addresses on which they listen, and the files that other users can read."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

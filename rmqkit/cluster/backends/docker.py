@@ -3,8 +3,6 @@
 Importing docker-py takes 0.25 s, so ``choice.docker_backend`` imports this module only when it is needed.
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import json

@@ -1,7 +1,5 @@
 """The ``docker`` command for this machine's engine, and for other hosts by DOCKER_HOST address or context."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

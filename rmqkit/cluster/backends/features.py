@@ -1,8 +1,6 @@
 """What faults and commands may need from a backend. ``Cluster.unsupported_reason`` tells whether a cluster has it."""
 # mypy: disable-error-code="type-abstract"
 
-from __future__ import annotations
-
 from typing import Final
 
 from rmqkit.cluster.backends.backend import Backend, Builder, Containers, Feature, Pods, Sidecars

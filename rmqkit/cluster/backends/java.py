@@ -1,7 +1,5 @@
 """The Java installations of this machine, and the command line of a JVM that runs RocketMQ."""
 
-from __future__ import annotations
-
 import json
 import locale
 import math

@@ -4,8 +4,6 @@ These are the edits of ``images/rocketmq/build/logs-utc-stdout.sh``, which expla
 Python, and Windows has no shell, so both exist; a test compares them.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Pack a broker's store as ``cluster/programs/pack-store.sh`` does, on systems without GNU tar."""
 
-from __future__ import annotations
-
 import tarfile
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The process backend: clusters as plain ``java`` processes of this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

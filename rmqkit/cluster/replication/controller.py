@@ -4,8 +4,6 @@ Sources: ControllerRequestProcessor and ReplicasInfoManager of 5.3.2.
 """
 # ruff: noqa: ARG002 - a mode does not need every argument of the interface
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress

@@ -5,8 +5,6 @@ Sources: DLedgerServer.handleMetadata and DLedgerLeaderElector.handleHeartBeat, 
 """
 # ruff: noqa: ARG002 - a mode does not need every argument of the interface
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -1,8 +1,6 @@
 """The modes without elections: a master with slaves, and single brokers."""
 # ruff: noqa: ARG002 - a mode does not need every argument of the interface
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from rmqkit.client.broker import BrokerClient

@@ -1,8 +1,6 @@
 """The interface of a replication mode, and the values that it returns."""
 # ruff: noqa: ARG002 - a mode does not need every argument of the interface
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Derive broker.conf, namesrv.conf and rmq-proxy.json from a specification."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from rmqkit.cluster.replication import Membership, mode_of

@@ -1,7 +1,5 @@
 """Render the Compose file of a local cluster. Hosts run the files in ``compose/`` instead."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """The keys of broker.conf and namesrv.conf and their types, from the table that the image's entrypoint uses too."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The default ports, users, labels and configuration of clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

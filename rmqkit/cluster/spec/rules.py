@@ -1,7 +1,5 @@
 """Validate single fields of a specification. The ``check_*`` functions raise SpecError."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Mapping

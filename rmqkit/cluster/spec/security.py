@@ -1,7 +1,5 @@
 """Access control (``plain_acl.yml``) and TLS. Specifications contain the paths of secrets, never the secrets."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

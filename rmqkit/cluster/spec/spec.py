@@ -1,7 +1,5 @@
 """``ClusterSpec``: the NameServers, groups and brokers of a cluster."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping

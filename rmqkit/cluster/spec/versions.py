@@ -1,7 +1,5 @@
 """RocketMQ releases with DLedger, their features and their published vulnerabilities."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Write YAML with comments, and reject files that would need much memory, much time or deep recursion."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The client for the API server: requests, WebSockets, and their errors."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

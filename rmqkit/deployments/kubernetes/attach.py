@@ -1,7 +1,5 @@
 """Attach to the cluster in a Kubernetes namespace."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The Kubernetes backend: break the processes, pods and nodes of a namespace, and undo that."""
 
-from __future__ import annotations
-
 import io
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

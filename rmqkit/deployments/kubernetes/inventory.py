@@ -1,7 +1,5 @@
 """The pods and Services of a namespace, and which container an address leads to. This module does no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Signals for the JVM of a container."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from typing import NamedTuple

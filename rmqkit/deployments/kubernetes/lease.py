@@ -1,7 +1,5 @@
 """The Lease that reserves a namespace for the faults of one process."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

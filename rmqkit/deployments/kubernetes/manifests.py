@@ -1,7 +1,5 @@
 """Render a deployment as Kubernetes manifests: each process gets a StatefulSet, a claim and a stable address."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import textwrap

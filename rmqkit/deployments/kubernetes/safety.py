@@ -1,7 +1,5 @@
 """Whether a pod may be broken: its labels must consent, and it must come back with its data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Connections to pods from outside Kubernetes, through the API server."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Ask the cluster of a failed run for everything that tells the known bugs apart."""
 
-from __future__ import annotations
-
 import re
 import tarfile
 from collections import Counter, defaultdict, deque

@@ -1,7 +1,5 @@
 """Collect a cluster's specification, status samples and logs during a run."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import tarfile

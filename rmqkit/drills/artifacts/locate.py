@@ -1,7 +1,5 @@
 """Find out where lost messages are: ask every replica of a group, read its store files, and classify each message."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The folder of a saved run: write it, read it back, and render its verdict as Markdown."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

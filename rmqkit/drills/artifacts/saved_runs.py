@@ -1,7 +1,5 @@
 """Save a run with its verdict, and judge a saved run again."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path

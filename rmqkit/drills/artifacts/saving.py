@@ -1,7 +1,5 @@
 """Find a place for the folder of a run, and save it there. Every command and the pytest plugin use :func:`save_run`."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import sys

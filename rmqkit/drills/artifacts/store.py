@@ -3,8 +3,6 @@
 In DLedger mode, the log has entries, each with a header and a message. In all other modes it has only the messages.
 """
 
-from __future__ import annotations
-
 import mmap
 import re
 import struct

@@ -1,7 +1,5 @@
 """The known bugs, as ``known_bugs.toml`` describes them."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Compare a failed run with the known bugs. The result is a suggestion, and never changes the verdict."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Warn about running brokers whose version or settings are known to lose messages or allow remote commands."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The senders and handlers in a history, and what faults did to their messages."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The wire does not show what a service did with a message. So whatever a correct 
 ``serve`` drops old events. If a rule relies on the absence of an earlier event, see ``services/api/window.py``.
 """
 
-from __future__ import annotations
-
 from rmqkit.drills.checks.rules import DOUBT, NOTE, VIOLATION, Rule
 from rmqkit.history import TEST_PRODUCER
 

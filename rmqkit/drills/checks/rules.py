@@ -12,8 +12,6 @@ row of a result is one occurrence. ``about`` names its subject, such as a replic
 ``delay_grace_s`` in nanoseconds; ``_write_rows`` in ``verdict.py`` adds them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """Summarize what the interceptor recorded, and follow single messages from their send to their commit."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The rules and the counts for the workloads of a run (``load/workloads.py``). ``rules.py`` explains their form."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from rmqkit.drills.checks.rules import DOUBT, NOTE, RULES, VIOLATION, DerivedTable, Rule

@@ -1,7 +1,5 @@
 """The threads that send and receive messages, for every driver: a load's workers and a test's steady traffic."""
 
-from __future__ import annotations
-
 import math
 import random
 import secrets

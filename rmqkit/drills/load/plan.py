@@ -1,7 +1,5 @@
 """Plans for sending and receiving, and the pace of the senders."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Check a cluster before a load test, and create the topic and the consumer group."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """Record a run in the history: sends, deliveries, committed offsets, and the messages of every replica."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

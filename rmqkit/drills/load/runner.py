@@ -1,7 +1,5 @@
 """Run one load from start to end. A load can be stopped gracefully at any time."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

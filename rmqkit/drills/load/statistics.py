@@ -1,7 +1,5 @@
 """Counts and latencies of a load, and their summary."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections import Counter

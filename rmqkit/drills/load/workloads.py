@@ -1,7 +1,5 @@
 """The kinds of messages that a run sends and receives. Their rules are in ``drills/checks/workload_rules.py``."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """The steps of one run: inject faults under traffic, read every replica back and judge the history."""
 
-from __future__ import annotations
-
 import logging
 import re
 import secrets

@@ -1,7 +1,5 @@
 """The description of a run. Each field is an option of the commands, and is saved and repeated with it."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

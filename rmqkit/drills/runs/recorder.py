@@ -1,7 +1,5 @@
 """Record a run and save it."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Start the cluster that a plan describes, and do a whole run on it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path

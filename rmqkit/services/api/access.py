@@ -1,7 +1,5 @@
 """Decide which requests may reach the HTTP API and the live page. See SECURITY.md."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from typing import Final

@@ -1,7 +1,5 @@
 """The data and actions behind the live page, which polls them."""
 
-from __future__ import annotations
-
 import codecs
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """The live page: three files without data, and the parts that its script polls. See docs/serve.md."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from functools import cache
 from typing import Final

@@ -1,7 +1,5 @@
 """The requests of the HTTP API, and its errors. The docstrings here are part of the OpenAPI description."""
 
-from __future__ import annotations
-
 import json
 import traceback
 from collections.abc import Callable, Mapping

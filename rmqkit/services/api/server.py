@@ -1,7 +1,5 @@
 """Serve the HTTP API in a thread, by default on loopback."""
 
-from __future__ import annotations
-
 import importlib
 import secrets
 import socket

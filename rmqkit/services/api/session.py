@@ -1,7 +1,5 @@
 """The state behind the HTTP API: the faults that were injected through it."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterable

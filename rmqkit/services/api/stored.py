@@ -1,7 +1,5 @@
 """Read recorded messages from the brokers. An event has only the beginning of a body, and no properties."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

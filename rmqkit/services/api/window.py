@@ -1,7 +1,5 @@
 """The newest events of clients, with the counts and the findings of those that were dropped."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Iterable, Sequence

@@ -96,8 +96,9 @@ def create_fault(kind: str | type[Fault], /, **values: object) -> Fault:
 
 def _with_possible_targets(fault: Fault) -> Fault:
     """Raise UsageError for a word that is no role, before a cluster is started. The id of a peer has a digit."""
-    targets = (fault.target, getattr(fault, "to", "leader")) if isinstance(fault, PeerFault) else ()
-    for target in targets:
+    if not isinstance(fault, PeerFault) or not fault.__module__.startswith("rmqkit."):  # others may add roles
+        return fault
+    for target in (fault.target, getattr(fault, "to", "leader")):
         if re.fullmatch(r"[A-Za-z]+", word := target.rpartition("/")[2]) and word not in ROLES:
             hint = f"write a peer such as n1, or a role: {', '.join(ROLES)}; the master is the leader"
             raise UsageError(f"there is no peer or role {word!r} for fault {fault.kind!r}", hint=hint)

@@ -13,7 +13,7 @@ import pytest
 
 from rmqkit.errors import UsageError
 from rmqkit.faults import Fault, Isolate, Kill, Schedule, register_fault, registry
-from rmqkit.faults.registry import FaultChoice, UnderTest, fault_schemas, parse_faults
+from rmqkit.faults.registry import FaultChoice, UnderTest, create_fault, fault_schemas, parse_faults
 from rmqkit.history.traffic import Traffic
 from rmqkit.services.message_faults import Busy, FlushTimeout, NoRoute, SlowAck
 
@@ -105,3 +105,13 @@ def test_an_installed_package_can_bring_a_fault(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     output = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True, timeout=60)
     assert output == "inject ours 2 times\n"
+
+
+def test_a_fault_from_elsewhere_may_have_roles_of_its_own() -> None:
+    @dataclass(frozen=True)
+    class KillFollowers(Kill):
+        pass
+
+    assert create_fault(KillFollowers, target="followers") == KillFollowers("followers")
+    with pytest.raises(UsageError, match="no peer or role 'followers'"):
+        create_fault(Kill, target="followers")

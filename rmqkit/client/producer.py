@@ -1,7 +1,5 @@
 """Send messages: to a given queue of a broker, or to the masters of a topic's route."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import secrets
@@ -430,6 +428,7 @@ class Producer:
         properties: Mapping[str, str] | None = None,
         delay_level: int = 0,
         sharding_key: str = "",
+        id_as_key: bool = True,
         queue_id: int | None = None,
         retries: int = 0,
     ) -> SendOutcome:
@@ -448,6 +447,7 @@ class Producer:
             properties=properties or {},
             delay_level=delay_level,
             sharding_key=sharding_key,
+            id_as_key=id_as_key,
         )
         return self.send_message(message, queue_id=queue_id, retries=retries)
 

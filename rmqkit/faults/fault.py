@@ -1,7 +1,5 @@
 """The interface of faults, the selection of their targets, and how they are reverted."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -74,6 +72,7 @@ class CountedRevert:
     """The :data:`Revert` of a fault that counts its ``hits``. ``wait`` waits for those that are under way."""
 
     hits: Callable[[], int]
+    is_used_up: Callable[[], bool]
     wait: Callable[[], None]
     undo: Callable[[], None]
 

@@ -1,7 +1,5 @@
 """Inject any fault safely: check the cluster first, record each step and change of leader, always revert the fault."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -216,6 +214,11 @@ class Injection:
     def hits(self) -> int | None:
         """How often a message fault has hit so far; None for other faults."""
         return self._revert.hits() if isinstance(self._revert, CountedRevert) else None
+
+    @property
+    def is_used_up(self) -> bool:
+        """Whether a message fault has had all its ``times``, and hits nothing more."""
+        return isinstance(self._revert, CountedRevert) and self._revert.is_used_up()
 
     @property
     def victim(self) -> Peer:

@@ -1,7 +1,5 @@
 """RocketMQ releases with DLedger, their features and their published vulnerabilities."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -67,6 +65,11 @@ def in_ranges(number: tuple[int, ...] | None, ranges: Sequence[str]) -> bool:
         if (first is None or first <= number) and (end is None or number < end):
             return True
     return False
+
+
+def is_possible_release(version: str) -> bool:
+    """Return whether a version is a release with DLedger, or is newer than those that rmqkit knows."""
+    return version in NOT_AVAILABLE or (release(version) is not None and not unavailable_reason(version))
 
 
 def unavailable_reason(version: str) -> str:

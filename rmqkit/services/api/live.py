@@ -1,7 +1,5 @@
 """The data and actions behind the live page, which polls them."""
 
-from __future__ import annotations
-
 import codecs
 import hashlib
 import logging
@@ -25,7 +23,7 @@ from rmqkit.errors import FaultError, NotFoundError, NotSupportedError, RmqkitEr
 from rmqkit.history import TEST_PRODUCER, ClientEvent, EventKind, History
 from rmqkit.history.history import Event
 from rmqkit.history.table import escape_surrogates
-from rmqkit.services.api.stored import TIMEOUT_S, TRANSFERS, Identity, StoredMessages, identity
+from rmqkit.services.api.stored import TIMEOUT_S, TRANSFERS, Identity, StoredMessages, contains, identity, may_be_stored
 from rmqkit.services.api.window import KEPT_EVENTS, Dropped, Totals, Window
 from rmqkit.services.delays import store_copy
 from rmqkit.services.interceptor.deliveries import fields_of
@@ -123,7 +121,7 @@ class MessagePage:
 
     Pass ``newer`` or ``older`` as ``start`` to get the previous or next page. Each is None if there is no such page.
     An empty ``start`` selects the first page. ``partly_searched`` other messages do not match in their recorded
-    beginning, and their rest could not be read.
+    beginning, and their rest could not be read. That leaves out refused messages, which no broker has.
     """
 
     messages: list[Message]
@@ -152,10 +150,12 @@ class Content:
 class Live:
     """Follows the traffic of a sandbox until it is closed. Any thread may use it.
 
-    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all.
+    The page shows the newest events. The sandbox's history keeps all of them, and the verdict covers all. With
+    ``bounded``, for ``rmqkit serve``, its histories get no events of clients, and only the newest ones are kept.
     """
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, *, bounded: bool = False) -> None:
+        self._bounded = bounded
         self._sandbox = sandbox
         self._interceptor = sandbox.interceptor
         self._stored = StoredMessages(sandbox.cluster)
@@ -165,7 +165,9 @@ class Live:
         self._judge_at = 0.0
         self._judging = threading.Lock()
         self._closing = threading.Event()
-        self._watch()
+        self._interceptor.watch(self._add, keep_history=not bounded)
+        if bounded:
+            self._interceptor.limit_deliveries(KEPT_EVENTS)
         self._thread = threading.Thread(target=self._keep_trimming, name="rmqkit-window", daemon=True)
         self._thread.start()
 
@@ -182,12 +184,6 @@ class Live:
             self._judged_events = 0
             self._judge_at = 0.0
 
-    def _watch(self) -> None:
-        self._interceptor.watch(self._add)
-
-    def _trim(self) -> None:
-        self._window.trim(keep_findings=False)
-
     def _add(self, event: ClientEvent) -> None:
         self._window.add(event)
 
@@ -195,7 +191,7 @@ class Live:
         pause_s = _TRIM_INTERVAL_S
         while not self._closing.wait(pause_s):
             try:
-                self._trim()
+                self._window.trim(keep_findings=self._bounded)
                 pause_s = _TRIM_INTERVAL_S
             except RmqkitError as error:
                 logger.warning("warning: old events cannot be dropped: %s", error)
@@ -205,7 +201,7 @@ class Live:
 
     @property
     def dropped_from_history(self) -> Dropped:
-        return Dropped()
+        return self.dropped if self._bounded else Dropped()
 
     @property
     def dropped(self) -> Dropped:
@@ -213,10 +209,16 @@ class Live:
 
     def history(self) -> History:
         """Return a history with the events of clients since the reset, as far as they were kept."""
-        return self._sandbox.history
+        if not self._bounded:
+            return self._sandbox.history
+        history = self._window.history()
+        history.start_ns = self._sandbox.history.start_ns
+        return history
 
     def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
         """Judge the clients since the reset."""
+        if self._bounded:
+            return self._window.verdict(fault_events)
         history = copy(self._sandbox.history)
         history.fault_events = list(fault_events)
         return judge_clients(history)
@@ -354,6 +356,7 @@ class Live:
         if start:
             first = next((index for index, each in enumerate(found) if _id_of(each) == start), len(found))
         end = first + limit
+        stored = {identity(event) for event in listed if may_be_stored(event)}
         newer = _id_of(found[first - limit]) if first > limit else ""
         return MessagePage(
             messages=self._follow(found[first:end], events),
@@ -361,16 +364,14 @@ class Live:
             skipped=first,
             newer=newer if first else None,
             older=_id_of(found[end]) if end < len(found) else None,
-            partly_searched=len(newest_first) - len(matches),
+            partly_searched=len(stored - matches.keys()),
         )
 
     def _search(self, key: str, events: Sequence[ClientEvent]) -> dict[Identity, bool]:
         """Return whether each message has a key, as far as that is known. The query of ``traces`` is too slow."""
         matches = {}
         for event in events:
-            if not key or any(
-                key in text.casefold() for text in (event.message_id, event.keys, event.tags, event.body)
-            ):
+            if not key or contains(key, event.body, event.message_id, event.keys, event.tags):
                 matches[identity(event)] = True
         others = [event for event in events if identity(event) not in matches]
         return matches | self._stored.search(key, others) if others else matches
@@ -470,29 +471,6 @@ class Live:
             )
             messages.append(message)
         return messages
-
-
-class BoundedLive(Live):
-    """Keeps only the newest events, for ``rmqkit serve``. The sandbox's histories get no events of clients."""
-
-    def _watch(self) -> None:
-        self._interceptor.watch(self._add, keep_history=False)
-        self._interceptor.limit_deliveries(KEPT_EVENTS)
-
-    def _trim(self) -> None:
-        self._window.trim()
-
-    @property
-    def dropped_from_history(self) -> Dropped:
-        return self.dropped
-
-    def history(self) -> History:
-        history = self._window.history()
-        history.start_ns = self._sandbox.history.start_ns
-        return history
-
-    def verdict(self, fault_events: Iterable[Event] = ()) -> Verdict:
-        return self._window.verdict(fault_events)
 
 
 def _id_of(message: Identity) -> str:

@@ -1,7 +1,5 @@
 """The state behind the HTTP API: the faults that were injected through it."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterable
@@ -13,7 +11,7 @@ from rmqkit.errors import FaultError, NotFoundError, RmqkitError
 from rmqkit.faults import Injection, Kill, Step
 from rmqkit.history import History
 from rmqkit.history.history import NO_EFFECT
-from rmqkit.services.api.live import BoundedLive, Live
+from rmqkit.services.api.live import Live
 from rmqkit.services.interceptor.exposure import View
 from rmqkit.services.sandbox import Sandbox
 
@@ -43,7 +41,10 @@ class Addresses:
 
 @dataclass(frozen=True, slots=True)
 class FaultStatus:
-    """A fault that was injected through the API. It is active until it is undone. Only message faults have hits."""
+    """A fault that was injected through the API. It is active until it is undone. Only message faults have hits.
+
+    One that is `used_up` has had all its `times`, and hits nothing more.
+    """
 
     id: int
     fault: str
@@ -51,6 +52,7 @@ class FaultStatus:
     target: str
     active: bool
     hits: int | None
+    used_up: bool
 
 
 class Session:
@@ -70,7 +72,7 @@ class Session:
         self._active: dict[int, ExitStack] = {}
         self._lock = threading.Lock()
         self._closed = False
-        self.live = BoundedLive(sandbox) if bounded else Live(sandbox)
+        self.live = Live(sandbox, bounded=bounded)
 
     def addresses_for(self, client_host: str, own_host: str) -> Addresses:
         """Return the addresses for a client, given both ends of its connection."""
@@ -122,7 +124,10 @@ class Session:
         if isinstance(injection, FaultStatus):
             return injection
         fault = injection.fault
-        return FaultStatus(fault_id, fault.kind, str(fault), injection.target, fault_id in self._active, injection.hits)
+        active = fault_id in self._active
+        return FaultStatus(
+            fault_id, fault.kind, str(fault), injection.target, active, injection.hits, injection.is_used_up
+        )
 
     def faults(self) -> list[FaultStatus]:
         """Return all faults, including those that were undone."""

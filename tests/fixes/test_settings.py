@@ -27,7 +27,7 @@ OTHERS = {
     "longPollingEnable": "false",
     "waitTimeMillsInSendQueue": "0",
 }
-AT_THE_START = {"autoCreateTopicEnable": "false", "sendMessageThreadPoolNums": "1"}
+AT_THE_START = {"autoCreateTopicEnable": "false", "enablePropertyFilter": "false", "sendMessageThreadPoolNums": "1"}
 TRANSACTIONAL = "TRAN_MSG\x01true\x02PGROUP\x01shop\x02"
 
 

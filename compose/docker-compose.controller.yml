@@ -114,6 +114,8 @@ x-broker-environment: &broker-environment
   # Slaves copy all topics at once. With pages, they may miss one (rocketmq #11041).
   RMQ_CONF_enableSplitMetadata: "false"
   RMQ_CONF_sendMessageThreadPoolNums: ${RMQ_SEND_THREADS:-auto}
+  # Without this key, a consumer with an SQL92 filter fails at its start.
+  RMQ_CONF_enablePropertyFilter: "true"
   RMQ_CONF_fileReservedTime: ${RMQ_RETENTION_HOURS:-72}
   RMQ_CONF_autoCreateTopicEnable: ${RMQ_AUTO_CREATE_TOPICS:-true}
   # By RocketMQ's default, a disk that is 85% full loses its oldest messages, even if nobody has read them.

@@ -44,6 +44,8 @@ def broker_config(spec: ClusterSpec, group: GroupSpec, peer: PeerSpec) -> dict[s
     }
     if spec.topology is Topology.LOCAL:
         config |= mode.local_broker_config()
+    else:
+        config["enablePropertyFilter"] = "true"  # test clusters have it in layout.TEST_CONFIG
     if spec.topology is Topology.HOST or spec.fixes:
         config["flushDiskType"] = "SYNC_FLUSH"
     if spec.acl is not None:

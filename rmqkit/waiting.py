@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from typing import Any
 
-from rmqkit.errors import UsageError, WaitTimeoutError, error_summary
+from rmqkit.errors import RmqkitError, UsageError, WaitTimeoutError, error_summary
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,3 +101,66 @@ def wait_until[T](
         time.sleep(interval_s)
         if time.monotonic() == started:
             raise UsageError(f"cannot wait until {label}: time.monotonic is frozen", hint="see docs/fixtures.md")
+
+
+class ThreadGroup:
+    """Runs ``work(number, stop)`` in one thread per number and keeps the first error for :meth:`check`."""
+
+    def __init__(self, work: Callable[[int, threading.Event], None], numbers: range, *, name: str) -> None:
+        self.stop = threading.Event()
+        self.failure: BaseException | None = None
+        """The first error of a thread."""
+        self._work = work
+        self._threads = [
+            threading.Thread(target=self._run, args=(number,), name=f"{name}-{number}", daemon=True)
+            for number in numbers
+        ]
+
+    def start(self) -> None:
+        try:
+            for thread in self._threads:
+                thread.start()
+        except BaseException:  # Ctrl-C, or too many threads
+            self.stop.set()
+            raise
+
+    @property
+    def running(self) -> list[str]:
+        """The names of the threads that have not ended."""
+        return [thread.name for thread in self._threads if thread.is_alive()]
+
+    def check(self) -> None:
+        """Raise the first error of a thread, if any. Cluster problems are recorded as outcomes instead."""
+        if self.failure is not None:
+            raise self.failure
+
+    def wait_until(
+        self, probe: Callable[[], bool | Pending], *, check: Callable[[], object] = bool, **options: Any
+    ) -> None:
+        """Wait as :func:`wait_until` does, but call ``check`` meanwhile, and raise a thread's error at once."""
+
+        def checked_probe() -> bool | Pending:
+            check()
+            self.check()
+            return probe()
+
+        wait_until(checked_probe, **options)
+
+    def join(self, timeout_s: float) -> None:
+        """Stop all threads and wait for them. Raises RmqkitError with the names of those that do not end."""
+        self.stop.set()
+        deadline = Deadline.after(timeout_s)
+        for thread in self._threads:
+            if thread.ident is not None:
+                thread.join(timeout=deadline.left_s)
+        if self.running:
+            raise RmqkitError(
+                f"traffic did not end: {', '.join(self.running)} still running; those sends are not in the history",
+                hint="this is a bug in rmqkit: a send is bounded by timeout_s for each NameServer and for the broker",
+            )
+
+    def _run(self, number: int) -> None:
+        try:
+            self._work(number, self.stop)
+        except BaseException as error:  # noqa: BLE001 - raised by check()
+            self.failure = self.failure or error

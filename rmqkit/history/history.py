@@ -446,6 +446,8 @@ class History:
         self.parent: History | None = None
         """A longer history of which this one is a part. It gets the events of clients and faults, too."""
         self.workloads: list[WorkloadRecord] = []
+        self.under_way: dict[int, list[str]] = {}
+        """The topic of each message that a broker may have stored before its send is recorded, by its sender."""
         self.incomplete = ""
         """Why a part of the run is missing, or an empty string. An incomplete history is judged as INCONCLUSIVE."""
         self.run_prefixes: tuple[str, ...] = ()

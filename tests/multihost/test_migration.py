@@ -30,12 +30,11 @@ from rmqkit.cluster.ownership import Owner
 from rmqkit.cluster.spec.layout import EVERYWHERE, TEST_CONFIG, TEST_JAVA_OPTS
 from rmqkit.drills.checks import Thresholds, VerdictStatus, judge
 from rmqkit.drills.load import read_back
-from rmqkit.drills.load.clients import ThreadGroup
 from rmqkit.drivers import Target
 from rmqkit.drivers.java import JavaConsumer, JavaContainer, JavaProcess, JavaProducer
 from rmqkit.errors import RmqkitError
 from rmqkit.history import History, Outcome, ReceiveRecord, SendRecord
-from rmqkit.waiting import Pending, wait_until
+from rmqkit.waiting import Pending, ThreadGroup, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

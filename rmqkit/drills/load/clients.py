@@ -26,7 +26,7 @@ from rmqkit.drivers import BUILT_IN
 from rmqkit.errors import NotFoundError, RmqkitError, UsageError, WaitTimeoutError, error_summary
 from rmqkit.history import History
 from rmqkit.resources import Closing
-from rmqkit.waiting import Deadline, Pending, wait_until
+from rmqkit.waiting import Deadline, Pending, ThreadGroup
 
 
 def _take_all[T](rows: list[T]) -> list[T]:
@@ -34,66 +34,6 @@ def _take_all[T](rows: list[T]) -> list[T]:
     batch = rows[:]
     del rows[: len(batch)]
     return batch
-
-
-class ThreadGroup:
-    """Runs ``work(number, stop)`` in one thread per number and keeps the first error for :meth:`check`."""
-
-    def __init__(self, work: Callable[[int, threading.Event], None], numbers: range, *, name: str) -> None:
-        self.stop = threading.Event()
-        self.failure: BaseException | None = None
-        """The first error of a thread."""
-        self._work = work
-        self._threads = [
-            threading.Thread(target=self._run, args=(number,), name=f"{name}-{number}", daemon=True)
-            for number in numbers
-        ]
-
-    def start(self) -> None:
-        try:
-            for thread in self._threads:
-                thread.start()
-        except BaseException:  # Ctrl-C, or too many threads
-            self.stop.set()
-            raise
-
-    @property
-    def running(self) -> list[str]:
-        """The names of the threads that have not ended."""
-        return [thread.name for thread in self._threads if thread.is_alive()]
-
-    def check(self) -> None:
-        """Raise the first error of a thread, if any. Cluster problems are recorded as outcomes instead."""
-        if self.failure is not None:
-            raise self.failure
-
-    def wait_until(self, probe: Callable[[], bool | Pending], **options: Any) -> None:
-        """Wait as :func:`~rmqkit.waiting.wait_until` does, but raise the first error of a thread at once."""
-
-        def checked_probe() -> bool | Pending:
-            self.check()
-            return probe()
-
-        wait_until(checked_probe, **options)
-
-    def join(self, timeout_s: float) -> None:
-        """Stop all threads and wait for them. Raises RmqkitError with the names of those that do not end."""
-        self.stop.set()
-        deadline = Deadline.after(timeout_s)
-        for thread in self._threads:
-            if thread.ident is not None:
-                thread.join(timeout=deadline.left_s)
-        if self.running:
-            raise RmqkitError(
-                f"traffic did not end: {', '.join(self.running)} still running; those sends are not in the history",
-                hint="this is a bug in rmqkit: a send is bounded by timeout_s for each NameServer and for the broker",
-            )
-
-    def _run(self, number: int) -> None:
-        try:
-            self._work(number, self.stop)
-        except BaseException as error:  # noqa: BLE001 - raised by check()
-            self.failure = self.failure or error
 
 
 # -- Receiving
@@ -160,25 +100,21 @@ class Consumers:
         self._received: list[ReceivedRow] = []
         self._record = record or self._received.extend
         self._views: dict[int, _MemberView] = {}
-        self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load-consumer")
+        self.threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load-consumer")
         self._has_joined = False
         self.problem: str = ""
 
     def __enter__(self) -> Self:
-        self._threads.start()
+        self.threads.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            if not self._threads.stop.is_set():  # else finish() has already waited and reported
+            if not self.threads.stop.is_set():  # else finish() has already waited and reported
                 self.finish()
         except RmqkitError:
             if kind is None:
                 raise
-
-    @property
-    def failure(self) -> BaseException | None:
-        return self._threads.failure
 
     def take(self) -> list[ReceivedRow]:
         """Return the messages that were received since the last call."""
@@ -186,7 +122,7 @@ class Consumers:
 
     def finish(self) -> None:
         """End all members; :meth:`take` then returns their last messages. Raises RmqkitError if one does not end."""
-        self._threads.join(_JOIN_TIMEOUT_S)
+        self.threads.join(_JOIN_TIMEOUT_S)
 
     @property
     def lag(self) -> dict[str, int]:
@@ -209,13 +145,12 @@ class Consumers:
         """Wait until the members have all ``queues`` of the topic, and call ``check`` meanwhile."""
 
         def probe() -> bool | Pending:
-            check()
             count = sum(view.queues for view in tuple(self._views.values()))
             return count >= queues or Pending(f"{count} of {queues} queues {self.problem}".strip())
 
         hint = "does the group have other members? Choose another group with --consumer-group"
         label = f"{self.plan.consumer_group} has every queue"
-        self._threads.wait_until(probe, label=label, timeout_s=timeout_s, hint=hint)
+        self.threads.wait_until(probe, check=check, label=label, timeout_s=timeout_s, hint=hint)
 
     def _work(self, number: int, stop: threading.Event) -> None:
         turns = random.Random(f"{self._seed}/{number}") if self._seed and number else None
@@ -424,7 +359,7 @@ def longest_end_s(nameservers: Sequence[str], timeout_s: float) -> float:
 
 
 class WorkerPool(Closing):
-    """All senders of ``plan``. Call :meth:`start`, :meth:`take` while :attr:`running`, and :meth:`finish`."""
+    """All senders of ``plan``. Call :meth:`start`, :meth:`take` while they run, and :meth:`finish`."""
 
     def __init__(
         self,
@@ -439,7 +374,7 @@ class WorkerPool(Closing):
         self._nameservers = nameservers
         self._pool = ChannelPool(security=security)
         self._sends: list[SendRow] = []
-        self._threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load")
+        self.threads = ThreadGroup(self._work, range(plan.threads), name="rmqkit-load")
         self._workers: list[Worker] = []
         self.cpu_s = 0.0
         """The processor time of this process from :meth:`start` to :meth:`finish`."""
@@ -456,29 +391,21 @@ class WorkerPool(Closing):
             for number in range(self.plan.threads)
         ]
         self.cpu_s = -time.process_time()
-        self._threads.start()
+        self.threads.start()
 
     def stop(self) -> None:
         """Stop sending. :meth:`take` still returns the outcomes of pending sends."""
         self._stopped_ns = self._stopped_ns or time.monotonic_ns()
-        self._threads.stop.set()
+        self.threads.stop.set()
 
     def close(self) -> None:
         """Stop the threads without waiting for them."""
         self.stop()
         self._pool.close()
 
-    @property
-    def running(self) -> bool:
-        return bool(self._threads.running)
-
-    @property
-    def failure(self) -> BaseException | None:
-        return self._threads.failure
-
     def take(self) -> list[SendRow]:
         """Return the sends that finished since the last call. If a thread failed, stop the other threads."""
-        if self.failure is not None:
+        if self.threads.failure is not None:
             self.stop()
         return _take_all(self._sends)
 
@@ -486,7 +413,7 @@ class WorkerPool(Closing):
         """Stop and wait for all threads. Raises RmqkitError if one does not end."""
         self.stop()
         try:
-            self._threads.join(self.longest_end_s)
+            self.threads.join(self.longest_end_s)
         finally:
             self.cpu_s += time.process_time()
 
@@ -567,6 +494,7 @@ class SteadyTraffic:
         earlier_runs = len(self._history.run_prefixes)
         self._name_prefix = f"{earlier_runs}-" if earlier_runs else ""
         self._history.add_run_prefix(f"{self.run}-")
+        self._history.under_way[id(self)] = [self._plan.topic] * self._plan.threads * self._plan.batch
         self._start_ns = time.monotonic_ns()
         self._threads.start()
         return self
@@ -577,6 +505,7 @@ class SteadyTraffic:
         except RmqkitError:
             if kind is None and self._threads.failure is None:
                 raise
+        self._history.under_way.pop(id(self), None)
         if kind is None:
             self._threads.check()
 
@@ -686,7 +615,7 @@ class SteadyConsumer(Consumers):
             return self.drained_since(since) or Pending(self.problem or f"{sum(self.lag.values())} behind")
 
         try:
-            self._threads.wait_until(probe, label=f"{self.consumer_group} has received everything", timeout_s=timeout_s)
+            self.threads.wait_until(probe, label=f"{self.consumer_group} has received everything", timeout_s=timeout_s)
         except WaitTimeoutError as error:
             reason = f"after {error.waited_s:.0f} s: {error.last_seen}"
         self._history.add_consumer_end(self.consumer_group, drained=not reason, topics=[self.plan.topic], reason=reason)

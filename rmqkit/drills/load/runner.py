@@ -174,7 +174,8 @@ class Load:
             raise KeyboardInterrupt
 
     def _ending(self) -> Ending | Pending:
-        is_sending = self._workers is not None and self._workers.running  # asked first, so that all sends are counted
+        # Asked first, so that all sends are counted.
+        is_sending = self._workers is not None and bool(self._workers.threads.running)
         self._collect()
         if self._stop_requests:
             return Ending.INTERRUPT
@@ -194,7 +195,7 @@ class Load:
 
         def probe() -> bool | Pending:
             self._collect()
-            return not workers.running or Pending("senders are running")
+            return not workers.threads.running or Pending("senders are running")
 
         workers.stop()
         with suppress(WaitTimeoutError):  # finish() reports what is still running
@@ -238,7 +239,7 @@ class Load:
             self._recent.add_sends(sends)
             if self._consumers is not None:
                 self._deliveries.add_sent(sends)
-            self.failure = self.failure or self._workers.failure
+            self.failure = self.failure or self._workers.threads.failure
         if self._consumers is not None:
             rows = self._consumers.take()
             self._total.received += len(rows)
@@ -246,7 +247,7 @@ class Load:
             self._deliveries.add_received(row.message_id for row in rows)
             if rows:
                 self._received_until_s = (rows[-1].at_ns - self._start_ns) / 1e9
-            self.failure = self.failure or self._consumers.failure
+            self.failure = self.failure or self._consumers.threads.failure
         interval_s = self._elapsed_s() - self._shown_s
         if interval_s >= PROGRESS_INTERVAL_S:
             logger.info("%s", "  ".join(self._progress(interval_s)))

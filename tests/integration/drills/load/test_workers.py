@@ -18,10 +18,10 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.protocol.codes import RequestCode
 from rmqkit.client.protocol.frames import Command
-from rmqkit.drills.load.clients import MIN_RETRY_INTERVAL_S, ThreadGroup, Worker, WorkerPool
+from rmqkit.drills.load.clients import MIN_RETRY_INTERVAL_S, Worker, WorkerPool
 from rmqkit.drills.load.plan import FIRST_BACKOFF_S, SendPlan
 from rmqkit.drills.load.recording import SendRow
-from rmqkit.waiting import Pending, wait_until
+from rmqkit.waiting import Pending, ThreadGroup, wait_until
 
 
 class FakeSender:
@@ -127,7 +127,7 @@ def take_until_done(pool: WorkerPool) -> list[SendRow]:
 
     def ended() -> bool | Pending:
         batches.extend(pool.take())
-        return not pool.running or Pending(f"{len(batches)} batches")
+        return not pool.threads.running or Pending(f"{len(batches)} batches")
 
     wait_until(ended, label="the senders end", timeout_s=60, interval_s=0.02)
     batches.extend(pool.take())
@@ -139,7 +139,7 @@ def test_every_message_is_reported_once(loopback_broker: LoopbackBroker) -> None
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
         pool.finish()
-    assert pool.failure is None
+    assert pool.threads.failure is None
     assert sorted(rows) == sorted(loopback_broker.ids)
     assert len(set(rows)) == 300
     assert pool.cpu_s > 0
@@ -151,7 +151,7 @@ def test_batches_also_report_every_message(loopback_broker: LoopbackBroker) -> N
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
         pool.finish()
-    assert pool.failure is None
+    assert pool.threads.failure is None
     assert sorted(rows) == sorted(f"ab12-{worker}-{number}" for worker in range(2) for number in range(100))
 
 
@@ -190,7 +190,7 @@ def test_messages_sent_before_an_error_are_reported(loopback_broker: LoopbackBro
     with WorkerPool("ab12", plan, [loopback_broker.address]) as pool:
         pool.start(time.monotonic_ns())
         rows = rows_of(take_until_done(pool))
-    assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.failure)
+    assert "runs RocketMQ 4.5.1, whose DLedger mode has no batches" in str(pool.threads.failure)
     assert len(rows) == 2 * sent
 
 

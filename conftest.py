@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -42,6 +43,16 @@ def unhandled_signals_fail() -> Iterator[None]:
     yield
     for number, handler in zip(numbers, before, strict=True):
         signal.signal(number, handler)
+
+
+@pytest.fixture
+def pytester(request: pytest.FixtureRequest) -> pytest.Pytester:
+    """Run the plugins' lazy imports first. pytester unloads what an inner run imports, but a lazy import keeps it."""
+    for name, module in list(sys.modules.items()):
+        if name.startswith(("rmqkit.fixtures.", "rmqkit.services.fixtures.")):
+            for attribute in list(vars(module)):
+                getattr(module, attribute)
+    return request.getfixturevalue("pytester")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

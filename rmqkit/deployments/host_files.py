@@ -14,6 +14,7 @@ from typing import Final
 
 from rmqkit.cluster.replication import MODES
 from rmqkit.cluster.spec.broker_conf import broker_config, nameserver_config
+from rmqkit.cluster.spec.layout import KEY_VARIABLES
 from rmqkit.cluster.spec.security import TlsMode
 from rmqkit.cluster.spec.spec import ClusterSpec, GroupSpec
 from rmqkit.deployments.deployment import DeploymentPlan, HostSpec
@@ -25,14 +26,6 @@ from rmqkit.user_files import SETTINGS_MB, parse_json, read_text
 ENV_NAME: Final = ".env"
 _BROKERS: Final = ("n0", "n1", "n2")
 _NAMESERVERS: Final = ("namesrv0", "namesrv1", "namesrv2")
-_KEY_VARIABLES: Final = {
-    "autoCreateTopicEnable": "RMQ_AUTO_CREATE_TOPICS",
-    "cleanFileForciblyEnable": "RMQ_DELETE_UNEXPIRED",
-    "fileReservedTime": "RMQ_RETENTION_HOURS",
-    "flushDiskType": "RMQ_FLUSH",
-    "sendMessageThreadPoolNums": "RMQ_SEND_THREADS",
-}
-"""The keys of broker.conf that have a variable of their own in the Compose files."""
 _NEEDS_NO_QUOTES = re.compile(r"[A-Za-z0-9_./:;,@-]*")
 
 
@@ -127,7 +120,7 @@ def _extra_config(spec: ClusterSpec, group: GroupSpec) -> dict[str, str]:
     """Return the keys of a group's ``config`` that change something, and have no variable of their own."""
     fixed = _fixed_config(spec, group)
     config = {**spec.config, **group.peers[0].config}
-    return {key: value for key, value in config.items() if key not in _KEY_VARIABLES and value != fixed.get(key)}
+    return {key: value for key, value in config.items() if key not in KEY_VARIABLES and value != fixed.get(key)}
 
 
 def _services(plan: DeploymentPlan, host: HostSpec, group: GroupSpec) -> dict[str, str]:
@@ -209,7 +202,7 @@ def _process_variables(plan: DeploymentPlan, host: HostSpec, group: GroupSpec) -
         "RMQ_BROKER_MEMORY": brokers.memory_limit or "0",
         "RMQ_BROKER_JAVA_OPTS": brokers.java_opts,
         "RMQ_TIMING": brokers.timing,
-        **{variable: config[key] for key, variable in _KEY_VARIABLES.items()},
+        **{variable: config[key] for key, variable in KEY_VARIABLES.items()},
         **brokers.durability_variables(group.peers[0]),
         "RMQ_BROKER_CONFIG": ";".join(f"{key}={value}" for key, value in _extra_config(plan.spec, group).items()),
     }

@@ -208,6 +208,8 @@ class Injection:
     """What the calls of ``rmq_kill_leader(during=...)`` returned."""
     errors: list[Exception] = field(default_factory=list)
     """What its other calls raised."""
+    stored_anyway: list[Exception] = field(default_factory=list)
+    """The errors of those calls during which a broker stored a message that the service sent through the sandbox."""
     _revert: Revert | None = None
     _applied_ns: int = 0
     _reaction: Reaction | None = None

@@ -195,9 +195,10 @@ class GuardedProcess(Closing):
             self._undo.close()
 
 
-def guard_cleanup(argv: Sequence[str]) -> GuardedProcess:
+def guard_cleanup(argv: Sequence[str], **options: Any) -> GuardedProcess:
     """Run a command when the result is closed, or when this process ends, even by kill -9."""
-    return GuardedProcess([*_BARE_PYTHON, "-c", "import os; os.read(0, 1)"], stdin=subprocess.PIPE, cleanup=argv)
+    idle = [*_BARE_PYTHON, "-c", "import os; os.read(0, 1)"]
+    return GuardedProcess(idle, stdin=subprocess.PIPE, cleanup=argv, **options)
 
 
 @contextmanager

@@ -41,7 +41,7 @@ services:
   broken:
     profiles: [rarely]
     image: {IMAGE}
-    entrypoint: [sh, -c, "echo no database; exit 3"]
+    entrypoint: [sh, -c, "echo no database and no mqnamesrv:9876; exit 3"]
     restart: always
 volumes:
   data: {{name: VOLUME}}
@@ -77,7 +77,11 @@ def test_it_starts_is_killed_restarts_and_shows_its_logs(
     compose_file, rmq_topic, rmq_service, rmq_producer, rmq_assert_once
 ):
     worker = rmq_service(
-        compose=compose_file, service="worker", consumer_group="fulfilment", env={"ORDERS_TOPIC": rmq_topic}
+        compose=compose_file,
+        service="worker",
+        replaces=["rmqnamesrv"],
+        consumer_group="fulfilment",
+        env={"ORDERS_TOPIC": rmq_topic},
     )
     assert worker.copies[0].health == "healthy"
 
@@ -102,6 +106,8 @@ def test_it_starts_is_killed_restarts_and_shows_its_logs(
 def test_mistakes_are_explained(compose_file, rmq_service):
     with pytest.raises(UsageError, match=r"(?s)has no service 'billing'.*worker"):
         rmq_service(compose=compose_file, service="billing", consumer_group=None)
+    with pytest.raises(UsageError, match=r"(?s)has no service 'mq'.*rmqnamesrv"):
+        rmq_service(compose=compose_file, service="worker", replaces=["mq"], consumer_group=None)
     with pytest.raises(EngineError, match=r"could not read .*missing\.yaml"):
         rmq_service(compose="missing.yaml", service="worker", consumer_group=None)
     with pytest.raises(RmqkitError, match=r"(?s)exited with code 3 before it consumed.*no database"):
@@ -120,7 +126,8 @@ KILLED = """
 import os
 
 def test_killed(rmq_service):
-    rmq_service(compose="compose.yaml", service="worker", consumer_group="fulfilment", env={"ORDERS_TOPIC": "orders"})
+    options = {"replaces": ["rmqnamesrv"], "env": {"ORDERS_TOPIC": "orders"}}
+    rmq_service(compose="compose.yaml", service="worker", consumer_group="fulfilment", **options)
     os.kill(os.getpid(), 9)
 """
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import requests
 from own_names import own_name
 
 from rmqkit.client.consumer import GroupConsumer
@@ -123,6 +125,21 @@ def test_a_service_that_cannot_consume_is_explained(rmq_service) -> None:
         rmq_service([sys.executable, "-c", f"{connects}; s.shutdown(socket.SHUT_WR); s.recv(1)"], consumer_group="g")
     with pytest.raises(UsageError, match="--rmq-advertise docker"):
         rmq_service(image=IMAGE, network="bridge", consumer_group="g")
+
+
+@pytest.mark.parametrize("kind", ["port", "url", "function"])
+def test_the_start_waits_until_the_service_is_ready(rmq_service, tmp_path: Path, kind: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    url = f"http://127.0.0.1:{port}/"
+    ready = {"port": port, "url": url, "function": lambda: requests.get(url, timeout=30).ok}[kind]
+    with pytest.raises(WaitTimeoutError, match=r"ready= does not hold|ConnectionError"):
+        rmq_service("sleep 60", consumer_group=None, ready=ready, timeout_s=0.2)
+    with pytest.raises(RmqkitError, match="exited with code 1 before it was ready"):
+        rmq_service("false", consumer_group=None, ready=ready)
+    server = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", str(port)]
+    rmq_service(server, consumer_group=None, ready=ready, cwd=tmp_path)
+    assert requests.get(url, timeout=30).ok
 
 
 def test_a_service_that_ignores_sigterm_fails_its_stop(rmq_service) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import sys
 import time
 
 import pytest
@@ -10,8 +11,10 @@ from shops import BUILT_IN, Billing, Desk
 
 from rmqkit.errors import UsageError, WaitTimeoutError
 from rmqkit.fixtures.failover import NOT_MET
-from rmqkit.fixtures.running import running_test
+from rmqkit.fixtures.offsets import Offsets
 from rmqkit.history import NO_ANSWER
+from rmqkit.history.history import PROBE_ACKED
+from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.failover]
 
@@ -65,14 +68,14 @@ def test_a_service_that_bypasses_the_sandbox_meets_the_whole_outage(
         rmq_assert_once(["tea"], lambda: ["tea"], consumer_group="direct", timeout_s=0)
 
 
-def test_the_first_send_in_the_block_works(request, rmq_sandbox, rmq_topic, rmq_kill_leader):
+def test_the_first_send_in_the_block_works(recwarn, rmq_sandbox, rmq_topic, rmq_kill_leader):
     with Desk(CPP, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=30) as desk:
         desk.place_order()
         with rmq_kill_leader() as failover:
             assert not desk.send("inside")
             assert not rmq_sandbox.interceptor.is_in_outage(failover.victim.group)
-    notes = running_test(request.config).notes
-    assert notes.pop() == NOT_MET
+    warning = recwarn.pop(UserWarning)
+    assert (str(warning.message), warning.filename) == (NOT_MET, __file__)
 
 
 def test_errors_and_async_calls_reach_the_test(rmq_sandbox, rmq_topic, rmq_kill_leader):
@@ -96,24 +99,24 @@ def test_errors_and_async_calls_reach_the_test(rmq_sandbox, rmq_topic, rmq_kill_
     assert len(failover.results) + len(failover.errors) == next(numbers)
 
 
-def test_a_function_that_cannot_meet_the_outage_is_refused(monkeypatch, rmq_cluster, rmq_kill_leader):
+def test_a_function_that_cannot_meet_the_outage_is_refused(rmq_cluster, rmq_kill_leader):
     async def place_order(): ...
 
-    monkeypatch.setattr("rmqkit.fixtures.failover._FIRST_SEND_S", 0.5)
     leader = rmq_cluster.leader()
     for function, error, text in [
         (lambda: "order-1", WaitTimeoutError, "makes your service send"),
-        (lambda order: order, UsageError, "without parameters"),
+        (lambda order: order, TypeError, "missing 1 required"),
         (lambda: 1 / 0, ZeroDivisionError, "division"),
         (place_order, UsageError, "async with"),
     ]:
-        with pytest.raises(error, match=text), rmq_kill_leader(during=function):
+        with pytest.raises(error, match=text), rmq_kill_leader(during=function, timeout_s=0.5):
             pass
     assert rmq_cluster.leader() == leader
 
 
+@pytest.mark.filterwarnings("error::UserWarning")
 def test_a_consumer_is_fed_by_the_test_although_its_service_has_sent_once(
-    billing, request, rmq_sandbox, rmq_topic, rmq_producer, rmq_kill_leader, rmq_assert_once
+    billing, rmq_sandbox, rmq_topic, rmq_producer, rmq_kill_leader, rmq_assert_once
 ):
     numbers = itertools.count()
 
@@ -126,4 +129,80 @@ def test_a_consumer_is_fed_by_the_test_although_its_service_has_sent_once(
         desk.place_order()
     with rmq_kill_leader(during=place_order) as failover, pytest.raises(AssertionError, match="more than once"):
         rmq_assert_once(failover.results, billing.charges)
-    assert not running_test(request.config).notes
+
+
+def test_an_error_of_the_test_itself_excuses_no_order(rmq_sandbox, rmq_topic, rmq_kill_leader):
+    with Desk(BUILT_IN, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=0) as desk:
+
+        def place_order():
+            order = desk.place_order()
+            return order, desk.acknowledged[order]
+
+        with pytest.raises(KeyError, match="refusals=KeyError"), rmq_kill_leader(during=place_order):
+            pass
+
+
+def test_a_refused_order_that_is_charged_is_reported(billing, rmq_sandbox, rmq_topic, rmq_kill_leader, rmq_assert_once):
+    with Desk(BUILT_IN, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=0) as desk:
+
+        def place_order():
+            if (order := desk.place_order()) not in desk.acknowledged:
+                raise LookupError(order)
+            return order
+
+        with rmq_kill_leader(during=place_order, refusals=LookupError, outage_s=1) as failover:
+            (error,) = failover.stored_anyway
+            assert len(failover.errors) > 1
+            with pytest.warns(UserWarning, match=f"1 key of no accepted order: '{error}'"):
+                rmq_assert_once(failover.results, billing.idempotent_charges)
+            with pytest.raises(AssertionError, match=f"1 key of no accepted order: '{error}'"):
+                rmq_assert_once(failover.results, billing.idempotent_charges, strict=True)
+
+
+def test_calls_whose_sends_miss_the_outage_fail(rmq_cluster, rmq_topic, rmq_history, rmq_kill_leader):
+    with Desk(BUILT_IN, rmq_cluster.namesrv_addr, rmq_topic, retry_s=30) as desk:
+
+        def place_order():
+            is_over = any(event.step == PROBE_ACKED for event in rmq_history.fault_events)
+            return desk.place_order() if is_over or len(desk.acknowledged) < 2 else "in the outbox"
+
+        with pytest.raises(AssertionError, match="was not tested"), rmq_kill_leader(during=place_order, outage_s=1):
+            pass
+
+
+def test_the_kill_waits_for_a_sender_that_flushes_rarely(rmq_sandbox, rmq_topic, rmq_kill_leader):
+    numbers = itertools.count()
+    with Desk(BUILT_IN, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=30) as desk:
+
+        def place_order():
+            return desk.place_order() if next(numbers) % 30 == 5 else "in the outbox"
+
+        with rmq_kill_leader(during=place_order, outage_s=1) as failover:
+            assert desk.failures[-1][0] > failover.started_ns / 1e9
+
+
+def test_a_crash_of_the_service_ends_the_wait(rmq_service, rmq_kill_leader):
+    service = rmq_service([sys.executable, "-c", "raise SystemExit(3)"], consumer_group=None)
+    with pytest.raises(pytest.fail.Exception, match="exited with code 3"), rmq_kill_leader(during=lambda: "order-1"):
+        pass
+    service.copies[0].may_exit = True
+
+
+def test_the_backlog_is_skipped_although_the_test_ends_during_an_election(rmq_cluster, rmq_topic, rmq_producer):
+    def is_copied():
+        tables = [rmq_cluster.broker(peer).consumer_offsets() for peer in rmq_cluster.peers]
+        return all((rmq_topic, "late") in table for table in tables) or Pending("a follower lacks the offset")
+
+    rmq_producer.send_many(rmq_topic, 3)
+    leader = rmq_cluster.leader()
+    rmq_cluster.broker(leader).update_consumer_offset(rmq_topic, 0, 0, consumer_group="late")
+    wait_until(is_copied, label="the offset is copied", timeout_s=60)
+    offsets = Offsets(rmq_cluster)
+    offsets.note_use()
+    rmq_cluster.kill(leader)
+    try:
+        offsets.reset()
+        committed = rmq_cluster.broker(rmq_cluster.leader()).consumer_offsets()[rmq_topic, "late"]
+        assert sum(committed.values()) == 3
+    finally:
+        rmq_cluster.start_process(leader)

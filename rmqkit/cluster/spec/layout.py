@@ -66,6 +66,15 @@ PRODUCTION_CONFIG: Final[Mapping[str, str]] = {
     "cleanFileForciblyEnable": "false",
 }
 
+KEY_VARIABLES: Final = {
+    "autoCreateTopicEnable": "RMQ_AUTO_CREATE_TOPICS",
+    "cleanFileForciblyEnable": "RMQ_DELETE_UNEXPIRED",
+    "fileReservedTime": "RMQ_RETENTION_HOURS",
+    "flushDiskType": "RMQ_FLUSH",
+    "sendMessageThreadPoolNums": "RMQ_SEND_THREADS",
+}
+"""The keys of broker.conf that have a variable of their own in the Compose files."""
+
 TEST_CONFIG: Final[Mapping[str, str]] = {
     # The lowest value that brokers accept (10 to 60 s), so that a lost registration is repeated sooner.
     "registerNameServerPeriod": "10000",

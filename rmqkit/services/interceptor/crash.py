@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import threading
-from typing import Final
 
 from rmqkit.history import TEST_PRODUCER
 from rmqkit.services.interceptor.connection import Frame
 from rmqkit.services.interceptor.outages import REPEAT_S
 from rmqkit.services.interceptor.producers import Send
-from rmqkit.services.interceptor.triggers import EventFields, Trigger
-
-_OWN_RETRIES_S: Final = 0.3
-"""A client repeats a send by itself within this time after its connection has broken."""
-_RETRY_S: Final = 4.0
-"""The kill waits this long for a retry that can be recognized by its body. The C++ client needs 3 s."""
+from rmqkit.services.interceptor.triggers import Trigger
 
 
 class Crash:
     """One send is stored, but never answered. A later one waits for the death of its broker, and is not stored.
 
-    These are two sends, because a service that gives up on the first one has lost nothing.
+    These are two messages, because a service that gives up on the first one has lost nothing. Any retry of the first
+    is stored again, whether the service makes it or its client: no request tells them apart.
     """
 
     def __init__(self, group: str, *, spares_test: bool) -> None:
@@ -34,29 +29,22 @@ class Crash:
             spares=lambda client_group, _topic: spares_test and client_group == TEST_PRODUCER,
             times=0,
         )
-        self._unanswered: EventFields = {}
-        self._broken_at = 0.0
-        self._has_recovered = False
+        self._stored: list[int] = []
+        """The checksum of each stored message, beginning with the unanswered one."""
 
     def _handle(self, send: Send) -> None:
         send.defer_hits()  # this is no message fault
-        if self._has_recovered or send.is_oneway:
+        checksum = send.about["checksum"]
+        is_first_retry = self._stored[:1] == [checksum] and self._stored.count(checksum) == 1
+        if send.is_oneway or (len(self._stored) > 1 and not is_first_retry):
             self.is_due.set()
             send.call_when(lambda: not send.connection.has_server, send.pass_on, timeout_s=REPEAT_S)
-        elif self._repeats(send, "message_id") and send.shared.clock.time() < self._broken_at + _OWN_RETRIES_S:
-            send.break_connection()  # after a crash, only the service's own retry can succeed
         else:
             send.store(lambda answer: self._answer(send, answer))
 
     def _answer(self, send: Send, answer: Frame) -> None:
-        now = send.shared.clock.time()
-        if not self._unanswered:
-            self._unanswered = send.about
-            self._broken_at = now
+        self._stored.append(send.about["checksum"])
+        if len(self._stored) == 1:
             send.break_connection()
         else:
-            self._has_recovered |= self._repeats(send, "checksum") or now > self._broken_at + _RETRY_S
             send.reply(answer)
-
-    def _repeats(self, send: Send, field: str) -> bool:
-        return bool(send.about[field] == self._unanswered.get(field))

@@ -310,6 +310,7 @@ class Send(Exchange):
         if self.shared.triggers:
             self._readers.note_send(self.queue)
         self._forwarded_at = self.shared.clock.time()
+        self.shared.history.under_way[id(self)] = [self.topic] * len(self.fields.messages)
         self.forward(partial(self._on_answer, self.overtakes()))
 
     def _may_join_backlog(self) -> bool:
@@ -392,6 +393,7 @@ class Send(Exchange):
             self._hits = self._duplicate.hits
             self._duplicate.record()
             self._count_hits()
+        self.shared.history.under_way.pop(id(self), None)
 
     def forward(self, then: OnAnswer) -> None:
         # rmqkit's own producer repeats its sends itself, and records how often.

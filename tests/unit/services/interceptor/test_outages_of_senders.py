@@ -154,19 +154,35 @@ def test_a_new_master_that_dies_at_once_is_told_from_a_connection_on_its_way_the
     assert world.is_active_after(0) == has_reached_it
 
 
+@pytest.mark.parametrize("pause_s", [0, 3, 60])
 @pytest.mark.parametrize(
-    ("after_s", "body", "is_due"), [(1, "order-1", True), (1, "order-9", False), (5, "order-9", True)]
+    "orders",
+    [
+        pytest.param("1 1 2", id="a retry"),
+        pytest.param("1 2 3", id="no retry"),
+        pytest.param("1 2 1 3", id="a late retry"),
+        pytest.param("1 1 1", id="equal bodies"),
+    ],
 )
-def test_the_kill_waits_for_the_retry_of_the_send_that_got_no_answer(after_s, body, is_due):
+def test_the_kill_meets_another_message_than_the_one_that_got_no_answer(orders, pause_s):
     world = World()
     crash = Crash("g", spares_test=True)
     world.wire.dispatcher.shared.triggers.append(crash.trigger)
-    assert world.connect().send("order-1") is None
-    client = world.connect()
-    client.send("order-1")
-    assert not client.forwarded  # a retry of the client itself
+    first, *answered, last = orders.split()
+    assert world.connect().send(first) is None
+    for order in answered:
+        world.wire.advance(pause_s)
+        assert world.connect().send(order) == ResponseCode.SUCCESS
+    assert not crash.is_due.is_set()
+    world.connect().send(last)
+    assert crash.is_due.is_set()
 
-    world.wire.advance(after_s)
-    assert world.connect().send(body) == ResponseCode.SUCCESS
-    world.connect().send("order-2")
-    assert crash.is_due.is_set() == is_due
+
+def test_a_send_counts_as_under_way_until_it_is_recorded():
+    world = World()
+    history = world.wire.dispatcher.shared.history
+    assert not history.under_way
+    world.sender.ask(RequestCode.SEND_MESSAGE_V2, a="desk", b="orders", e="0", f="0")
+    assert list(history.under_way.values()) == [["orders"]]
+    world.sender.serve()
+    assert not history.under_way

@@ -581,7 +581,7 @@ class Workloads:
         def probe() -> bool | Pending:
             outstanding = {workload.name: workload.outstanding for workload in self.workloads}
             counts = [f"{name} {len(ids)}" for name, ids in outstanding.items() if ids]
-            has_failed = any(consumer.failure for consumer in self._consumers)  # drain raises it
+            has_failed = any(consumer.threads.failure for consumer in self._consumers)  # drain raises it
             return not counts or has_failed or Pending(", ".join(counts))
 
         for _ in range(2):

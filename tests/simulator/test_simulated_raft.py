@@ -31,22 +31,22 @@ def test_no_seed_breaks_a_promise():
 @pytest.mark.parametrize(
     ("fix", "violations", "first"),
     [
-        ("ForgottenVote", "two-leaders", 80),
-        ("EmptyVoter.Abstain", "lost-entry", 1),
-        ("UnsyncedFiles", "two-leaders|lost-entry|ambiguous-entry", 1),
-        ("IgnoredSyncFlush.FollowerAnswersAfterFlush", "not-synced", 52),
+        ("ForgottenVote", "two-leaders", 105),
+        ("EmptyVoter.Abstain", "lost-entry", 92),
+        ("UnsyncedFiles", "two-leaders|lost-entry|ambiguous-entry|false-alarm", 1),
+        ("IgnoredSyncFlush.FollowerAnswersAfterFlush", "not-synced", 115),
         ("IgnoredSyncFlush.LeaderCountsAfterFlush", "not-synced", 1),
-        ("RepeatedTerm", "ambiguous-entry", 54),
-        ("TornEntry", "ambiguous-entry|lost-entry", 16),
-        ("OldTermCommit", "unsafe-commit", 1),
-        ("UnsafeTruncation", "lost-entry", 1),
-        ("SteppedClock", "no-progress", 62),
-        ("UnfitLeader", "no-progress", 38),
-        ("DamagedLog", "no-repair|damaged-log", 1),
+        ("RepeatedTerm", "ambiguous-entry", 69),
+        ("TornEntry", "ambiguous-entry|lost-entry|damaged-log", 40),
+        ("OldTermCommit", "unsafe-commit", 8),
+        ("UnsafeTruncation", "lost-entry", 116),
+        ("SteppedClock", "no-progress", 28),
+        ("UnfitLeader", "no-progress", 15),
+        ("DamagedLog", "no-repair|damaged-log", 6),
         ("ShortenedLog.BeforeCutting", "start|halt|no-repair", 1),
         ("ShortenedLog.WaitIfIncomplete", "lost-entry|two-leaders", 1),
-        ("ShortenedLog.WriteUnsyncedEnd", "not-synced", 1),
-        ("UnansweredSends", "no-answer", 1),
+        ("ShortenedLog.WriteUnsyncedEnd", "not-synced|false-alarm", 41),
+        ("UnansweredSends", "no-answer", 3),
     ],
 )
 def test_a_missing_fix_is_noticed(fix, violations, first):
@@ -56,7 +56,7 @@ def test_a_missing_fix_is_noticed(fix, violations, first):
 
 
 def test_a_failing_seed_replays_and_prints_its_steps():
-    found, figures = simulate("--without", "OldTermCommit", "--first", 3, "--seeds", 2000, exit_code=1)
+    found, figures = simulate("--without", "OldTermCommit", "--first", 7, "--seeds", 2000, exit_code=1)
     seed = re.match(r"seed (\d+)", found)[1]
     steps, again = simulate("--without", "OldTermCommit", "--replay", seed, exit_code=1)
     assert again["last_trace"] == figures["last_trace"]

@@ -80,7 +80,7 @@ ENV = """
 export RMQ_VERSION = 4.9.7 # with published jars
 RMQ_AUTO_CREATE_TOPICS="false"
 RMQ_RETENTION_HOURS=
-RMQ_BROKER_CONFIG='maxMessageSize=65536;messageDelayLevel=1s 5s'
+RMQ_BROKER_CONFIG='maxMessageSize=65536;messageDelayLevel=1s 5s; '
 """
 
 
@@ -95,10 +95,16 @@ def test_the_env_file_chooses_the_cluster_and_no_topic_is_created(pytester):
     assert settings_for(pytester.parseconfig("--rmq-auto-create=true"), "4.9.7").auto_create
 
 
-@pytest.mark.parametrize("line", ["RMQ_FIXES=false", "RMQ_VERSION=store_with_dledger"])
+@pytest.mark.parametrize("line", ["RMQ_FIXES=false", "RMQ_FIXES=False", "RMQ_VERSION=store_with_dledger"])
 def test_the_fixes_apply_only_where_compose_applies_them(pytester, line):
     (pytester.path / ".env").write_text(line, "utf-8")
     assert not spec_of(pytester, "--rmq-deployment=.env").fixes
+
+
+def test_the_brokers_create_no_topic_if_the_tests_turn_that_off(pytester):
+    assert spec_of(pytester, "--rmq-deployment=default").config["autoCreateTopicEnable"] == "true"
+    spec = spec_of(pytester, "--rmq-deployment=default", "--rmq-auto-create=false")
+    assert spec.config["autoCreateTopicEnable"] == "false"
 
 
 def test_a_file_that_it_cannot_follow_is_refused(tmp_path):

@@ -1,4 +1,4 @@
-"""StaleMetadata: topics, groups, offsets, the ends of the queues and shared settings are in the Raft log."""
+"""StaleMetadata and ForgottenLocks: topics, groups, offsets, locks, ends of queues and settings are in the Raft log."""
 
 import json
 import subprocess

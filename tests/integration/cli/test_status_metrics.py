@@ -86,7 +86,7 @@ def test_the_page_lists_all_metrics_and_the_rules_use_no_others() -> None:
         return set(re.findall(r"rmqkit_(\w+)", (Path(__file__).parents[3] / path).read_text(encoding="utf-8")))
 
     assert names("docs/operations.md") == HELP.keys()
-    assert names("examples/prometheus/rocketmq-rules.yml") == HELP.keys() - {"consumer_members", "group_problems"}
+    assert names("examples/prometheus/rocketmq-rules.yml") == HELP.keys() - {"consumer_members"}
 
 
 @pytest.mark.parametrize("mark", ["\r", "\n", "\u2028", "\x1b"])

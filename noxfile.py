@@ -162,6 +162,9 @@ def cluster(run: Run) -> None:
     test_controller_mode(run)
     if run.all:
         test_stock_versions(run)
+    else:  # damage shows in the verdict only without the fixes
+        stock = f"--rmq-backend docker --rmq-version {FIXED_VERSION}"
+        run.pytest("damage without the fixes", f"{TIMEOUT} tests/cluster/test_damage.py {stock}")
 
 
 def test_controller_mode(run: Run) -> None:
@@ -224,8 +227,7 @@ def examples(run: Run) -> None:
 def platforms(run: Run) -> None:
     """plain processes on Linux, and in an imitation of macOS; with --all, under Wine"""
     run.pytest("plain processes", f"{BY_FILE} tests/platforms/linux")
-    # Damage shows in the verdict only without the fixes.
-    tests = f"{KILLED_LEADER} tests/cluster/test_damage.py"
+    tests = KILLED_LEADER
     if run.all:
         tests = f"{FAILOVER} tests/cluster/test_network_faults.py tests/cluster/test_power_cut.py"
     run.pytest("failover tests on 4.9.8", f"{PARALLEL} {tests} --rmq-backend process --rmq-version 4.9.8")

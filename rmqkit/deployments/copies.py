@@ -35,7 +35,11 @@ PUSHED_WITHIN_S: Final = 5.0
 TIMEOUT_S: Final = 10.0
 NOT_COMPARED: Final = "not compared"
 _DIFFERENCES: Final = (
-    *("routes-differ", "queues-differ", "topics-differ", "groups-differ", "offsets-differ"),
+    "routes-differ",
+    "queues-differ",
+    "topics-differ",
+    "groups-differ",
+    "offsets-differ",
     "topics-lost",
 )
 SHARED_SETTINGS: Final = (

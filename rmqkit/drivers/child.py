@@ -165,8 +165,8 @@ class Grpc:
         read = package.Message.fromProtobuf
 
         def read_with_offset(message: Any, sent: Any) -> Any:
-            """Keep the queue and the offset, which the client drops."""
-            message.rmqkit_place = sent.system_properties.queue_id, sent.system_properties.queue_offset
+            """Keep the queue, the offset and the time of storage, which the client drops or hides."""
+            message.rmqkit_system = sent.system_properties
             return read(message, sent)
 
         package.Message.fromProtobuf = read_with_offset
@@ -235,17 +235,18 @@ class Grpc:
 
 def _grpc_fields(message: Any) -> dict[str, Any]:
     keys = sorted(message.keys)  # the client keeps them in a set
+    stored_again = message.message_type in {3, 4}  # when a delay or a transaction ends; the first time is unknown
     return {
         "topic": message.topic,
         "body": base64.b64encode(message.body or b"").decode(),
         "properties": {**message.properties, "UNIQ_KEY": message.message_id},
         "tags": message.tag or "",
         "keys": " ".join(keys),
-        "queue_id": message.rmqkit_place[0],
-        "queue_offset": message.rmqkit_place[1],
+        "queue_id": message.rmqkit_system.queue_id,
+        "queue_offset": message.rmqkit_system.queue_offset,
         "reconsume_times": max((message.delivery_attempt or 1) - 1, 0),
         "born_ms": message.born_timestamp,
-        "store_ms": None,
+        "store_ms": None if stored_again else message.rmqkit_system.store_timestamp.ToMilliseconds(),
     }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
 import pytest
@@ -13,6 +14,7 @@ from rmqkit.cluster import Cluster
 from rmqkit.drivers import GRPC
 from rmqkit.faults import kill_leader
 from rmqkit.fixtures.helpers import RmqAdmin, RmqConsumer, RmqProducer
+from rmqkit.fixtures.running import EARLIER_TESTS
 from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.proxy, pytest.mark.failover]
@@ -52,6 +54,21 @@ def test_a_topic_of_a_newer_type_is_created_and_refuses_plain_messages(
     outcome = rmq_make_producer(driver=GRPC).send(topic, b"x")
     assert isinstance(outcome, Refused), outcome
     assert outcome.reason.startswith("the topic accepts another type of message")
+
+
+@pytest.mark.parametrize(("message_type", "option"), [("NORMAL", {}), ("DELAY", {"delay_level": 1})])
+def test_a_message_from_the_first_second_of_a_test_is_not_taken_for_a_leftover(
+    request, rmq_admin, rmq_topic, rmq_make_producer, rmq_make_consumer, message_type, option
+):
+    """The gRPC client for Python rounds a message's born time down to a whole second."""
+    topic = f"{rmq_topic}-{message_type}"
+    rmq_admin.create_topic(f"{topic}:{message_type}", wait=False)
+    producer = rmq_make_producer(driver=GRPC)
+    wait_until(lambda: 0.1 < time.time() % 1 < 0.6 or Pending("too late"), label="an early moment", timeout_s=20)
+    request.config.stash[EARLIER_TESTS].begin_test()
+    outcome = producer.send_message(OutgoingMessage(topic, b"x", **option))
+
+    rmq_make_consumer(driver=GRPC, topic=topic).assert_received([outcome], timeout_s=30)
 
 
 def test_a_grpc_client_uses_every_type_of_topic_and_follows_the_leader(

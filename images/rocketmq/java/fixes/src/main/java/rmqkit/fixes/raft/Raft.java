@@ -7,6 +7,7 @@ import io.openmessaging.storage.dledger.MemberState;
 import io.openmessaging.storage.dledger.protocol.PushEntryRequest;
 import io.openmessaging.storage.dledger.store.file.DLedgerMmapFileStore;
 import io.openmessaging.storage.dledger.store.file.MmapFileList;
+import java.io.IOException;
 import java.nio.file.Path;
 import java.nio.file.Paths;
 import java.util.List;
@@ -15,6 +16,7 @@ import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Hidden;
 import rmqkit.fixes.Jvm;
 import rmqkit.fixes.Patch;
+import rmqkit.fixes.SyncedFiles;
 import rmqkit.rules.Leadership;
 
 /** This JVM's replica: the parts of DLedger that the fixes use, and the state of those fixes. */
@@ -121,6 +123,15 @@ public final class Raft {
     /** Makes the thread that serves a follower compare the two logs again. */
     static void compareAgain(Object dispatcher) {
         CHANGE_STATE.call(dispatcher, -1L, PushEntryRequest.Type.COMPARE);
+    }
+
+    /** The log survives a power failure up to this position. DLedger syncs its files, but not their names. */
+    public long durablePosition() throws IOException {
+        long flushed = log.getFlushedWhere();
+        if (flushed > 0) {
+            SyncedFiles.syncFolder(Paths.get(server.getDLedgerConfig().getDataStorePath()));
+        }
+        return flushed;
     }
 
     List<Path> logFilesFrom(long position) {

@@ -125,7 +125,7 @@ public final class QueueGaps {
         String queues = DamagedFiles.listQueues(); // first, so that all their entries are flushed below
         // If the log grows between the two calls, the result is too low, which is safe.
         long dispatched = Broker.get().store.getMaxPhyOffset() - Broker.get().store.dispatchBehindBytes();
-        long position = Math.min(dispatched, Raft.get().log.getFlushedWhere());
+        long position = Math.min(dispatched, Raft.get().durablePosition());
         int entriesPerFile =
             Broker.get().store.getMessageStoreConfig().getMappedFileSizeConsumeQueue() / ConsumeQueue.CQ_STORE_UNIT_SIZE;
         for (Map<Integer, ConsumeQueue> topic : Broker.get().store.getConsumeQueueTable().values()) {

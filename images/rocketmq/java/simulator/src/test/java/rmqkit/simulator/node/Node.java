@@ -105,7 +105,7 @@ public final class Node implements Replica, Host {
     /** As QueueGaps does. */
     private void writeCheckpoint() {
         try {
-            SyncedFiles.replace(checkpoint, Long.toString(Math.max(Math.min(raft.entries.getCommittedPos(), raft.log.getFlushedWhere()), 0)));
+            SyncedFiles.replace(checkpoint, Long.toString(Math.max(Math.min(raft.entries.getCommittedPos(), raft.durablePosition()), 0)));
         } catch (IOException e) {
             throw new UncheckedIOException(e);
         }

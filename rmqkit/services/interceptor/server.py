@@ -493,12 +493,11 @@ class _Listener:
             self._ports.pop(address).close()
 
     async def close(self) -> None:
-        self._close_ports()
-        await asyncio.sleep(0)  # lets the tasks of the last clients start, so that they clean up
+        await self._close_ports()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._close_ports()
+        await self._close_ports()
 
     async def join(self, to_client: socket.socket, to_server: socket.socket) -> None:
         """Begin to serve a client that has chosen its server."""
@@ -552,16 +551,23 @@ class _Listener:
                 if (host, number) not in self._ports:
                     self._ports[host, number] = await asyncio.get_running_loop().create_server(accept, host, number)
 
-    def _close_ports(self) -> None:
-        while self._ports:
-            self._ports.popitem()[1].close()
+    async def _close_ports(self) -> None:
+        """Stop accepting first: asyncio leaks a connection that it has accepted just before its server closes."""
+        with ExitStack() as closing:
+            while self._ports:
+                server = self._ports.popitem()[1]
+                closing.callback(server.close)
+                with suppress(NotImplementedError):  # on Windows
+                    asyncio.get_running_loop().remove_reader(server.sockets[0].fileno())
+            for _step in ("transport", "protocol", "task"):
+                await asyncio.sleep(0)
 
     async def _close_ports_while_down(self) -> None:
         """Refuse connections while the server does. Clients wait for seconds on one that is accepted and closed."""
         while await self._server_failed.wait():
             self._server_failed.clear()
             while self._shows_failures() and not await self._is_up():
-                self._close_ports()
+                await self._close_ports()
                 await asyncio.sleep(_RECONNECT_S)
             await self._open_ports()
 

@@ -41,6 +41,8 @@ final class Disk {
         byte[] cached;
         /** After a failed sync, Linux takes these sectors for written until they are written again. */
         final BitSet dropped = new BitSet();
+        int begunSyncs;
+        int lastEndedSync;
     }
 
     /** All paths are relative. */
@@ -233,7 +235,13 @@ final class Disk {
             byte[] written = Files.readAllBytes(path);
             content.dropped.stream().map(sector -> sector * SECTOR_BYTES)
                 .forEach(at -> System.arraycopy(Arrays.copyOf(before, written.length), at, written, at, SECTOR_BYTES));
-            return () -> content.synced = content.synced == before ? written : content.synced; // a later sync may have overtaken it
+            int number = ++content.begunSyncs;
+            return () -> {
+                if (number > content.lastEndedSync) { // a later sync may have overtaken it
+                    content.lastEndedSync = number;
+                    content.synced = written;
+                }
+            };
         }
 
         void unmount() throws IOException {

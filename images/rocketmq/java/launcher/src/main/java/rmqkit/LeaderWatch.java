@@ -19,7 +19,8 @@ import java.net.Socket;
  */
 final class LeaderWatch implements Runnable {
     private static final int MISSED_IF_ENDED = 3;
-    private static final int MISSED_IF_SILENT = 10;
+    /** A little over 2 s, so that a follower does not depose a leader that still has stock timing. */
+    private static final int MISSED_IF_SILENT = 11;
 
     private final DLedgerConfig config;
     private final MemberState raft;

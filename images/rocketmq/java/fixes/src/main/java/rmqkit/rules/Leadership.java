@@ -3,7 +3,7 @@ package rmqkit.rules;
 /** One period in which this broker leads. DLedger can elect a broker twice in a term, so compare these by identity. */
 public final class Leadership {
     public final long term;
-    private final long firstIndex;
+    public final long firstIndex;
 
     public Leadership(long term, long firstIndex) {
         this.term = term;

@@ -3,6 +3,7 @@ package rmqkit.fixes.raft;
 import io.openmessaging.storage.dledger.MemberState;
 import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
 import io.openmessaging.storage.dledger.protocol.HeartBeatResponse;
+import io.openmessaging.storage.dledger.protocol.VoteResponse;
 import java.util.concurrent.CompletableFuture;
 import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
@@ -20,6 +21,18 @@ public final class IsolatedFollower {
         @Advice.OnMethodExit
         static void exit(@Advice.Return CompletableFuture<HeartBeatResponse> answer) {
             watch(answer);
+        }
+    }
+
+    /**
+     * A candidate first asks in its old term, where a peer with a leader refuses it. That is DLedger's pre-vote, but the late
+     * result of an earlier election would make a follower skip it, and depose a healthy leader.
+     */
+    @Patch(type = Patch.DLEDGER + "DLedgerLeaderElector", method = "maintainAsFollower")
+    static class AskBeforeNewTerm {
+        @Advice.OnMethodEnter
+        static void enter(@Advice.FieldValue(value = "lastParseResult", readOnly = false) VoteResponse.ParseResult lastElection) {
+            lastElection = VoteResponse.ParseResult.WAIT_TO_REVOTE;
         }
     }
 

@@ -137,7 +137,10 @@ def simulator(run: Run) -> None:
 @stage(needs="dev docker jdk root", builds=[*distributions(FIXED_VERSION), *images(FIXED_VERSION)])
 def fixes(run: Run) -> None:
     """every scenario of rmqkit's fixes; with --all, their negative controls and more orders of an upgrade"""
-    run.pytest("fixes", f"{PARALLEL} tests/fixes --rmq-backend process --rmq-version {FIXED_VERSION}")
+    cluster = f"--rmq-backend process --rmq-version {FIXED_VERSION}"
+    alone = "tests/fixes/test_unnoticed_restart.py"
+    run.pytest("fixes", f"{PARALLEL} tests/fixes --ignore {alone} {cluster}")
+    run.pytest("a restart under the Java client", f"{TIMEOUT} {alone} {cluster}")
     # tests/fixes covers the fixes of the other bugs.
     cases = "+fixes" if run.all else "+fixes and (never_rejoins or one_entry_per_second or open_transaction)"
     run.pytest("known bugs with the fixes", f"{PARALLEL} --all tests/brokers/known_bugs -k '{cases}'")

@@ -62,9 +62,9 @@ OTHERS = {
     "2,000 topics": Load(threads=64, topics=2000),
 }
 VARIANTS: dict[str, dict[str, Any]] = {
-    "stock": {"config": {"flushDiskType": "ASYNC_FLUSH"}},
-    "rmqkit": {"fixes": True, "config": {"flushDiskType": "SYNC_FLUSH"}},
-    "master and slave": {"mode": "master-slave", "config": {"flushDiskType": "ASYNC_FLUSH"}},
+    "stock": {"timing": "stock", "config": {"flushDiskType": "ASYNC_FLUSH"}},
+    "rmqkit": {"fixes": True, "timing": "fast", "config": {"flushDiskType": "SYNC_FLUSH"}},
+    "master and slave": {"mode": "master-slave", "timing": "stock", "config": {"flushDiskType": "ASYNC_FLUSH"}},
 }
 # What test clusters change, back at the values of the Compose file.
 PRODUCTION = {
@@ -79,7 +79,7 @@ PRODUCTION = {
 def cluster_of(variant: str, **more: Any) -> AbstractContextManager[Cluster]:
     options = {"java_opts": "", **VARIANTS[variant], **more}
     options["config"] = PRODUCTION | options["config"]
-    return start_cluster(version=VERSION, timing="stock", timer_slack_ms=0, **options)
+    return start_cluster(version=VERSION, timer_slack_ms=0, **options)
 
 
 @contextmanager

@@ -46,7 +46,7 @@ x-process: &process
   restart: ${RMQ_RESTART:-unless-stopped}
   # A clean stop takes about 5 s (14 s on 5.3.2). If Docker kills a broker before it has stopped,
   # the broker checks its newest files at the next start.
-  stop_grace_period: ${RMQ_STOP_GRACE:-30s}
+  stop_grace_period: ${RMQ_STOP_GRACE:-60s}
   # Each store file and connection needs a descriptor. Containers do not start if this exceeds
   # Docker's own limit.
   ulimits:
@@ -93,7 +93,7 @@ x-broker-environment: &broker-environment
   RMQ_CLIENT_NETWORKS: ${RMQ_CLIENT_NETWORKS:-}
   RMQ_CLUSTER_HOSTS: ${RMQ_CLUSTER_HOSTS:-}
   RMQ_CLUSTER_ADDRESSES: *addresses
-  RMQ_TIMING: ${RMQ_TIMING:-stock}
+  RMQ_TIMING: ${RMQ_TIMING:-}
   TZ: ${TZ:-}
   RMQ_BROKER_CONFIG: ${RMQ_BROKER_CONFIG:-}
   RMQ_CONF_brokerClusterName: ${RMQ_CLUSTER_NAME:-RaftCluster}

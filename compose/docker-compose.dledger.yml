@@ -46,9 +46,9 @@ x-process: &process
   # Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,
   # set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
   restart: ${RMQ_RESTART:-unless-stopped}
-  # A clean stop takes about 5 s (14 s on 5.3.2). If Docker kills a broker before it has stopped,
-  # the broker checks its newest files at the next start.
-  stop_grace_period: ${RMQ_STOP_GRACE:-30s}
+  # A clean stop takes about 5 s (14 s on 5.3.2), and up to 33 s more while a former leader serves its clients.
+  # If Docker kills a broker before it has stopped, the broker checks its newest files at the next start.
+  stop_grace_period: ${RMQ_STOP_GRACE:-60s}
   # Each store file and connection needs a descriptor. Containers do not start if this exceeds
   # Docker's own limit.
   ulimits:
@@ -96,7 +96,8 @@ x-broker-environment: &broker-environment
   RMQ_CLUSTER_HOSTS: ${RMQ_CLUSTER_HOSTS:-}
   RMQ_CLUSTER_ADDRESSES: *addresses
   RMQ_ALLOW_QUEUE_DAMAGE: ${RMQ_ALLOW_QUEUE_DAMAGE:-false}
-  RMQ_TIMING: ${RMQ_TIMING:-stock}
+  # Empty means `fast` with the fixes, and otherwise `stock`.
+  RMQ_TIMING: ${RMQ_TIMING:-}
   TZ: ${TZ:-}
   # Without both of these, a power failure loses messages: see docs/fixes.md.
   RMQ_FIXES: ${RMQ_FIXES:-true}

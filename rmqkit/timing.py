@@ -1,7 +1,7 @@
 """Timing profiles: how soon a group recovers from the failure of its leader.
 
 A profile is a heartbeat interval. With DLedger, followers elect a new leader after three missed heartbeats
-(DLedgerConfig.maxHeartBeatLeak). With ``fast``, they wait for ten unless the leader's process has ended.
+(DLedgerConfig.maxHeartBeatLeak). With ``fast``, they wait for eleven unless the leader's process has ended.
 In Controller mode, every profile but ``stock`` connects slaves to a new master at once (docs/timing.md).
 """
 
@@ -13,7 +13,7 @@ from rmqkit.errors import SpecError
 STOCK: Final = "stock"
 """RocketMQ's own timers. DLedger sends a heartbeat every 2 s, and notices a dead leader after 4 to 6 s."""
 FAST: Final = "fast"
-"""A heartbeat every 200 ms, for tests: a new leader serves about 1 s after the old one died."""
+"""A heartbeat every 200 ms: a new leader serves about 1 s after the old one died."""
 
 STOCK_FAILOVER_S: Final = 7.0
 """How long a group with stock timing has no master after its leader has died."""

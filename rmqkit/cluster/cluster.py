@@ -638,7 +638,7 @@ class Cluster:
 def wait_exited(cluster: Cluster, peer: Peer | str) -> None:
     """Wait until a peer has exited after SIGTERM. If it does not, :func:`start_after_terminate` kills it."""
     with suppress(WaitTimeoutError):
-        _wait_stopped(cluster, peer, after="SIGTERM", timeout_s=30)
+        _wait_stopped(cluster, peer, after="SIGTERM", timeout_s=60)  # with the fixes, it stays for its clients
 
 
 def start_after_terminate(cluster: Cluster, peer: Peer) -> None:

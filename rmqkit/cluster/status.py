@@ -316,7 +316,9 @@ class ClusterStatus:
         for problem in self.problems:
             if problem.blocks:
                 yield self._describe_block(problem)
-        yield from (f"Group {group.name} has no agreed leader." for group in self.groups if group.leader is None)
+        for group in (group for group in self.groups if group.leader is None):
+            elects = group.reported_leader is None and mode_of(self.mode).has_raft
+            yield f"Group {group.name} has no agreed leader{': an election is under way' if elects else ''}."
         if self.dead_hosts:
             yield f"Every group has a leader, but nothing answers on {plural(len(self.dead_hosts), 'host')}."
         if not self.healthy:

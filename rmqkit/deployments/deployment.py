@@ -168,8 +168,8 @@ class BrokerSettings:
 
     With ``auto``, ``heap`` and ``direct`` (direct memory) are derived from the host's memory, and ``threads`` from its
     cores. ``memory_limit`` is Docker's limit for each broker, page cache included; empty for none. ``java_opts`` are
-    additional JVM options. ``timing`` is the timing profile (``rmqkit.timing``). ``timezone`` is that of the hours
-    in ``deleteWhen``; empty for UTC.
+    additional JVM options. ``timing`` is the timing profile (``rmqkit.timing``); with ``auto``, the image chooses
+    ``fast`` if the fixes apply. ``timezone`` is that of the hours in ``deleteWhen``; empty for UTC.
     """
 
     heap: str = AUTO
@@ -178,14 +178,15 @@ class BrokerSettings:
     nofile: int = 655_350
     memory_limit: str = ""
     java_opts: str = ""
-    timing: str = STOCK
+    timing: str = AUTO
     timezone: str = ""
     fixes: bool = True
     rebuild_queues: bool = True
     config: Mapping[str, str] = field(default_factory=Config)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)))
+        if self.timing != AUTO:
+            object.__setattr__(self, "timing", timing_of(heartbeat_ms(self.timing)))
         _check_jvm(self, heap=self.heap, direct=self.direct)
         if self.threads != AUTO and not re.fullmatch(r"[1-9][0-9]{0,3}", self.threads):
             raise SpecError(
@@ -481,7 +482,7 @@ def place_processes(deployment: Deployment) -> DeploymentPlan:
         config={**layout.PRODUCTION_CONFIG, **deployment.brokers.config},
         nameserver_config=deployment.nameservers.config,
         long_names=True,
-        timing=deployment.brokers.timing,
+        timing=STOCK if deployment.brokers.timing == AUTO else deployment.brokers.timing,
         acl=deployment.acl,
         tls=deployment.tls,
     )

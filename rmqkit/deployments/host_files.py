@@ -15,7 +15,7 @@ from rmqkit.cluster.spec.broker_conf import broker_config, nameserver_config
 from rmqkit.cluster.spec.layout import KEY_VARIABLES
 from rmqkit.cluster.spec.security import TlsMode
 from rmqkit.cluster.spec.spec import ClusterSpec, GroupSpec
-from rmqkit.deployments.deployment import DeploymentPlan, HostSpec
+from rmqkit.deployments.deployment import AUTO, DeploymentPlan, HostSpec
 from rmqkit.errors import SpecError, UsageError, plural
 from rmqkit.resources import compose_dir, replacing
 from rmqkit.timing import STOCK
@@ -199,7 +199,7 @@ def _process_variables(plan: DeploymentPlan, host: HostSpec, group: GroupSpec) -
         "RMQ_BROKER_DIRECT": f"{plan.broker_direct_mb(host)}m",
         "RMQ_BROKER_MEMORY": brokers.memory_limit or "0",
         "RMQ_BROKER_JAVA_OPTS": brokers.java_opts,
-        "RMQ_TIMING": brokers.timing,
+        "RMQ_TIMING": "" if brokers.timing == AUTO else brokers.timing,
         **{variable: config[key] for key, variable in KEY_VARIABLES.items()},
         **brokers.durability_variables(group.peers[0]),
         "RMQ_BROKER_CONFIG": ";".join(f"{key}={value}" for key, value in _extra_config(plan.spec, group).items()),

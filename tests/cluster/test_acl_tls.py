@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from audits import assert_nothing_lost
+from broker_requests import OfficialPool, send_once
 
 from rmqkit.cli import main
 from rmqkit.client.broker import BrokerClient
@@ -26,6 +27,7 @@ from rmqkit.client.outcomes import Acknowledged, Refused
 from rmqkit.client.producer import Producer
 from rmqkit.client.protocol.bodies import Subscription
 from rmqkit.client.protocol.frames import Credentials, Secret
+from rmqkit.client.pull import read_topic_from
 from rmqkit.client.transport.connect import NO_SECURITY, ClientSecurity, Tls, TlsVerification
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.cluster import Cluster
@@ -183,6 +185,28 @@ def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
     assert expected in outcome.reason
     leader = healthy_cluster.broker(healthy_cluster.leader())
     assert sum(held.max_offset for held in leader.topic_stats(rmq_topic).values()) == 0
+
+
+@pytest.mark.one_version
+def test_a_follower_with_the_fixes_passes_on_only_the_clients_own_permissions(healthy_cluster, rmq_topic, tls):
+    """The whitelist has the address of the follower, but not that of the client."""
+    leader = healthy_cluster.leader()
+    follower = next(peer for peer in healthy_cluster.peers if peer != leader)
+
+    def send_to(peer, credentials):
+        with OfficialPool(security=ClientSecurity(credentials=credentials, tls=tls)) as pool:
+            return send_once(pool, peer.address, OutgoingMessage(rmq_topic, b"Test"), queue_id=0)
+
+    for peer in (leader, follower):
+        wait_until(
+            lambda peer=peer: isinstance(outcome := send_to(peer, PRODUCER), Acknowledged) or Pending(str(outcome)),
+            label=f"a send to {peer}",
+            timeout_s=30,
+        )
+    for credentials in (None, CONSUMER, replace(PRODUCER, secret_key=Secret("not-the-secret"))):
+        assert send_to(follower, credentials).reason.startswith("access control")
+    stored = read_topic_from(healthy_cluster.pool, leader.address, rmq_topic)
+    assert len({message.born_host_bytes[:4] for message in stored}) == 1
 
 
 def test_a_request_without_the_right_key_is_rejected_with_a_hint(healthy_cluster: Cluster, tls: Tls) -> None:

@@ -388,7 +388,7 @@ def test_a_broker_does_not_overlook_the_log_in_its_store(rmq: Rmq, tmp_path: Pat
         ("controller", "n0", "true", True, False),
     ],
 )
-@pytest.mark.parametrize("timing", ["stock", "fast"])
+@pytest.mark.parametrize("timing", ["stock", "fast", ""])
 def test_only_a_dledger_broker_with_the_fixes_gets_the_agent(
     rmq: Rmq, tmp_path: Path, *, mode: str, service: str, fixes: str | None, in_image: bool, expected: bool, timing: str
 ) -> None:
@@ -407,6 +407,8 @@ def test_only_a_dledger_broker_with_the_fixes_gets_the_agent(
     class_path = arguments[end + 1].split(":")
     has_launcher = expected or "rmqkit.BrokerLauncher" in arguments
     assert (f"{lib}/launcher.jar" in class_path) == has_launcher
+    is_fast = service == "n0" and (timing == "fast" or (not timing and expected))
+    assert ("-Drmqkit.heartbeatMs=200" in arguments) == is_fast
     assert f"{lib}/byte-buddy.jar" not in class_path
 
 
@@ -417,6 +419,7 @@ def without_fixes(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, s
     if request.param == "another version":
         return {}
     (tmp_path / "lib/fixes.jar").touch()
+    (tmp_path / "lib/launcher.jar").touch()
     return {"RMQ_FIXES": "false"}
 
 
@@ -437,6 +440,7 @@ def test_a_raised_retention_does_not_end_with_the_fixes(
     assert start(raised, RMQ_RETENTION_HOURS="240", **without_fixes).returncode == 0
     assert start({}, **without_fixes).returncode == 0
     (tmp_path / "lib/fixes.jar").touch()
+    (tmp_path / "lib/launcher.jar").touch()
     assert start(raised).returncode == 0
 
 
@@ -457,7 +461,7 @@ def written_flush(tmp_path: Path) -> str:
 def test_sync_flush_is_kept_where_it_works(
     rmq: Rmq, tmp_path: Path, mode: str, choice: dict[str, str], expected: str
 ) -> None:
-    for name in ("fixes", "listen_on"):
+    for name in ("fixes", "launcher", "listen_on"):
         (tmp_path / f"lib/{name}.jar").touch()
     done = rmq("broker", **service_environment(mode, "n0", **choice))
     assert (done.returncode, written_flush(tmp_path)) == (0, expected)
@@ -831,7 +835,7 @@ def test_other_usual_spellings_start_the_same_broker(rmq: Rmq, tmp_path: Path) -
         assert "fixes.jar" in done.stdout, done.stderr
         return done.stdout, (tmp_path / "data/conf/broker.conf").read_text()
 
-    for name in ("fixes", "listen_on"):
+    for name in ("fixes", "launcher", "listen_on"):
         (tmp_path / f"lib/{name}.jar").touch()
     clean = {"RMQ_NAMESRV_ADDR": "127.0.0.1:1;127.0.0.1:2", "RMQ_BROKER_CONFIG": "traceOn=true;regionId=east"}
     typed = {name: value.replace(";", "; ").replace("=", " = ") for name, value in clean.items()}

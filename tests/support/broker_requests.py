@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 
 from rmqkit.client.broker import BrokerClient
@@ -9,6 +10,7 @@ from rmqkit.client.message import OutgoingMessage
 from rmqkit.client.outcomes import SendOutcome
 from rmqkit.client.producer import QueueTarget, send_to
 from rmqkit.client.protocol.codes import RequestCode
+from rmqkit.client.protocol.frames import FLAG_DIRECT, Request, join_frame
 from rmqkit.client.protocol.messages import StoredMessage, decode_messages
 from rmqkit.client.transport.pool import ChannelPool
 from rmqkit.errors import WireError
@@ -37,3 +39,23 @@ def send_once(
     """Send a message to a queue of the broker at ``address``, whatever the route says."""
     target = QueueTarget.of(address, "rmqkit", topic=message.topic, queue_id=queue_id, broker_name=broker_name)
     return send_to(pool, target, message, timeout_s=3.0)
+
+
+class OfficialPool(ChannelPool):
+    """Asks as RocketMQ's own clients do: it takes each broker for the master, so a follower passes its requests on."""
+
+    def _sign(self, command: Request) -> Request:
+        return _Indirect(super()._sign(command))
+
+
+class _Indirect:
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self.code = request.code
+
+    def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
+        frame = self._request.frame(opaque, oneway=oneway)
+        end = 8 + int.from_bytes(frame[5:8])
+        header = json.loads(frame[8:end])
+        header["flag"] &= ~FLAG_DIRECT
+        return join_frame(json.dumps(header).encode(), frame[end:])

@@ -27,6 +27,8 @@ CLIENT_LANGUAGE = "PYTHON"
 
 FLAG_RESPONSE = 1
 FLAG_ONEWAY = 2
+FLAG_DIRECT = 256
+"""On each request of this client, so that a follower with the fixes answers it itself. RocketMQ ignores the bit."""
 
 _NO_EXT: Mapping[str, str] = MappingProxyType({})
 
@@ -73,7 +75,7 @@ class Command:
         return bool(self.flag & FLAG_ONEWAY)
 
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
-        return encode(replace(self, flag=self.flag | FLAG_ONEWAY) if oneway else self, opaque=opaque)
+        return encode(replace(self, flag=self.flag | FLAG_DIRECT | (FLAG_ONEWAY if oneway else 0)), opaque=opaque)
 
     @classmethod
     def request(cls, code: int, *, ext: Mapping[str, object] | None = None, body: bytes = b"") -> Command:

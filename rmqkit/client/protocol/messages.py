@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import Any
 
 from rmqkit.client.protocol.codes import RequestCode
-from rmqkit.client.protocol.frames import CLIENT_LANGUAGE, CLIENT_VERSION, FLAG_ONEWAY, join_frame
+from rmqkit.client.protocol.frames import CLIENT_LANGUAGE, CLIENT_VERSION, FLAG_DIRECT, FLAG_ONEWAY, join_frame
 from rmqkit.errors import DamagedMessageError, UsageError, WireError
 
 MAGIC_V1 = 0xDAA320A7
@@ -393,7 +393,7 @@ class SendRequest:
     def frame(self, opaque: int, *, oneway: bool = False) -> bytes:
         text = (
             f'{self.header.start},"f":"{self.sys_flag}","g":"{self.born_ms}","i":{_json_string(self.properties)}}}'
-            f',"flag":{FLAG_ONEWAY if oneway else 0},"opaque":{opaque}}}'
+            f',"flag":{FLAG_DIRECT | (FLAG_ONEWAY if oneway else 0)},"opaque":{opaque}}}'
         )
         return join_frame(text.encode("ascii"), self.body)
 

@@ -59,7 +59,7 @@ def local_compose_file(
             "RMQ_HEAP": spec.broker_heap if is_broker else spec.nameserver_heap,
             "RMQ_JAVA_OPTS": with_tls(spec, java_opts, broker=is_broker),
             "RMQ_TIMER_SLACK_MS": str(spec.timer_slack_ms or ""),
-            "RMQ_TIMING": spec.timing if is_broker and spec.heartbeat_ms is not None else "",
+            "RMQ_TIMING": spec.timing if is_broker and (spec.fixes or spec.heartbeat_ms is not None) else "",
             "RMQ_FIXES": "true" if is_broker and spec.fixes else "",
             "RMQ_FAKETIME": "yes" if is_broker and spec.own_clocks else "",
             "RMQ_ALLOW_QUEUE_DAMAGE": "true",

@@ -105,7 +105,7 @@ TEST_CONFIG: Final[Mapping[str, str]] = {
 
 TEST_JAVA_OPTS: Final = (
     "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dtls.server.mode=disabled"
-    " -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
+    " -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote -Drmqkit.drainSeconds=0"
 )
 """JVM options of test clusters. They reduce the processor time of four JVMs that start together on a small machine, at
 the price of peak throughput.
@@ -115,7 +115,9 @@ time.
 
 TLS is off because each server that accepts TLS generates a certificate when it starts, and a broker has three servers
 (NettyRemotingServer's constructor, TlsHelper.buildSslContext). The three 2,048-bit RSA keys took more than half of a
-start's processor time. The options of a ``TlsSpec`` come later and override this."""
+start's processor time. The options of a ``TlsSpec`` come later and override this.
+
+A broker with the fixes stops without waiting for its clients, so that a service's tests meet the outage."""
 
 TEST_TIMER_SLACK_MS: Final = 5
 """How many ms later than requested the kernel may wake a sleeping thread of a test cluster.

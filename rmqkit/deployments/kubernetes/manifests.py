@@ -15,10 +15,9 @@ from rmqkit.cluster.spec.security import ACL_PATH, CERTIFICATE_PATH, KEY_PATH, S
 from rmqkit.cluster.spec.spec import GroupSpec, NameServerSpec, PeerSpec, check_unique
 from rmqkit.cluster.spec.versions import release
 from rmqkit.cluster.spec.yaml_text import Commented, Node, yaml_text
-from rmqkit.deployments.deployment import DeploymentPlan, Environment, HostSpec, PodNetwork, parse_size_mb
+from rmqkit.deployments.deployment import AUTO, DeploymentPlan, Environment, HostSpec, PodNetwork, parse_size_mb
 from rmqkit.errors import SpecError, without_secrets
 from rmqkit.resources import program
-from rmqkit.timing import STOCK
 
 NODE_LABEL: Final = layout.LABEL_HOST
 """The label that assigns a node to a host of the specification. Node names are not used."""
@@ -102,7 +101,7 @@ def _broker(plan: DeploymentPlan, group: GroupSpec, peer: PeerSpec) -> Workload:
             "RMQ_DIRECT": f"{direct}m",
             **_java_opts(plan, broker=True),
             **plan.deployment.brokers.durability_variables(peer),
-            **({"RMQ_TIMING": timing} if (timing := plan.deployment.brokers.timing) != STOCK else {}),
+            **({"RMQ_TIMING": timing} if (timing := plan.deployment.brokers.timing) != AUTO else {}),
             **{f"RMQ_CONF_{key}": value for key, value in plan.broker_config(host, group, peer).items()},
         },
         ports={
@@ -447,7 +446,7 @@ def _pod(plan: DeploymentPlan, workload: Workload) -> Mapping[str, Node]:
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "shareProcessNamespace": Commented(value=True, comment=WHY_SHARED_PROCESSES),
-        "terminationGracePeriodSeconds": 30,
+        "terminationGracePeriodSeconds": 60,
         "securityContext": security,
     }
     if _uses_host_network(plan):

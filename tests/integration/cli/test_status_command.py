@@ -159,7 +159,7 @@ def test_watch_prints_only_changes(scripted: Callable[..., Script], capsys: pyte
     assert all(re.match(STAMP, line) for line in lines)
     assert [re.sub(STAMP, "", line) for line in lines[::2]] == [
         "The cluster is healthy.",
-        "Group RaftNode00 has no agreed leader.",
+        "Group RaftNode00 has no agreed leader: an election is under way.",
         "Every group has a leader, but the cluster is degraded.",
         "The cluster is healthy.",
     ]

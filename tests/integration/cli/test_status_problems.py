@@ -308,7 +308,7 @@ def test_a_registered_broker_that_cannot_be_reached(status: Status, others: dict
     [
         ([2], "n0", "Every group has a leader, but nothing answers on 1 host.", {}),
         ([0], "n0", "Group RaftNode00 has no agreed leader.", {}),
-        ([0], None, "Group RaftNode00 has no agreed leader.", {}),
+        ([0], None, "Group RaftNode00 has no agreed leader: an election is under way.", {}),
         ([0, 1], None, "Group RaftNode00 has lost its quorum.", {"no-quorum": SEND}),
     ],
 )

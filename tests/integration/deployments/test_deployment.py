@@ -76,7 +76,7 @@ def test_three_hosts_in_controller_mode_have_three_controllers() -> None:
     env = deployment_files(made)["b/RaftNode00/.env"]
     assert f"RMQ_CONTROLLER_ADDR={addresses}\n" in env
     assert "RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877\n" in env
-    assert "RMQ_TIMING=stock\n" in env
+    assert "RMQ_TIMING=\n" in env
 
 
 SECURED = (
@@ -319,7 +319,8 @@ def test_an_env_file_has_the_local_services_and_the_other_addresses() -> None:
 @pytest.mark.parametrize("text", [SPEC, CONTROLLERS], ids=["dledger", "controller"])
 def test_a_timing_profile_is_set_in_the_env_file(text: str) -> None:
     assert env_values(plan(text + "brokers: {timing: 500ms}\n"), "a/RaftNode00")["RMQ_TIMING"] == "500ms"
-    assert env_values(plan(text), "a/RaftNode00")["RMQ_TIMING"] == "stock"
+    assert env_values(plan(text + "brokers: {timing: stock}\n"), "a/RaftNode00")["RMQ_TIMING"] == "stock"
+    assert env_values(plan(text), "a/RaftNode00")["RMQ_TIMING"] == ""
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from single_frame import decode
 from stored_bytes import encode_stored, host_bytes
 
-from rmqkit.client.protocol.frames import Command, encode
+from rmqkit.client.protocol.frames import Command
 from rmqkit.client.protocol.messages import (
     MAGIC_FILLER,
     MAGIC_V1,
@@ -220,7 +220,7 @@ def send_request(
 def test_the_fast_encoder_for_sends_equals_the_general_one() -> None:
     ext = {"a": "g", "b": "T", "c": "TBW102", "d": 4, "e": 3, "f": 1, "g": 17, "h": 0, "i": '色\x01"\\\n\x02'}
     long_way = Command.request(310, ext={**ext, "j": 0, "k": False, "m": False, "n": "b"}, body=b"x")
-    assert decode(send_request(properties='色\x01"\\\n\x02').frame(99)) == decode(encode(long_way, opaque=99))
+    assert decode(send_request(properties='色\x01"\\\n\x02').frame(99)) == decode(long_way.frame(99))
 
 
 def test_a_wrong_size_is_a_wire_error() -> None:

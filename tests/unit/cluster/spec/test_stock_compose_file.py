@@ -83,7 +83,7 @@ def test_services_use_the_hosts_network_and_have_no_privileges_but_limits(file: 
         assert service["network_mode"] == "host"
         assert service["depends_on"]["check-env"] == {"condition": "service_completed_successfully"}
         assert (service["cap_drop"], service["security_opt"]) == (["ALL"], ["no-new-privileges:true"])
-        assert (service["restart"], service["stop_grace_period"]) == ("unless-stopped", "30s")
+        assert (service["restart"], service["stop_grace_period"]) == ("unless-stopped", "60s")
         assert service["healthcheck"]["test"] == ["CMD", "rmq", "health"]
         assert service["logging"]["options"]["max-size"]
         assert service["ulimits"]["nofile"]

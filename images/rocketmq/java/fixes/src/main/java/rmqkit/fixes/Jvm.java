@@ -17,11 +17,13 @@ public final class Jvm {
                 say(name + " failed, and will run again: " + e);
             }
         };
-        Executors.newSingleThreadScheduledExecutor(work -> {
-            Thread thread = new Thread(work, name);
-            thread.setDaemon(true);
-            return thread;
-        }).scheduleWithFixedDelay(guarded, pauseMs, pauseMs, TimeUnit.MILLISECONDS);
+        Executors.newSingleThreadScheduledExecutor(work -> daemon(name, work)).scheduleWithFixedDelay(guarded, pauseMs, pauseMs, TimeUnit.MILLISECONDS);
+    }
+
+    public static Thread daemon(String name, Runnable work) {
+        Thread thread = new Thread(work, name);
+        thread.setDaemon(true);
+        return thread;
     }
 
     /** Ends the process at once, because it can no longer keep what it promises to the other brokers. */

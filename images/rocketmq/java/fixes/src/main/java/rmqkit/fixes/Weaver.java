@@ -2,11 +2,13 @@ package rmqkit.fixes;
 
 import static net.bytebuddy.matcher.ElementMatchers.any;
 import static net.bytebuddy.matcher.ElementMatchers.fieldType;
+import static net.bytebuddy.matcher.ElementMatchers.isBridge;
 import static net.bytebuddy.matcher.ElementMatchers.isDeclaredBy;
 import static net.bytebuddy.matcher.ElementMatchers.isMethod;
 import static net.bytebuddy.matcher.ElementMatchers.isPublic;
 import static net.bytebuddy.matcher.ElementMatchers.named;
 import static net.bytebuddy.matcher.ElementMatchers.none;
+import static net.bytebuddy.matcher.ElementMatchers.not;
 import static net.bytebuddy.matcher.ElementMatchers.takesArguments;
 
 import java.io.DataOutputStream;
@@ -139,7 +141,8 @@ public final class Weaver {
             TypeDescription type = types.describe(typeName).resolve();
             DynamicType.Builder<?> target = builderOf(type, targets);
             for (String name : patch.method()) {
-                ElementMatcher<MethodDescription> wanted = patch.arguments() < 0 ? named(name) : named(name).and(takesArguments(patch.arguments()));
+                ElementMatcher<MethodDescription> arguments = patch.arguments() < 0 ? any() : takesArguments(patch.arguments());
+                ElementMatcher<MethodDescription> wanted = named(name).and(arguments).and(not(isBridge()));
                 List<? extends MethodDescription> methods = type.getDeclaredMethods().filter(wanted);
                 if (methods.size() != 1) {
                     throw new IllegalStateException(advice.getName() + " needs exactly one method " + typeName + "." + name);

@@ -45,6 +45,7 @@ public final class Broker implements Host {
 
     public final BrokerController controller;
     public DefaultMessageStore store;
+    public volatile boolean isStopping;
     private final Stall dispatching = new Stall();
     /** The thread that puts committed messages into the queues, while it waits for one. */
     private volatile Thread idleDispatcher;
@@ -153,6 +154,9 @@ public final class Broker implements Host {
 
     @Override
     public Optional<String> obstacle() {
+        if (isStopping) {
+            return Optional.of("it is stopping");
+        }
         Raft raft = Raft.get();
         long end = store.getMaxPhyOffset();
         if (dispatching.isStuck(dispatchedPosition(), end, raft.state.isLeader(), System.nanoTime())) {

@@ -43,8 +43,8 @@ x-process: &process
   # A guard, which is empty without RMQ_ACL_FILE. With it, this names a service that does not exist, unless
   # docker-compose.secure.yml replaces the line. So if you forget that file, Compose stops before it changes anything.
   ipc: "${RMQ_ACL_FILE:+service:RMQ_ACL_FILE is set, so also use docker-compose.secure.yml}"
-  # Docker restarts a dead broker within seconds, and it often becomes the leader again. For a drill,
-  # set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
+  # Docker restarts a dead broker within seconds. With stock timing, it often becomes the leader again. For a drill,
+  # then set RMQ_RESTART=no so that the other brokers have time to elect a new leader.
   restart: ${RMQ_RESTART:-unless-stopped}
   # A clean stop takes about 5 s (14 s on 5.3.2), and up to 33 s more while a former leader serves its clients.
   # If Docker kills a broker before it has stopped, the broker checks its newest files at the next start.

@@ -75,7 +75,8 @@ class KillWithLateElection(Kill):
 class Stop(ProcessFault):
     """Stop peers with SIGTERM, as in an orderly shutdown. The revert starts them again.
 
-    RocketMQ's broker exits after four to five seconds. Only with rmqkit's fixes does it transfer its leadership.
+    RocketMQ's broker exits after four to five seconds. Only with rmqkit's fixes does it transfer its leadership, and
+    in a deployment it then serves its clients for up to 33 s.
     """
 
     kind: ClassVar[str] = "stop"
@@ -96,7 +97,7 @@ class Stop(ProcessFault):
 class Restart(ProcessFault):
     """Kill peers with SIGKILL and start each again at once, as a restart policy does.
 
-    The others need seconds to notice that a leader is gone, so the restarted peer often becomes the leader again. It
+    With stock timing, the others need seconds to miss a leader, so the restarted peer often leads again. It
     may then assign queue offsets twice, unless it has ``brokerRole=SLAVE``, as rmqkit's brokers do
     (docs/known-bugs.md).
     """

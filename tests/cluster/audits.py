@@ -28,7 +28,7 @@ def term_of(cluster: Cluster, peer: Peer) -> int:
 def shortest_outage_s(cluster: Cluster, *, leader_runs: bool = False) -> float:
     """Return the shortest possible outage: followers wait three heartbeats, and the last may be one interval old.
 
-    With fast timing, they wait ten for a leader that still runs. A controller does not need heartbeats, because it sees
+    With fast timing, they wait over ten for a leader that still runs. A controller needs no heartbeats, because it sees
     the broker's connection close.
     """
     if cluster.peer_set.replication is not DLEDGER:

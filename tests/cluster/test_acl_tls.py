@@ -187,24 +187,25 @@ def test_a_send_with_a_wrong_key_is_rejected_with_the_reason(
     assert sum(held.max_offset for held in leader.topic_stats(rmq_topic).values()) == 0
 
 
-@pytest.mark.one_version
+@pytest.mark.fixes
 def test_a_follower_with_the_fixes_passes_on_only_the_clients_own_permissions(healthy_cluster, rmq_topic, tls):
     """The whitelist has the address of the follower, but not that of the client."""
     leader = healthy_cluster.leader()
     follower = next(peer for peer in healthy_cluster.peers if peer != leader)
 
     def send_to(peer, credentials):
-        with OfficialPool(security=ClientSecurity(credentials=credentials, tls=tls)) as pool:
-            return send_once(pool, peer.address, OutgoingMessage(rmq_topic, b"Test"), queue_id=0)
+        def probe():
+            with OfficialPool(security=ClientSecurity(credentials=credentials, tls=tls)) as pool:
+                outcome = send_once(pool, peer.address, OutgoingMessage(rmq_topic, b"Test"), queue_id=0)
+            is_decided = isinstance(outcome, Acknowledged) or outcome.reason.startswith("access control")
+            return outcome if is_decided else Pending(str(outcome))
+
+        return wait_until(probe, label=f"a send to {peer}", timeout_s=60)
 
     for peer in (leader, follower):
-        wait_until(
-            lambda peer=peer: isinstance(outcome := send_to(peer, PRODUCER), Acknowledged) or Pending(str(outcome)),
-            label=f"a send to {peer}",
-            timeout_s=30,
-        )
+        assert isinstance(send_to(peer, PRODUCER), Acknowledged)
     for credentials in (None, CONSUMER, replace(PRODUCER, secret_key=Secret("not-the-secret"))):
-        assert send_to(follower, credentials).reason.startswith("access control")
+        assert isinstance(send_to(follower, credentials), Refused)
     stored = read_topic_from(healthy_cluster.pool, leader.address, rmq_topic)
     assert len({message.born_host_bytes[:4] for message in stored}) == 1
 

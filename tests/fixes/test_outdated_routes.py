@@ -38,7 +38,7 @@ def send(pool, peer, name):
 
 def send_until_acknowledged(pool, peer, name):
     label = f"{peer} passes a send on"
-    eventually(label, lambda: isinstance(send(pool, peer, name), Acknowledged), timeout_s=20)
+    eventually(label, lambda: isinstance(send(pool, peer, name), Acknowledged), timeout_s=60)
 
 
 def begin_waiting_pull(pool, peer, offset):
@@ -68,7 +68,7 @@ def a_follower_serves_through_the_master(group):
             pool.request(follower.address, heartbeat, timeout_s=10)
             assert through.consumer_ids("billing") == ("shop@1",)
 
-        end = group.broker(master).max_offset("Orders", 0)
+        end = eventually("the message is in its queue", lambda: group.broker(master).max_offset("Orders", 0))
         through.update_consumer_offset("Orders", 0, end, consumer_group="billing")
         assert group.broker(master).query_consumer_offset("Orders", 0, consumer_group="billing") == end
         locked = {"topic": "Orders", "brokerName": master.group, "queueId": 0}
@@ -78,7 +78,8 @@ def a_follower_serves_through_the_master(group):
 
         half = OutgoingMessage("Orders", b"open")
         properties = "TRAN_MSG\x01true\x02PGROUP\x01shop\x02"
-        send_to(pool, target_of(follower), half, timeout_s=10, extra_properties=properties, flags=PREPARED_TRANSACTION)
+        options = {"extra_properties": properties, "flags": PREPARED_TRANSACTION}
+        assert isinstance(send_to(pool, target_of(follower), half, timeout_s=10, **options), Acknowledged)
         # The pool reads a connection only while it waits for an answer.
         eventually("the check arrives", lambda: through.config() and RequestCode.CHECK_TRANSACTION_STATE in callbacks)
 
@@ -121,7 +122,7 @@ def failovers_store_nothing_twice(group):
             return sum(isinstance(outcome, Acknowledged) for outcome in outcomes.copy().values())
 
         before = count()
-        eventually("the former master passes a send on", lambda: count() > before + 50, timeout_s=30)
+        eventually("the former master passes a send on", lambda: count() > before + 50, timeout_s=60)
 
     with OfficialPool() as pool, ThreadPoolExecutor() as threads:
         group.create("Quiet")
@@ -159,7 +160,7 @@ def a_crashed_broker_serves_before_it_has_loaded_its_store(group):
     group.cluster.start_process(crashed)
     with OfficialPool() as pool:
         send_until_acknowledged(pool, crashed, "early")
-        assert group.read(group.master(others), "Orders") == ["early"]
+        eventually("the master has it", lambda: group.read(group.master(others), "Orders") == ["early"])
         eventually("the broker reads the file", lambda: release(blocker))
         eventually("it has started", group.broker(crashed).config)
         send_until_acknowledged(pool, crashed, "late")
@@ -210,7 +211,8 @@ def scenario(steps, **options):
 
 
 test_a_follower_serves_through_the_master = scenario(
-    a_follower_serves_through_the_master, config={"transactionCheckInterval": "500", "transactionTimeOut": "500"}
+    a_follower_serves_through_the_master,
+    config=PATIENT | {"transactionCheckInterval": "500", "transactionTimeOut": "500"},
 )
 test_a_follower_that_lacks_messages_shows_it = scenario(a_follower_that_lacks_messages_shows_it, store="limited:1g")
 test_failovers_store_nothing_twice = scenario(failovers_store_nothing_twice, config=PATIENT)

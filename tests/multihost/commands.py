@@ -30,6 +30,7 @@ SMALL: Mapping[str, Any] = {
         "heap": "512m",
         "direct": "256m",
         "nofile": 16384,
+        "timing": "stock",  # up to six brokers start on two cores; test_three_uses.py has the default
         "java_opts": TEST_JAVA_OPTS,
         "config": {
             # Register with the NameServers every 10 s instead of 30 s, because tests wait for it.

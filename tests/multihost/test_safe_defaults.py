@@ -106,8 +106,9 @@ def java_outages_s(cluster: Cluster, fault: Callable[[], object]) -> dict[int, f
     return {interval_s: round(longest_gap_s(history), 1) for interval_s, history in histories.items()}
 
 
-def test_a_short_poll_interval_shortens_the_java_clients_outage(three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
-    with deployed(tmp_path, three_hosts) as runner, runner.attach() as cluster:
+def test_the_java_client_needs_a_short_poll_interval_only_for_a_dead_host(three_hosts, tmp_path):
+    drains = "RMQ_BROKER_JAVA_OPTS=-XX:TieredStopAtLevel=1"
+    with deployed(tmp_path, three_hosts, drains) as runner, runner.attach() as cluster:
         create_topic(cluster, "outage")
         host_of = dict(zip(cluster.peers, three_hosts, strict=True))
         leader = cluster.leader()
@@ -116,7 +117,8 @@ def test_a_short_poll_interval_shortens_the_java_clients_outage(three_hosts: tup
         cluster.wait_caught_up()
         power_cut = java_outages_s(cluster, host_of[cluster.leader()].power_off)
     print(f"outage by pollNameServerInterval: restart {restart}, power cut {power_cut}")
-    assert restart[1] < restart[30]
+    assert max(restart.values()) < 3  # a send's timeout
+    assert power_cut[1] <= power_cut[30] + 3
 
 
 @contextmanager

@@ -21,6 +21,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     missing = {
         "dledger": settings.mode != DEFAULT_MODE,
         "stock": settings.fixes,
+        "fixes": not settings.fixes,
         "proxy": not settings.proxy,
         "docker": settings.backend == PROCESS,
     }

@@ -170,7 +170,7 @@ def render(name: str, folder: Path, **overrides: Any) -> Path:
         "groups": 1,
         "client_networks": ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"],  # the nodes and the pods
         "nameservers": {"heap": "128m"},
-        "brokers": {"heap": "512m" if version.startswith("5.") else "256m", "direct": "256m"},
+        "brokers": {"heap": "512m" if version.startswith("5.") else "256m", "direct": "256m", "timing": "stock"},
         "kubernetes": {"store_size": "4g"},
     }
     for key, value in overrides.items():

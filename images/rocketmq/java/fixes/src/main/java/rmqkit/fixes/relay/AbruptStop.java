@@ -1,5 +1,8 @@
 package rmqkit.fixes.relay;
 
+import io.openmessaging.storage.dledger.protocol.DLedgerResponseCode;
+import io.openmessaging.storage.dledger.protocol.LeadershipTransferResponse;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import net.bytebuddy.asm.Advice;
@@ -19,12 +22,13 @@ public final class AbruptStop {
     /** Clients ask every 30 s, and the NameServers need a moment to learn of the successor. */
     private static final long ROUTE_AGE_NS = TimeUnit.SECONDS.toNanos(Integer.getInteger("rmqkit.drainSeconds", 33));
     private static final int PAUSE_MS = 50;
-    private static final int PAUSES_FOR_STEP_DOWN = 10;
 
     /** The open connections that have used this broker as their master. */
     final AtomicInteger clients = new AtomicInteger();
     /** An earlier process with this address may have been the master until this one started. */
     private volatile long wasMasterAtNs = System.nanoTime();
+    /** The answer to this broker's last offer of the leadership, or null. */
+    public volatile CompletableFuture<LeadershipTransferResponse> lastOffer;
 
     /** The handover has the order 0. */
     @Patch(type = Patch.ROCKETMQ + "broker.BrokerController", method = "shutdown", order = 1)
@@ -56,7 +60,8 @@ public final class AbruptStop {
             return;
         }
         // A successor can win with the third broker's vote before this one hears of it.
-        for (int pauses = 0; pauses < PAUSES_FOR_STEP_DOWN && Raft.get().state.isLeader(); pauses++) {
+        long deadline = System.nanoTime() + Relay.HOLD_NS;
+        while (hasSuccessor() && Raft.get().state.isLeader() && System.nanoTime() - deadline < 0) {
             Thread.sleep(PAUSE_MS);
         }
         if (!isNeeded()) {
@@ -72,6 +77,11 @@ public final class AbruptStop {
             Thread.sleep(PAUSE_MS);
         }
         NoHandover.handOver();
+    }
+
+    private boolean hasSuccessor() {
+        LeadershipTransferResponse answer = lastOffer == null ? null : lastOffer.exceptionally(error -> null).getNow(null);
+        return answer != null && answer.getCode() == DLedgerResponseCode.SUCCESS.getCode();
     }
 
     /** If this broker still leads, or leads again, the others may be stopping, too. */

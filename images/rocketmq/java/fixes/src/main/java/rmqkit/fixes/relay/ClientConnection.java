@@ -149,13 +149,14 @@ final class ClientConnection extends SimpleChannelInboundHandler<RemotingCommand
             return false;
         }
         if (intake.admits(request.request, request.kind)) {
+            request.release();
             intake.carryOut(client, request.request, true);
         } else if (request.isOverdue() || (uplink != null && uplink.isUnsupported())) {
+            request.release();
             carryOutHere(request.request);
         } else {
             return false;
         }
-        request.release();
         return true;
     }
 

@@ -5,12 +5,13 @@ import io.netty.channel.ChannelOutboundHandlerAdapter;
 import io.netty.channel.ChannelPromise;
 import java.util.HashSet;
 import java.util.Set;
-import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** Admits the requests of one connection to a master, and counts them until they are answered, for {@link Relay#pause}. */
 final class Intake extends ChannelOutboundHandlerAdapter {
+    private static final String BUSY = "too many sends wait for the master; repeat this one";
+
     private final Relay relay = Relay.get();
     private final Set<Integer> unanswered = new HashSet<>();
     private final AtomicInteger inLane = new AtomicInteger();
@@ -32,19 +33,24 @@ final class Intake extends ChannelOutboundHandlerAdapter {
             Relay.server().processRequestCommand(connection, request);
             return;
         }
-        count(1);
-        try {
-            relay.lane.execute(() -> {
-                try {
-                    Relay.server().processRequestCommand(connection, request);
-                } finally {
-                    count(-1);
-                }
-            });
-        } catch (RejectedExecutionException full) {
-            count(-1);
-            new Held(request, Kind.ONCE).refuse(connection, "too many sends wait for the master; repeat this one");
+        Held send = new Held(request, Kind.ONCE);
+        if (!relay.reserve(send.bytes)) {
+            send.refuse(connection, BUSY);
+            return;
         }
+        count(1);
+        relay.lane.execute(() -> {
+            try {
+                if (send.isOverdue()) { // its client has given up, and may have repeated it
+                    send.refuse(connection, BUSY);
+                } else {
+                    Relay.server().processRequestCommand(connection, request);
+                }
+            } finally {
+                send.release();
+                count(-1);
+            }
+        });
     }
 
     private void count(int change) {

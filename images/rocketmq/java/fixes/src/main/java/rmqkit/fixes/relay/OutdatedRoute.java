@@ -1,6 +1,8 @@
 package rmqkit.fixes.relay;
 
 import io.netty.channel.ChannelHandlerContext;
+import io.openmessaging.storage.dledger.protocol.LeadershipTransferResponse;
+import java.util.concurrent.CompletableFuture;
 import net.bytebuddy.asm.Advice;
 import rmqkit.fixes.Fix;
 import rmqkit.fixes.Patch;
@@ -28,7 +30,8 @@ public final class OutdatedRoute {
         }
 
         @Advice.OnMethodExit(onThrowable = Throwable.class)
-        static void exit() {
+        static void exit(@Advice.Return CompletableFuture<LeadershipTransferResponse> answer) {
+            Relay.get().drain.lastOffer = answer;
             Relay.get().resume();
         }
     }

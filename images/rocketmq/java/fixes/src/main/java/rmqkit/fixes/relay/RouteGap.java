@@ -45,7 +45,7 @@ public final class RouteGap {
         // Without an address, the request goes to a NameServer.
         RemotingCommand answer = Broker.get().ask(null, RemotingCommand.createRequestCommand(RequestCode.GET_BROKER_CLUSTER_INFO, null));
         if (answer.getCode() != ResponseCode.SUCCESS) {
-            return false;
+            return true; // the next request may go to another one
         }
         BrokerData group = ClusterInfo.decode(answer.getBody(), ClusterInfo.class).getBrokerAddrTable().get(controller.getBrokerConfig().getBrokerName());
         return group != null && controller.getBrokerAddr().equals(group.getBrokerAddrs().get(MixAll.MASTER_ID));

@@ -197,7 +197,7 @@ def test_a_follower_with_the_fixes_passes_on_only_the_clients_own_permissions(he
         def probe():
             with OfficialPool(security=ClientSecurity(credentials=credentials, tls=tls)) as pool:
                 outcome = send_once(pool, peer.address, OutgoingMessage(rmq_topic, b"Test"), queue_id=0)
-            is_decided = isinstance(outcome, Acknowledged) or outcome.reason.startswith("access control")
+            is_decided = isinstance(outcome, Acknowledged) or "access control" in outcome.reason
             return outcome if is_decided else Pending(str(outcome))
 
         return wait_until(probe, label=f"a send to {peer}", timeout_s=60)

@@ -255,7 +255,7 @@ def test_compose_reads_the_variables_of_three_hosts_from_an_env_file(tmp_path: P
     assert nameserver["environment"]["RMQ_CONF_listenPort"] == "9876"
     for service in (broker, nameserver):
         assert (service["restart"], service["network_mode"]) == ("unless-stopped", "host")
-        assert service["stop_grace_period"] == "60s"
+        assert service["stop_grace_period"] == "1m0s"
         assert service["ulimits"]["nofile"] == {"soft": 16384, "hard": 16384}
         assert service["logging"]["options"] == {"max-size": "50m", "max-file": "5"}
 

@@ -9,7 +9,7 @@ timeout then starts a new term immediately, even on a fully isolated follower
 Once reconnected, the follower rejects the leader's heartbeats, because their term is lower. The other peers reject its
 vote requests because of its shorter log, before they check the term (handleVote). The leader still has a majority, and
 ignores the higher term (sendHeartbeats). This lasts until another leader is elected. In DLedger 0.3.2, which has a fix,
-the leader steps down. It also does with rmqkit's fixes.
+the leader steps down. With rmqkit's fixes, the follower also forgets that result, and stays in its term.
 
 The test freezes the leader until one follower requests votes. The request to the leader is blocked, so the vote is
 still running when the leader resumes. The test then isolates this follower under traffic.
@@ -112,7 +112,9 @@ def isolate_a_follower(cluster: Cluster, *, voted: bool) -> BugFinding:
     if not result.unread:
         assert result.verdict.status is VerdictStatus.PASSED, str(result.verdict)
         new_term = term_of(cluster, follower)
-        if voted and new_term == term:
+        if cluster.spec and cluster.spec.fixes:
+            assert new_term == term, "the follower has skipped its pre-vote, and deposed a healthy leader"
+        elif voted and new_term == term:
             raise TriggerMissedError(f"{follower} stayed in term {term}")
         evidence.append(f"{follower} was isolated in term {term}, and has caught up in term {new_term}")
         return BugFinding("never-rejoins", BugStatus.NOT_SEEN, tuple(evidence))

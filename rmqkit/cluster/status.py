@@ -316,13 +316,16 @@ class ClusterStatus:
         for problem in self.problems:
             if problem.blocks:
                 yield self._describe_block(problem)
-        for group in (group for group in self.groups if group.leader is None):
-            elects = group.reported_leader is None and mode_of(self.mode).has_raft
-            yield f"Group {group.name} has no agreed leader{': an election is under way' if elects else ''}."
+        yield from (self._describe_leaderless(group) for group in self.groups if group.leader is None)
         if self.dead_hosts:
             yield f"Every group has a leader, but nothing answers on {plural(len(self.dead_hosts), 'host')}."
         if not self.healthy:
             yield "Every group has a leader, but the cluster is degraded."
+
+    def _describe_leaderless(self, group: GroupStatus) -> str:
+        if group.reported_leader is None and mode_of(self.mode).has_raft:
+            return f"Group {group.name} has no agreed leader: an election is under way."
+        return f"Group {group.name} has no agreed leader."
 
     def _describe_block(self, problem: BrokerProblem) -> str:
         """Say what clients cannot do. A problem of one NameServer affects only the clients that ask it."""

@@ -25,6 +25,7 @@ _YEAR_2001_MS: Final = 10**12
 _MAX_CLOCK_SKEW_S: Final = 86400
 """Tolerance for a broker whose clock is ahead."""
 _FIRST_STATISTICS_S: Final = 5.0
+_DISPATCH_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +159,17 @@ class BrokerClient(ServerClient):
                 tolerate=(RemoteError,),
             )
         return RuntimeInfo(bodies.parse_kv_table(answer.body))
+
+    def wait_dispatched(self, *, timeout_s: float = _DISPATCH_S) -> None:
+        """A broker puts a message into its queue a moment after it has acknowledged it (ReputMessageService)."""
+        stored = self.runtime_info().committed_position
+
+        def probe() -> bool | Pending:
+            info = self.runtime_info()
+            is_done = info.committed_position - info.dispatch_behind_bytes >= stored
+            return is_done or Pending(f"{info.dispatch_behind_bytes} bytes are not dispatched yet")
+
+        wait_until(probe, label=f"the messages of {self.address} are in their queues", timeout_s=timeout_s)
 
     def config(self) -> Mapping[str, str]:
         """Return the broker's live configuration (request 26). brokerId and brokerRole are its current role."""

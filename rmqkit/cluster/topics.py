@@ -307,7 +307,10 @@ def delete_topic(cluster: Cluster, name: str, *, group: str | None = None) -> No
     """Delete a topic from every leader and NameServer that answers; skip the others."""
     for group_name in cluster.peer_set.groups if group is None else (group,):
         with suppress(RmqkitError):
-            cluster.broker(cluster.leader(group_name)).delete_topic(name)
+            leader = cluster.broker(cluster.leader(group_name))
+            with suppress(RmqkitError):  # a broker crashes if it appends to a queue that it has just unmapped
+                leader.wait_dispatched()
+            leader.delete_topic(name)
     for index in range(len(cluster.nameservers)):
         with suppress(RmqkitError):
             cluster.nameserver(index).delete_topic(name)

@@ -13,7 +13,7 @@ from rmqkit.cluster.cluster import kill_if_running
 from rmqkit.cluster.replication.mode import Peer
 from rmqkit.cluster.topics import create_topic, wait_leaders, wait_topic_everywhere
 from rmqkit.errors import RmqkitError
-from rmqkit.services.interceptor.connection import Frame
+from rmqkit.services.interceptor.connection import Connection, Frame
 from rmqkit.services.interceptor.consumers import Pull
 from rmqkit.waiting import Pending, wait_until
 
@@ -21,6 +21,7 @@ NO_SURVIVOR = "no-survivor"
 EMPTY_LEADER = "empty-leader"
 HIDDEN_QUEUE = "hidden-queue"
 SKIPPING_GROUP = "skipping-group"
+SENDS = (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)
 
 
 @contextmanager
@@ -41,9 +42,13 @@ def no_survivor(cluster: Cluster) -> Iterator[None]:
 
 
 def empty_the_leader(cluster: Cluster, topic: str) -> None:
-    """Make the leader lack every message of the topic. A broker deletes the consume queues with their topic."""
+    """Make the leader lack every message of the topic. A broker deletes the consume queues with their topic.
+
+    No send to the topic may be under way, or a broker without the fixes can crash.
+    """
     for leader in map(cluster.broker, wait_leaders(cluster, cluster.peer_set.groups)):
         queues = leader.topic_configs()[topic].read_queues
+        leader.wait_dispatched()
         leader.delete_topic(topic)
         leader.create_topic(topic, queues=queues)
 
@@ -102,6 +107,10 @@ def losing_stored_messages(world: str, cluster: Cluster, topic: str) -> Iterator
         yield
 
 
+def awaits_send(connection: Connection) -> bool:
+    return any(request.command.code in SENDS for request, _ in connection._waiting.values())
+
+
 @contextmanager
 def losing_new_messages(world: str, cluster: Cluster, topic: str) -> Iterator[None]:
     """Lose each message of the topic before a consumer in a sandbox gets it.
@@ -115,6 +124,8 @@ def losing_new_messages(world: str, cluster: Cluster, topic: str) -> Iterator[No
             on_answer(pull, answer)
         elif world == SKIPPING_GROUP:  # what a broker answers if it filters by the subscription of another member
             on_answer(pull, answer.changed(code=int(ResponseCode.PULL_RETRY_IMMEDIATELY), body=b""))
+        elif world == EMPTY_LEADER and any(map(awaits_send, pull.shared.connections)):
+            pull.end_wait()  # the next pull tries again; while this function runs, the interceptor forwards nothing
         else:
             with suppress(RmqkitError):  # if the test kills the leader just now, the next pull meets its successor
                 stack.enter_context(losing_stored_messages(world, cluster, topic))

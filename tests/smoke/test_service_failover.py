@@ -10,6 +10,7 @@ from official_clients import CPP
 from shops import BUILT_IN, Billing, Desk
 
 from rmqkit.errors import UsageError, WaitTimeoutError
+from rmqkit.fixtures.calls import Calls
 from rmqkit.fixtures.failover import NOT_MET
 from rmqkit.fixtures.offsets import Offsets
 from rmqkit.history import NO_ANSWER
@@ -131,6 +132,34 @@ def test_a_consumer_is_fed_by_the_test_although_its_service_has_sent_once(
         rmq_assert_once(failover.results, billing.charges)
 
 
+def test_a_service_that_consumes_and_then_sends_is_tested_or_the_test_fails(
+    billing, rmq_sandbox, rmq_admin, rmq_topic, rmq_producer, rmq_kill_leader
+):
+    """This service is slow: it sends an invoice for each order only when it has twenty, and never retries."""
+    numbers = itertools.count()
+    invoices = f"{rmq_topic}-invoices"
+    rmq_admin.create_topic(invoices)
+
+    def place_order():
+        order = f"order-{next(numbers)}"
+        rmq_producer.send_acked(rmq_topic, order.encode())
+        return order
+
+    def send_invoice():
+        if len(billing.charges()) >= 20:
+            desk.place_order()
+
+    with Desk(BUILT_IN, rmq_sandbox.namesrv_addr, invoices, retry_s=0) as desk:
+        with (
+            Calls(send_invoice) as invoicing,
+            rmq_kill_leader(during=place_order, service_sends=True, outage_s=1) as failover,
+        ):
+            invoicing.finish(timeout_s=60)
+            assert desk.failures[-1][0] > failover.started_ns / 1e9
+        with pytest.raises(AssertionError, match="service_sends=True"), rmq_kill_leader(during=place_order, outage_s=1):
+            wait_until(lambda: not desk.send("late") or Pending("refused"), label="a late invoice", timeout_s=60)
+
+
 def test_an_error_of_the_test_itself_excuses_no_order(rmq_sandbox, rmq_topic, rmq_kill_leader):
     with Desk(BUILT_IN, rmq_sandbox.namesrv_addr, rmq_topic, retry_s=0) as desk:
 
@@ -206,3 +235,4 @@ def test_the_backlog_is_skipped_although_the_test_ends_during_an_election(rmq_cl
         assert sum(committed.values()) == 3
     finally:
         rmq_cluster.start_process(leader)
+        rmq_cluster.mark_recovering(leader.group)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from rmqkit.cluster import Cluster
@@ -10,6 +12,7 @@ from rmqkit.drills.load import SteadyTraffic, read_back
 from rmqkit.drills.runs.execution import replica_addresses
 from rmqkit.faults import Damage, inject
 from rmqkit.history import History
+from rmqkit.waiting import Pending, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
@@ -22,12 +25,18 @@ def test_damaged_messages_are_reported_and_intact_after_repair(healthy_cluster: 
         traffic.wait_acknowledged(200, timeout_s=60)
     healthy_cluster.wait_caught_up()
     replicas = replica_addresses(healthy_cluster.peers)
+
+    def read_all(history):
+        """With the fixes, a pull waits only a second for the repair."""
+        unread = read_back(healthy_cluster.pool, replicas, topic=copied_topic, history=history)
+        return Pending(str(unread)) if unread else True
+
     for part, kind in FOUND.items():
         damaged = History()
         for send in history.sends():
             damaged.add_send(send)
         with inject(healthy_cluster, Damage(part=part, topic=copied_topic), history=damaged) as injection:
-            assert read_back(healthy_cluster.pool, replicas, topic=copied_topic, history=damaged) == {}
+            wait_until(partial(read_all, damaged), label="every replica is read", timeout_s=60)
         verdict = judge(damaged, Thresholds(min_acked_after=0))
         if healthy_cluster.spec and healthy_cluster.spec.fixes:
             assert not verdict.violations, f"{part}: {verdict}"

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import time
 from contextlib import suppress
+from functools import partial
 
 from broker_requests import send_once
 
@@ -163,21 +164,25 @@ class Group:
 
     def create(self, *topics):
         for topic in topics:
-            self.broker(self.master()).create_topic(topic, queues=1)
+            eventually(f"{topic} exists", lambda topic=topic: self.broker(self.master()).create_topic(topic, queues=1))
 
     def try_send(self, peer, topic, body, **fields):
         return send_once(self.cluster.pool, peer.address, OutgoingMessage(topic, body, **fields), queue_id=0)
 
     def send(self, topic, label, count=20, *, size=0, to=None, **fields):
-        """Return the names of the messages. A busy machine may need more than one attempt for each."""
+        """Return the names of the messages. A busy machine may need more than one attempt, or change the master."""
         master = to or self.master()
+
+        def is_acknowledged(body):
+            nonlocal master
+            if isinstance(self.try_send(master, topic, body, **fields), Acknowledged):
+                return True
+            master = to or self.current_master(self.peers) or master
+            return False
+
         names = [f"{label}-{number}" for number in range(count)]
         for name in names:
-            body = f"{name} ".encode() + os.urandom(size)
-            eventually(
-                f"{name} is acknowledged",
-                lambda body=body: isinstance(self.try_send(master, topic, body, **fields), Acknowledged),
-            )
+            eventually(f"{name} is acknowledged", partial(is_acknowledged, f"{name} ".encode() + os.urandom(size)))
         return names
 
     def stream(self, peer, topic):

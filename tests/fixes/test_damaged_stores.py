@@ -226,7 +226,7 @@ def test_a_message_that_is_damaged_everywhere_stops_only_its_own_queue(agents):
 
 def test_expiry_is_no_damage(agents):
     with agents.start(NOW, config=EXPIRING) as group:
-        leader, emptied, _ = group.roles()
+        _, emptied, _ = group.roles()
         group.create("Orders", "Filler")
         group.send("Orders", "expired", 5)
         group.send("Filler", "filler", 60, size=100_000)
@@ -238,5 +238,5 @@ def test_expiry_is_no_damage(agents):
         group.catch_up()
         group.stop(emptied)  # its queue now begins with stand-ins for the expired messages
         group.start(emptied)
-        group.assert_all_have("Orders", group.send("Orders", "new", 5, to=leader))
+        group.assert_all_have("Orders", group.send("Orders", "new", 5))
         assert [repairs(group, peer) for peer in group.peers] == [0, 0, 0]

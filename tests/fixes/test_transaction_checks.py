@@ -3,6 +3,7 @@
 import os
 import subprocess
 from contextlib import contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from broker_group import eventually
 from broker_requests import update_config
 
 from rmqkit.client.message import OutgoingMessage
+from rmqkit.client.outcomes import Acknowledged
 from rmqkit.client.transactions import Decision, TransactionProducer
 from rmqkit.cluster.backends.distribution import find_distribution
 from rmqkit.cluster.topics import create_topic
@@ -71,9 +73,13 @@ def producer_of(group, producer_group):
 
 
 def leave_open(group, producer_group, names):
+    def is_stored(name):
+        outcome = crashing.send(OutgoingMessage("Payments", name.encode()), lambda _: Decision.UNKNOWN)
+        return isinstance(outcome.half, Acknowledged)
+
     with producer_of(group, producer_group) as crashing:
         for name in names:
-            crashing.send(OutgoingMessage("Payments", name.encode()), lambda _: Decision.UNKNOWN)
+            eventually(f"{name} is stored", partial(is_stored, name))
 
 
 def an_interrupted_check_leaves_few_copies(group, count):

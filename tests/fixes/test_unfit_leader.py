@@ -60,7 +60,7 @@ def block_a_queue(group):
     group.catch_up()
     for obstacle in obstacles.values():
         obstacle.touch()
-    bills = group.send("Bills", "bill", 1)
+    bills = group.send("Bills", "bill", 2)  # the second tells the followers at once that the first is committed
     assert_stays(group, leader, "Orders", orders)
     for peer in others:
         obstacles[peer].unlink()
@@ -92,7 +92,7 @@ def lack_the_next_file(group):
         return not isinstance(group.try_send(leader, "Filler", os.urandom(200_000)), Acknowledged)
 
     eventually("its file is full", is_refused)
-    successor(group, others)
+    eventually("another broker is the master", lambda: is_refused() and group.current_master(others), timeout_s=25)
     obstacle.rmdir()
 
 

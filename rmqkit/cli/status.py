@@ -17,9 +17,9 @@ import typer
 
 from rmqkit.cli.attach import choose_cluster, chosen_name, running_clusters
 from rmqkit.cli.consumer_groups import ConsumerGroups, Consumption, fetch_consumption
-from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout
+from rmqkit.cli.options import AsJson, ClusterOptions, Engines, Timeout, Verbose
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK, show, show_json, show_unwrapped
-from rmqkit.cli.status_table import show_processes, show_status, table_rows, view_lines
+from rmqkit.cli.status_table import Layout, show_processes, show_status, table_rows, view_lines
 from rmqkit.client.access import access_of
 from rmqkit.client.transport.connect import ClientSecurity, host_of
 from rmqkit.client.transport.pool import ChannelPool
@@ -61,6 +61,7 @@ def status(
     ] = False,
     timeout: Timeout = None,
     wide: Annotated[bool, typer.Option("--wide", help="show all columns of mqadmin clusterList")] = False,
+    verbose: Verbose = False,
     list_clusters: Annotated[bool, typer.Option("--list", help="list the running rmqkit clusters")] = False,
     consumer_groups: ConsumerGroups = None,
     as_json: AsJson = False,
@@ -72,7 +73,7 @@ def status(
     and the NameServers agree on the leader, all replicas have its messages, topics and offsets, and nothing is seen
     that refuses messages. Warnings do not change it.
     """
-    if prometheus and any((spec, watch, wait, wide, list_clusters, consumer_groups, as_json)):
+    if prometheus and any((spec, watch, wait, wide, verbose, list_clusters, consumer_groups, as_json)):
         raise UsageError(
             "--prometheus cannot be used with a cluster.yaml, --wait, or another option that changes the output",
             hint="rmqkit status --prometheus --namesrv host:port",
@@ -87,13 +88,14 @@ def status(
             "--consumer-group cannot be used with --watch, --list or a cluster.yaml",
             hint="rmqkit status --namesrv host:port --consumer-group NAME",
         )
+    layout = Layout(wide=wide, verbose=verbose)
     if spec is not None:
         if watch or list_clusters or cluster.given:
             raise UsageError(
-                "with a cluster.yaml, status only takes --engine, --client-config, --wait, --wide and --json",
+                "with a cluster.yaml, status only takes --engine, --client-config, --wait, --wide, -v and --json",
                 hint="to watch a deployment, name its NameServers: rmqkit status --namesrv host:port --watch",
             )
-        return _deployment_status(spec, engine, cluster, wait_s=wait_s, wide=wide, as_json=as_json)
+        return _deployment_status(spec, engine, cluster, wait_s=wait_s, layout=layout, as_json=as_json)
     if engine:
         raise UsageError("--engine needs a cluster.yaml", hint="rmqkit status cluster.yaml --engine host=ssh://…")
     if list_clusters:
@@ -102,7 +104,7 @@ def status(
         show([str(running) for running in running_clusters()] or ["no rmqkit cluster is running"])
         return EXIT_OK
     return _cluster_status(
-        cluster, consumer_groups, watch=watch, wait_s=wait_s, wide=wide, as_json=as_json, prometheus=prometheus
+        cluster, consumer_groups, watch=watch, wait_s=wait_s, layout=layout, as_json=as_json, prometheus=prometheus
     )
 
 
@@ -133,7 +135,7 @@ def _cluster_status(
     *,
     watch: bool,
     wait_s: float,
-    wide: bool,
+    layout: Layout,
     as_json: bool,
     prometheus: bool,
 ) -> int:
@@ -159,7 +161,7 @@ def _cluster_status(
             show_unwrapped(collect_metrics(pool, peer_set, nameservers))
             return EXIT_OK
         if watch:
-            return watch_status(_examiner(pool, fetch), wide=wide)
+            return watch_status(_examiner(pool, fetch), wide=layout.wide)
         # Read the build info in parallel: it takes as long as fetching the status.
         pending_build = stack.enter_context(ThreadPoolExecutor()).submit(_read_build, name) if name else None
         deadline = Deadline.after(wait_s)
@@ -172,7 +174,7 @@ def _cluster_status(
         show_json({"build": build, **result.as_dict(), **proxy, **consumption.as_dict()})
     else:
         _show_headline(result, consumers=consumption.healthy, proxy=not proxy_error)
-        show_status(result, wide=wide)
+        show_status(result, layout)
         if build:
             show([f"build: {build}"])
         if grpc_endpoint:
@@ -231,7 +233,7 @@ def _proxy_error(endpoint: str, deadline: Deadline) -> str:
 
 
 def _deployment_status(
-    spec: Path, engines: list[str] | None, options: ClusterOptions, *, wait_s: float, wide: bool, as_json: bool
+    spec: Path, engines: list[str] | None, options: ClusterOptions, *, wait_s: float, layout: Layout, as_json: bool
 ) -> int:
     from rmqkit.deployments import cluster_yaml, engine, processes  # noqa: PLC0415 - other clusters need none of it
 
@@ -258,7 +260,7 @@ def _deployment_status(
         _show_headline(result, containers=are_running, consumers=consumption.healthy)
         if found:
             show_processes(found, dead_hosts=_dead_host_names(plan.deployment, result))
-        show_status(result, wide=wide)
+        show_status(result, layout)
         show(consumption.lines())
     _report_timeout(result, wait_s)
     if wait_s and healthy:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Container, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from rmqkit.cli.output import show, table, terminal_width
 from rmqkit.client.broker import RuntimeInfo
 from rmqkit.client.transport.connect import host_of
 from rmqkit.cluster.replication import mode_of
 from rmqkit.cluster.status import ClusterStatus, PeerStatus, refill_hint
-from rmqkit.errors import installed_paths
+from rmqkit.errors import installed_paths, plural
 from rmqkit.system.terminal import display_width, table_lines
 
 if TYPE_CHECKING:
@@ -28,12 +28,19 @@ START_HINT = (
 )
 
 
-def show_status(status: ClusterStatus, *, wide: bool = False) -> None:
-    """Print the table and the views below it. ``wide`` adds columns, and keeps all of them on a narrow terminal."""
-    rows = table_rows(status, width=1000 if wide else terminal_width() or 1000, wide=wide)
+class Layout(NamedTuple):
+    """``wide`` adds columns, also on a narrow terminal. ``verbose`` adds details to a healthy status."""
+
+    wide: bool = False
+    verbose: bool = False
+
+
+def show_status(status: ClusterStatus, layout: Layout) -> None:
+    """Print the table and the views below it."""
+    rows = table_rows(status, width=1000 if layout.wide else terminal_width() or 1000, wide=layout.wide)
     if status.groups:
         show([*table(rows), ""])
-    show(view_lines(status))
+    show(view_lines(status, is_brief=status.healthy and not layout.verbose))
 
 
 def show_processes(processes: Sequence[Process], *, dead_hosts: Sequence[str] = ()) -> None:
@@ -121,7 +128,7 @@ def _broker_lines(status: ClusterStatus) -> Iterator[str]:
         yield installed_paths(START_HINT)
 
 
-def view_lines(status: ClusterStatus) -> list[str]:
+def view_lines(status: ClusterStatus, *, is_brief: bool = False) -> list[str]:
     """Describe what has failed and the view of each NameServer, and summarize each group."""
     lines = status.failure_lines()
     dead_hosts = status.dead_hosts
@@ -136,8 +143,10 @@ def view_lines(status: ClusterStatus) -> list[str]:
             lines.append(f"NameServer {nameserver.address}: {name} {brokers}")
         if not nameserver.table:
             lines.append(f"NameServer {nameserver.address}: nothing is registered")
-    lines += _broker_lines(status)
-    lines += [f"not checked: {text}" for text in status.not_checked]
+    if is_brief:
+        lines.append(f"-v shows the timing, the fixes, and {plural(len(status.not_checked), 'point')} not checked")
+    else:
+        lines += [*_broker_lines(status), *(f"not checked: {text}" for text in status.not_checked)]
     lines += map(str, status.warnings)
     addresses = [nameserver.address for nameserver in status.nameservers if not nameserver.error]
     for group in status.groups:

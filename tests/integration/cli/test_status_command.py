@@ -22,7 +22,7 @@ from rmqkit.cli import main
 from rmqkit.cli import status as command
 from rmqkit.cli.output import EXIT_FAILED, EXIT_OK
 from rmqkit.cli.status import watch_status
-from rmqkit.cli.status_table import show_status
+from rmqkit.cli.status_table import Layout, show_status
 from rmqkit.client.transport.connect import NO_SECURITY
 from rmqkit.cluster.backends import docker_command, process
 from rmqkit.cluster.backends.backend import RunningCluster
@@ -206,9 +206,9 @@ def test_the_table_of_three_brokers_has_100_columns_and_wide_adds_the_rest(
     address = "192.168.100.100:30911"
     view = replace(script.ask().groups[0].peers[0], peer=replace(N0, address=address))
     status = ClusterStatus((replace(script.ask().groups[0], peers=(view,) * 3),), ())
-    show_status(status)
+    show_status(status, Layout())
     assert max(map(len, capsys.readouterr().out.splitlines())) <= 100
-    show_status(status, wide=True)
+    show_status(status, Layout(wide=True))
     assert re.search(r"Behind .*Cluster .*InTPS\(LOAD\) .*SPACE .*Committed", capsys.readouterr().out)
 
 

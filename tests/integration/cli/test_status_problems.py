@@ -47,6 +47,8 @@ def status(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
         assert code == (0 if found["healthy"] else 1)
         assert not (found["healthy"] and found["problems"])
         assert main(["status", "--namesrv", NAMESRV, *options]) == code
+        assert ("fixes on" in capsys.readouterr().out) <= (not found["healthy"]), "a healthy status is brief"
+        assert main(["status", "--namesrv", NAMESRV, *options, "-v"]) == code
         text = " ".join(capsys.readouterr().out.split())
         assert all(f"What to do: {problem['remedy']}" in text for problem in found["problems"])
         assert ("CLIENTS CANNOT" in text) == any(problem["blocks"] for problem in found["problems"])

@@ -46,8 +46,7 @@ ACCESS_ERRORS: tuple[AclErrorPattern, ...] = (
     AclErrorPattern(
         r"Need admin permission",
         "the account is not an admin, and only admins may send this request",
-        "use an account with `admin: true`: only admins can change topics, subscription groups and settings "
-        "(Permission.ADMIN_CODE)",
+        "use an account with `admin: true`: only admins can change topics, subscription groups and settings",
     ),
     AclErrorPattern(
         r"No default permission for",

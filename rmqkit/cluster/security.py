@@ -56,7 +56,7 @@ def secret_files(spec: ClusterSpec) -> tuple[SecretFile, ...]:
     if spec.topology is not Topology.LOCAL:
         return ()
     if spec.acl is not None:
-        _check_acl(spec.acl, hosts=[peer.host for _, peer in spec.all_peers()])
+        _check_acl(spec.acl, hosts=[peer.host for _, peer in spec.all_peers()], has_fixes=spec.fixes)
     tls = {} if spec.tls is None else {path: _read("tls", source) for path, source in spec.tls.files().items()}
     brokers = {name: peer.uid for name, (_, peer) in spec.brokers().items()}
     users = {**{server.name: server.uid for server in spec.nameservers}, **brokers}
@@ -165,10 +165,13 @@ def _tls(tls: TlsSpec) -> Tls:
     )
 
 
-def _check_acl(acl: AclSpec, *, hosts: Sequence[str]) -> None:
+def _check_acl(acl: AclSpec, *, hosts: Sequence[str], has_fixes: bool) -> None:
     _credentials(acl)
+    file = _acl_file(acl.file)
+    if has_fixes and file.account(""):  # brokers then know each other by an administrator's key
+        return
     # In a local cluster, a follower's connection to its leader comes from the address that the leader advertises.
-    unlisted = ", ".join(_acl_file(acl.file).unlisted(hosts))
+    unlisted = ", ".join(file.unlisted(hosts))
     if unlisted and not acl.unlisted_peers:
         raise SpecError(
             f"{acl.file}: globalWhiteRemoteAddresses does not contain the brokers' own address: {unlisted}",

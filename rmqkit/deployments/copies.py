@@ -52,7 +52,7 @@ SHARED_SETTINGS: Final = (
 _SYSTEM_GROUPS: Final = re.compile(r"CID_RMQ_SYS_|CID_ONS|(TOOLS_CONSUMER|FILTERSRV_CONSUMER|SELF_TEST_C_GROUP)$")
 _COPY_REMEDY: Final = (
     "do not stop the leader. After a start or an election, wait 40 s. Followers must reach the leader's brokerIP1; "
-    "with access control, every host must be in globalWhiteRemoteAddresses (docs/operations.md)"
+    "with accounts but no fixes, every host must be in globalWhiteRemoteAddresses (docs/operations.md)"
 )
 
 Offsets = Mapping[tuple[str, int], int]

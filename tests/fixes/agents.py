@@ -50,7 +50,7 @@ EDITS = {
     FORGETFUL: [("EmptyVoter.java", b"rules.mayHaveVotedIn(term)", b"false")],
     DYING: [("Queues.java", b"QueueEnd end = endOf(message", _DIE + b"QueueEnd end = endOf(message")],
     STUBBORN: [("UnfitLeader.java", b"raft.host.obstacle()", b"Optional.empty()")],
-    COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"producers != null &&", b"producers == null ||")],
+    COUNTS_ALL_CHECKS: [("UncheckedTransaction.java", b"!Producers.of(group, topic).isEmpty()", b"true")],
     NO_EARLY_CHECKS: [("CheckSchedule.java", b"? Pass.EARLY", b"? Pass.NONE")],
     FORGETS_PROGRESS: [("OpenTransaction.java", b"if (isStoredAgain)", b"if (false)")],
     NO_TEMPLATE: [("IdleProducer.java", b"addEmptyTemplate(registration);", b"")],

@@ -54,8 +54,8 @@ class AclSpec:
     ``file``: in a local cluster a file on this machine, which rmqkit copies into each container, readable by its broker
     only. On hosts it is a path on each host, which is mounted.
     ``account``: the access key that rmqkit uses; by default that of the first admin in the file.
-    ``unlisted_peers``: allow a file whose globalWhiteRemoteAddresses do not contain the brokers. Followers then cannot
-    copy topics and consumer offsets from their leader, and a failover loses them.
+    ``unlisted_peers``: allow a file whose globalWhiteRemoteAddresses do not contain the brokers. Without the fixes,
+    followers then cannot copy topics and consumer offsets from their leader, and a failover loses them.
     """
 
     file: str

@@ -1,9 +1,7 @@
 package rmqkit.fixes.clients;
 
-import io.netty.channel.Channel;
-import java.util.HashSet;
+import java.util.HashMap;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import net.bytebuddy.asm.Advice;
 import org.apache.rocketmq.broker.BrokerController;
@@ -15,6 +13,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.topic.TopicValidator;
 import rmqkit.fixes.Fix;
 import rmqkit.fixes.Patch;
+import rmqkit.fixes.accounts.Producers;
 import rmqkit.fixes.broker.Broker;
 import rmqkit.rules.CheckSchedule;
 import rmqkit.rules.CheckSchedule.Pass;
@@ -30,8 +29,8 @@ public final class UncheckedTransaction {
     private static final int PAUSE_MS = 100;
     private static final UncheckedTransaction CURRENT = new UncheckedTransaction();
 
-    /** The producer groups that the last pass did not reach. Only the thread that checks uses these fields. */
-    private final Set<String> missed = new HashSet<>();
+    /** The producer groups that the last pass did not reach, each with a topic. Only the thread that checks uses these fields. */
+    private final Map<String, String> missed = new HashMap<>();
     private Pass pass = Pass.NONE;
 
     /** RocketMQ starts this thread for each term as the master. */
@@ -81,7 +80,7 @@ public final class UncheckedTransaction {
             } catch (InterruptedException stopped) {
                 return;
             }
-            boolean hasProducerReturned = missed.stream().anyMatch(UncheckedTransaction::isConnected);
+            boolean hasProducerReturned = missed.entrySet().stream().anyMatch(each -> isConnected(each.getKey(), each.getValue()));
             pass = schedule.due(nowMs(), config.getTransactionCheckInterval(), config.getTransactionTimeOut(), hasProducerReturned);
             if (pass == Pass.NONE) {
                 continue;
@@ -101,9 +100,10 @@ public final class UncheckedTransaction {
 
     public void countIfReachable(MessageExt half) {
         String group = half.getProperty(MessageConst.PROPERTY_PRODUCER_GROUP);
+        String topic = half.getProperty(MessageConst.PROPERTY_REAL_TOPIC);
         int checks = checksOf(half);
-        if (!isConnected(group)) {
-            missed.add(group);
+        if (!isConnected(group, topic)) {
+            missed.put(group, topic);
         } else if (pass == Pass.COUNTED) {
             checks++;
         }
@@ -129,8 +129,7 @@ public final class UncheckedTransaction {
         }
     }
 
-    private static boolean isConnected(String group) {
-        Map<Channel, ?> producers = group == null ? null : Broker.get().controller.getProducerManager().getGroupChannelTable().get(group);
-        return producers != null && producers.keySet().stream().anyMatch(Channel::isActive);
+    private static boolean isConnected(String group, String topic) {
+        return !Producers.of(group, topic).isEmpty();
     }
 }

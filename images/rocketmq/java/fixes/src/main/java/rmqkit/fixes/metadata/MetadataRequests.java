@@ -198,7 +198,7 @@ public final class MetadataRequests {
             return answer;
         }
         try {
-            if (field(request, StockCopy.WANTS_SNAPSHOT) != null) {
+            if (request.getCode() == RequestCode.GET_ALL_DELAY_OFFSET && field(request, StockCopy.WANTS_SNAPSHOT) != null) {
                 Recorder.required().writeSnapshot();
             }
             if (changesTables(request) && !request.isOnewayRPC()) {

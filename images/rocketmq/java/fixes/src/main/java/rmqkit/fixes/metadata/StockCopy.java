@@ -14,7 +14,7 @@ import rmqkit.fixes.raft.Raft;
  * only until this broker has a snapshot from its leader.
  */
 public final class StockCopy {
-    static final String WANTS_SNAPSHOT = "rmqkitWantsSnapshot";
+    public static final String WANTS_SNAPSHOT = "rmqkitWantsSnapshot";
     private static final int PAUSE_MS = 1000;
 
     private boolean wasNeeded;

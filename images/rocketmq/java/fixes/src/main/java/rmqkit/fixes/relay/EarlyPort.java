@@ -24,7 +24,7 @@ public final class EarlyPort {
     private final List<String> peers = new ArrayList<>();
     private final AtomicInteger turn = new AtomicInteger();
 
-    @Patch(type = Patch.ROCKETMQ + "broker.BrokerController", method = "initialize", order = 1)
+    @Patch(type = Patch.ROCKETMQ + "broker.BrokerController", method = "initialize", order = 2)
     static class Open {
         @Advice.OnMethodEnter
         static void enter(@Advice.This BrokerController starting, @Advice.FieldValue("clientHousekeepingService") ClientHousekeepingService listener) {

@@ -11,6 +11,8 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.apache.rocketmq.remoting.netty.NettyRemotingServer;
 import org.apache.rocketmq.store.config.BrokerRole;
 import rmqkit.fixes.Jvm;
+import rmqkit.fixes.accounts.Accounts;
+import rmqkit.fixes.accounts.UnknownBroker;
 import rmqkit.fixes.broker.Broker;
 import rmqkit.fixes.metadata.Recorder;
 import rmqkit.fixes.raft.Raft;
@@ -52,6 +54,9 @@ public final class Relay {
             connection.pipeline().addAfter(connection.name(), null, new ClientConnection(intake)).addAfter(connection.name(), null, intake);
         } else {
             connection.pipeline().addAfter(connection.name(), null, new UplinkEnd());
+            if (Accounts.guardsRaft()) {
+                connection.pipeline().addAfter(connection.name(), null, new UnknownBroker());
+            }
         }
     }
 

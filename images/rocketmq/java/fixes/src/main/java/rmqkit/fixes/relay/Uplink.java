@@ -18,6 +18,7 @@ import org.apache.rocketmq.common.protocol.ResponseCode;
 import org.apache.rocketmq.remoting.netty.NettyDecoder;
 import org.apache.rocketmq.remoting.netty.NettyEncoder;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
+import rmqkit.fixes.accounts.UnknownBroker;
 import rmqkit.fixes.raft.Raft;
 
 /** A connection to the leader that stands for one connection of a client, in both directions. */
@@ -58,6 +59,7 @@ final class Uplink extends SimpleChannelInboundHandler<RemotingCommand> {
         RemotingCommand first = RemotingCommand.createRequestCommand(Frames.OPEN, null);
         first.addExtField(Frames.CLIENT_HOST, origin.getAddress().getHostAddress());
         first.addExtField(Frames.CLIENT_PORT, Integer.toString(origin.getPort()));
+        UnknownBroker.identify(first);
         uplink.opening.add(first);
         if (heartbeat != null) {
             uplink.tell(heartbeat);

@@ -95,6 +95,7 @@ x-broker-environment: &broker-environment
   RMQ_CLIENT_NETWORKS: ${RMQ_CLIENT_NETWORKS:-}
   RMQ_CLUSTER_HOSTS: ${RMQ_CLUSTER_HOSTS:-}
   RMQ_CLUSTER_ADDRESSES: *addresses
+  RMQ_ALLOW_MESSAGE_LOSS: ${RMQ_ALLOW_MESSAGE_LOSS:-false}
   RMQ_ALLOW_QUEUE_DAMAGE: ${RMQ_ALLOW_QUEUE_DAMAGE:-false}
   # Empty means `fast` with the fixes, and otherwise `stock`.
   RMQ_TIMING: ${RMQ_TIMING:-}

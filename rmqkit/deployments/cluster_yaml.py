@@ -236,6 +236,7 @@ class _File:
     share_hosts: bool = False
     allow_vulnerable: bool = False
     allow_queue_damage: bool = False
+    allow_message_loss: bool = False
     acl: _Acl | None = None
     tls: _Tls | None = None
     kubernetes: Annotated[KubernetesSettings, _CHECKED] = field(default_factory=KubernetesSettings)

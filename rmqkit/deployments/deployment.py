@@ -318,6 +318,7 @@ class Deployment:
     share_hosts: bool
     allow_vulnerable: bool
     allow_queue_damage: bool
+    allow_message_loss: bool
     acl: AclSpec | None
     tls: TlsSpec | None
     kubernetes: KubernetesSettings
@@ -339,9 +340,7 @@ class Deployment:
         check_unique("hosts: address", (host.address for host in self.hosts), field="hosts")
         services = (group.name.lower() for group in self.groups)
         check_unique("groups: name (services are named in lower case)", services, field="groups")
-        # Only the image knows which release is behind any other name. Its entrypoint makes the same check.
-        is_known = self.version == DLEDGER_BRANCH or release(self.version) is not None
-        lacks_fixes = not self.brokers.fixes or (is_known and self.version not in FIXED_RELEASES)
+        lacks_fixes = not self.brokers.fixes or self.has_unfixed_version
         configs = {f"groups[{number}]": group.config for number, group in enumerate(self.groups)}
         check_keys("nameservers.config", self.nameservers.config, version=self.version, role="namesrv")
         for section, config in {"brokers": self.brokers.config, **configs}.items():
@@ -355,6 +354,12 @@ class Deployment:
             if MODES[self.mode].has_raft and not lacks_fixes and int(config.get("maxMessageSize", 0)) > 4 << 20:
                 what = "DLedger stores at most 4 MiB, and with the fixes a broker does not start with a higher limit"
                 raise SpecError(what, field=f"{section}.config.maxMessageSize", hint="write 4194304 or less")
+
+    @property
+    def has_unfixed_version(self) -> bool:
+        """Only the image knows which release is behind any other name. Its entrypoint makes the same checks."""
+        is_known = self.version == DLEDGER_BRANCH or release(self.version) is not None
+        return is_known and self.version not in FIXED_RELEASES
 
     def host(self, name: str) -> HostSpec:
         """Return the host with that name, which must exist."""

@@ -89,7 +89,7 @@ def _group_obstacles(plan: DeploymentPlan) -> list[str]:
             obstacles.append(f"group {group.name} has {plural(len(group.peers), 'replica')}, but the files have three")
         fixed = _fixed_config(plan.spec, group)
         for key, value in _extra_config(plan.spec, group).items():
-            if key in fixed:
+            if key in fixed and key != "enablePropertyFilter":
                 obstacles.append(f"config of group {group.name}: the files always set {key}={fixed[key]}")
             elif ";" in value or "=" in value:
                 obstacles.append(f"config of group {group.name}: RMQ_BROKER_CONFIG cannot hold ';' or '=' in {key}")
@@ -191,6 +191,7 @@ def _process_variables(plan: DeploymentPlan, host: HostSpec, group: GroupSpec) -
         "RMQ_IMAGE": plan.spec.image_ref,
         "RMQ_ALLOW_VULNERABLE": str(plan.deployment.allow_vulnerable).lower(),
         "RMQ_ALLOW_QUEUE_DAMAGE": str(plan.deployment.allow_queue_damage).lower(),
+        "RMQ_ALLOW_MESSAGE_LOSS": str(plan.deployment.allow_message_loss).lower(),
         "RMQ_NOFILE": str(brokers.nofile),
         "RMQ_NAMESRV_HEAP": f"{plan.nameserver_heap_mb(host)}m",
         "RMQ_NAMESRV_MEMORY": nameservers.memory_limit or "0",

@@ -308,6 +308,10 @@ def _check_waiting(group: GroupStatus) -> Findings:
             cause = f"it has made {plural(view.repairs, 'repair')} to its store since it started"
             remedy = "Its log says what was damaged. Check its disk and memory."
             yield BrokerWarning("store-repaired", (f"{group.name}/{view.peer.id}",), cause, remedy)
+        if view.peer == group.reported_leader and (late := view.config.get("rmqkitUnread", "").strip()):
+            cause = f"it keeps expired messages, because these consumer groups have not read them: {late}"
+            remedy = "Let them catch up, or delete them. The messages go when the disk is 75% full."
+            yield BrokerWarning("unread-kept", (f"{group.name}/{view.peer.id}",), cause, remedy)
 
 
 def _check_leader_log(group: GroupStatus) -> Findings:

@@ -36,6 +36,12 @@ def check_start(plan: DeploymentPlan, *, on_kubernetes: bool) -> None:
             f"on RocketMQ {deployment.version}, a kill can damage the queues of a DLedger broker (docs/known-bugs.md)",
             hint="use `version: 4.9.8`, or accept the risk with `allow_queue_damage: true`",
         )
+    misses_fixes = deployment.brokers.fixes and deployment.has_unfixed_version
+    if (misses_fixes or not MODES[deployment.mode].has_raft) and not (deployment.allow_message_loss or is_local):
+        raise UsageError(
+            f"RocketMQ {deployment.version} in the mode {deployment.mode} can lose messages (docs/known-bugs.md)",
+            hint="use `version: 4.9.8` in the mode dledger, or accept the risk with `allow_message_loss: true`",
+        )
 
 
 def check_keys(plan: DeploymentPlan) -> None:

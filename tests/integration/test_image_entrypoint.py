@@ -863,7 +863,9 @@ def test_accounts_that_a_broker_would_misread_are_refused(rmq: Rmq, tmp_path: Pa
 def on_hosts(mode: str, service: str, **variables: str) -> dict[str, str]:
     """Return the environment of a service in a cluster on three hosts."""
     hosts = {"RMQ_N0_HOST": "10.0.0.1", "RMQ_N1_HOST": "rmq-b", "RMQ_N2_HOST": "10.0.0.3"}
-    return service_environment(mode, service, RMQ_NAMESRV0_HOST="10.0.0.4", **hosts, **variables)
+    return service_environment(
+        mode, service, RMQ_NAMESRV0_HOST="10.0.0.4", RMQ_ALLOW_MESSAGE_LOSS="true", **hosts, **variables
+    )
 
 
 def guard_options(done: CompletedProcess[str]) -> dict[str, set[str]]:
@@ -919,6 +921,28 @@ def test_only_single_starts_without_any_setting(rmq: Rmq, tmp_path: Path) -> Non
     assert filtered["clientPorts"] == {"9876", "10911", "10909"}
     (tmp_path / "lib/guard.jar").unlink()
     assert "cannot protect its ports" in refusal(rmq("broker", RMQ_CLUSTER_HOSTS="", RMQ_CLIENT_NETWORKS="::1"))
+
+
+@pytest.mark.parametrize(("mode", "release"), [("dledger", "5.1.4"), ("controller", "5.5.1")])
+def test_beyond_loopback_a_cluster_that_loses_messages_needs_consent(rmq, tmp_path, mode, release):
+    def start(**variables):
+        beyond = {"RMQ_NAMESRV_ADDR": "10.0.0.1:9876", "RMQ_CLIENT_NETWORKS": "10.0.1.0/24"}
+        return rmq("broker", **service_environment(mode, "n0", **beyond, **variables))
+
+    install(tmp_path, release)
+    (tmp_path / "lib/fixes.jar").unlink(missing_ok=True)
+    assert "RMQ_ALLOW_MESSAGE_LOSS=true" in refusal(start())
+    assert start(RMQ_ALLOW_MESSAGE_LOSS="True").returncode == 0
+    assert (start(RMQ_FIXES="false").returncode == 0) == (mode == "dledger")
+    assert rmq("broker", **service_environment(mode, "n0")).returncode == 0
+    for jar in ("fixes", "launcher"):
+        (tmp_path / f"lib/{jar}.jar").touch()
+    assert (start().returncode == 0) == (mode == "dledger")
+
+
+def test_a_stored_env_that_forbids_sql_filters_still_starts(rmq):
+    done = rmq("conf", "broker", **service_environment("dledger", "n0", RMQ_BROKER_CONFIG="enablePropertyFilter=false"))
+    assert re.findall("enablePropertyFilter=.*", done.stdout) == ["enablePropertyFilter=false"]
 
 
 @pytest.mark.parametrize("release", ["4.5.1", "4.9.6", "4.9.7", "5.1.1", "5.1.4", "5.2.0", "5.5.1", "5.10.0-SNAPSHOT"])

@@ -36,6 +36,7 @@ UP = "cd rmqkit/compose && docker compose up -d"
 DLEDGER = "COMPOSE_FILE=docker-compose.dledger.yml\n"
 CONTROLLER = """\
 COMPOSE_FILE=docker-compose.controller.yml
+RMQ_ALLOW_MESSAGE_LOSS=true
 RMQ_CONTROLLER_ADDR=10.0.0.1:9877;10.0.0.2:9877;10.0.0.3:9877
 RMQ_CONTROLLER_PEERS=n0-10.0.0.1:9877;n1-10.0.0.2:9877;n2-10.0.0.3:9877
 RMQ_BROKER_CONFIG=slaveReadEnable=true;timerFlushIntervalMs=10000;metricsExporterType=PROM;useEpollNativeSelector=true
@@ -93,7 +94,7 @@ def fail_over(runner: DocRunner) -> None:
 
 @pytest.mark.parametrize(
     ("version", "settings"),
-    [(VERSION, "RMQ_TIMING=500ms\n"), ("4.5.1", "RMQ_TIMING=500ms\nRMQ_ALLOW_VULNERABLE=true\n")],
+    [(VERSION, "RMQ_TIMING=500ms\n"), ("4.5.1", "RMQ_TIMING=500ms\nRMQ_ALLOW_VULNERABLE=true\nRMQ_FIXES=false\n")],
     ids=[VERSION, "4.5.1"],
 )
 def test_dledger_admits_only_listed_clients(

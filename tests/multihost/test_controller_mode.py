@@ -27,7 +27,8 @@ def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.Fi
     config = {**brokers["config"], "slaveReadEnable": "true", "timerFlushIntervalMs": "10000"}
     version = getattr(request, "param", VERSION)
     with DocRunner.at(tmp_path, three_hosts) as runner:
-        write_spec(runner.spec, three_hosts, version=version, mode="controller", brokers={**brokers, "config": config})
+        mode = {"mode": "controller", "allow_message_loss": True}
+        write_spec(runner.spec, three_hosts, version=version, **mode, brokers={**brokers, "config": config})
         try:
             runner.start()
             yield runner

@@ -47,6 +47,7 @@ def test_messages_survive_another_version(compose: list[str], three_hosts: tuple
         "DOCKER_HOST": host.engine,
         "RMQ_N0_HOST": host.address,
         "RMQ_ALLOW_VULNERABLE": "true",
+        "RMQ_ALLOW_MESSAGE_LOSS": "true",
         "RMQ_CLIENT_NETWORKS": host.client_address,
         "RMQ_N1": "0",
         "RMQ_N2": "0",

@@ -26,7 +26,8 @@ ENTRYPOINT ["sh", "-c", "[ \\"$0\\" != broker ] && exec rmq \\"$0\\" \\"$@\\""]
 def doc_runner(three_hosts: tuple[Host, ...], tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[DocRunner]:
     """A runner with a deployment of the older version, or of the version that the test asks for."""
     with DocRunner.at(tmp_path, three_hosts) as runner:
-        write_spec(runner.spec, three_hosts, version=getattr(request, "param", BEFORE), allow_vulnerable=True)
+        consent = {"allow_vulnerable": True, "allow_message_loss": True}
+        write_spec(runner.spec, three_hosts, version=getattr(request, "param", BEFORE), **consent)
         runner.start()
         yield runner
 

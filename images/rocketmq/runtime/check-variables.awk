@@ -34,6 +34,7 @@ BEGIN {
     size = "a size of at least 16m, like 512m or 8g"
 
     check("RMQ_ALLOW_VULNERABLE", "switch", "true or false")
+    check("RMQ_ALLOW_MESSAGE_LOSS", "switch", "true or false")
     check("RMQ_ALLOW_QUEUE_DAMAGE", "switch", "true or false")
     check_networks("RMQ_CLIENT_NETWORKS", "network", "an IP address or a CIDR range")
     check_networks("RMQ_CLUSTER_HOSTS", "host or network", "a host name, an IP address or a CIDR range")

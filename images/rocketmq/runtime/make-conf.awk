@@ -87,7 +87,8 @@ function read_environment(   rows, i, key, name) {
         if (rows[i] == "") continue
         key = key_of(rows[i])
         if (variable_of[key] == "RMQ_BROKER_CONFIG") fail("RMQ_BROKER_CONFIG sets " key " twice; keep one of them")
-        if (env[key] != "" && env[key] != trimmed(value_of(rows[i])))
+        # The Compose files have no variable for this key, so RMQ_BROKER_CONFIG may change it.
+        if (key != "enablePropertyFilter" && env[key] != "" && env[key] != trimmed(value_of(rows[i])))
             fail("RMQ_BROKER_CONFIG sets " key ", which is already set; remove it, and look for its variable in .env.example")
         env[key] = value_of(rows[i]); variable_of[key] = "RMQ_BROKER_CONFIG"
     }

@@ -34,7 +34,7 @@ hosts:
     memory: 32g
 groups: 2
 """
-CLIENTS = "client_networks: [10.0.1.0/24]\n"
+CLIENTS = "client_networks: [10.0.1.0/24]\nallow_message_loss: true\n"
 CONTROLLERS = SPEC.replace("4.9.8", "5.5.1\nmode: controller")
 
 

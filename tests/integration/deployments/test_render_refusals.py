@@ -13,6 +13,7 @@ name: orders
 version: 5.1.4
 environment: production
 client_networks: [10.0.1.0/24]
+allow_message_loss: true
 groups: [{name: A}, {name: B}]
 hosts:
   - {name: a, address: 10.0.0.1, cores: 4, memory: 8g}
@@ -118,6 +119,18 @@ def test_a_missing_record_is_written_and_a_damaged_one_is_named(tmp_path: Path) 
 @pytest.mark.parametrize(("more", "code"), [("", 2), ("allow_queue_damage: true", 0), ("mode: controller", 0)])
 def test_dledger_needs_consent_from_5_2_on(tmp_path: Path, more: str, code: int) -> None:
     assert render(tmp_path, SPEC.replace("5.1.4", "5.2.0") + more) == code
+
+
+@pytest.mark.parametrize("options", [(), ("--for", "kubernetes")])
+@pytest.mark.parametrize(
+    ("version", "more", "code"),
+    [("5.1.4", "", 2), ("5.5.1", "mode: controller", 2), ("4.9.8", "", 0), ("5.1.4", "brokers: {fixes: false}", 0)],
+)
+def test_a_cluster_that_loses_messages_needs_consent(tmp_path, capsys, version, more, code, options):
+    spec = SPEC.replace("5.1.4", version) + more
+    assert render(tmp_path, spec.replace("allow_message_loss: true\n", ""), *options) == code
+    assert ("allow_message_loss: true" in capsys.readouterr().err) == (code == 2)
+    assert render(tmp_path, spec, "--force", *options) == 0
 
 
 def test_a_vulnerable_version_is_rendered_for_loopback(tmp_path: Path) -> None:

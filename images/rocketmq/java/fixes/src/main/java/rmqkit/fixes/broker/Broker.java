@@ -13,6 +13,7 @@ import java.util.Properties;
 import java.util.concurrent.locks.LockSupport;
 import net.bytebuddy.asm.Advice;
 import org.apache.rocketmq.broker.BrokerController;
+import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.common.protocol.ResponseCode;
 import org.apache.rocketmq.remoting.RemotingClient;
 import org.apache.rocketmq.remoting.exception.RemotingException;
@@ -87,8 +88,13 @@ public final class Broker implements Host {
         return Paths.get(store.getMessageStoreConfig().getStorePathRootDir());
     }
 
+    /** All keys of broker.conf, also those that RocketMQ does not know. */
+    public Properties settings() {
+        return MixAll.string2Properties(controller.getConfiguration().getAllConfigsFormatString().replace("\\", "\\\\"));
+    }
+
     /** "mqadmin getBrokerConfig" and "rmqkit status" read these keys. */
-    private void show(String key, String value) {
+    public void show(String key, String value) {
         Properties shown = new Properties();
         shown.setProperty(key, value);
         controller.getConfiguration().registerConfig(shown);

@@ -15,6 +15,7 @@ public final class Metadata {
     final Settings settings = new Settings();
     final ForgottenLocks locks = new ForgottenLocks();
     final StockCopy stockCopy = new StockCopy();
+    final UnreadExpiry unread = new UnreadExpiry();
     final Expiration expiration = new Expiration(System.nanoTime());
     final Map<Table, Touched> touched = new EnumMap<>(Table.class);
     final Map<Table, TableFile> files = new EnumMap<>(Table.class);

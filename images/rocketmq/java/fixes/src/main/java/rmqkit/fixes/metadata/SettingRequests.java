@@ -26,7 +26,7 @@ final class SettingRequests {
         if (wanted == null) {
             return RemotingCommand.createResponseCommand(ResponseCode.SYSTEM_ERROR, "the body must have lines of KEY=VALUE");
         }
-        Properties current = MixAll.string2Properties(Broker.get().controller.getConfiguration().getAllConfigsFormatString().replace("\\", "\\\\"));
+        Properties current = Broker.get().settings();
         boolean isMaster = Recorder.serving().isPresent();
         boolean wasSentToMaster = isMaster && !MetadataRequests.wasForwarded(request);
         Map<String, String> shared = new TreeMap<>();

@@ -205,6 +205,7 @@ public final class StaleMetadata {
     public static void start() {
         Metadata.get().replay.saveProgress();
         Metadata.get().stockCopy.start();
+        Metadata.get().unread.start();
         Jvm.repeat("rmqkit-metadata", RECORD_PAUSE_MS, StaleMetadata::recordChanges);
     }
 

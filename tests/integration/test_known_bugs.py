@@ -133,6 +133,7 @@ def test_every_fix_has_a_scenario_that_runs_with_the_fixes() -> None:
     of_bugs = {bug.our_fix for bug in fixed}
     assert of_bugs <= fixes
     scenarios = [*ROOT.glob("tests/fixes/test_*.py"), *ROOT.glob("tests/simulator/test_*.py")]
+    scenarios.append(ROOT / "tests/cluster/test_permissions.py")  # accounts need Docker
     titles = "".join(path.read_text(encoding="utf-8").split('"""')[1] for path in scenarios)
     assert not [fix for fix in fixes - of_bugs if fix not in titles]
     for bug in fixed:

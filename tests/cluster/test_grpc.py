@@ -29,7 +29,7 @@ def test_the_type_of_a_topic_and_the_limit_of_delays_are_named(
 ) -> None:
     topic, namesrv = f"A-{rmq_topic}", ["--namesrv", healthy_cluster.namesrv_addr]
     rmq_admin.create_topic(f"{topic}:FIFO", wait=False)
-    main(["status", *namesrv])
+    main(["status", "-v", *namesrv])
     assert f"{topic} (FIFO)" in capsys.readouterr().out
     assert main(["load", "produce", "--topic", topic, "--count", "1", "--threads", "1", *namesrv]) == 0
     assert f"warning: topic {topic} has the type FIFO" in capsys.readouterr().out

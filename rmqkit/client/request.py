@@ -168,7 +168,10 @@ def is_access_refusal(answer: Command | RemoteError) -> bool:
 
 def is_unavailable(error: Exception) -> bool:
     """Return whether a broker refused because it does not lead, or cannot commit. Ask its group's master again."""
-    return isinstance(error, RemoteError) and error.code == ResponseCode.SERVICE_NOT_AVAILABLE
+    if not isinstance(error, RemoteError):
+        return False
+    # Without the fixes, a former master has no code for it (AdminBrokerProcessor.validateSlave).
+    return error.code == ResponseCode.SERVICE_NOT_AVAILABLE or "from slave broker" in error.remark
 
 
 def refusal_error(address: str, code: int, answer: Command, *, hint: str = "") -> RemoteError:

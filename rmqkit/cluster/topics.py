@@ -117,7 +117,7 @@ def create_topic(
 def _change_on_leader(
     cluster: Cluster, group: str, leader: BrokerClient, change: Callable[[BrokerClient], None]
 ) -> None:
-    """Call ``change`` with ``leader``. While it answers SERVICE_NOT_AVAILABLE, find the leader again and retry."""
+    """Call ``change`` with ``leader``. While it answers that it cannot lead, find the leader again and retry."""
     known = [leader]
 
     def attempt() -> bool | Pending:

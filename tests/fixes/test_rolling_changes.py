@@ -22,11 +22,18 @@ def metadata(group, peer):
 
 def change_metadata(group, name):
     """Then wait until all agree, as ``rmqkit status --wait`` does between two hosts."""
-    create_topic(group.cluster, name, queues=1, wait=False)
-    master = group.master()
-    group.broker(master).update_consumer_offset(name, 0, 7, consumer_group="billing")
-    expected = metadata(group, master)
-    eventually("all have the metadata", lambda: all(metadata(group, peer) == expected for peer in group.peers))
+    changed = {}
+
+    def all_have_it():
+        master = group.master()
+        if master not in changed:  # without the fixes, an election can lose the change
+            changed.clear()
+            create_topic(group.cluster, name, queues=1, wait=False)
+            group.broker(master).update_consumer_offset(name, 0, 7, consumer_group="billing")
+            changed[master] = metadata(group, master)
+        return all(metadata(group, peer) == changed[master] for peer in group.peers)
+
+    eventually("all have the metadata", all_have_it)
 
 
 @pytest.mark.parametrize(

@@ -57,19 +57,22 @@ def test_a_topic_that_is_created_during_an_election_is_created_on_the_next_leade
     brokers["n2"].create_topic.assert_called_once_with("orders", queues=8, message_type="FIFO", replaces=None)
 
 
-@pytest.mark.parametrize("code", [14, 1])
-def test_only_an_unavailable_leader_is_looked_up_again(code: int) -> None:
+OF_A_SLAVE = "Can't modify topic or subscription group from slave broker, please execute it from master broker."
+
+
+@pytest.mark.parametrize(("code", "remark", "is_repeated"), [(14, "", True), (1, OF_A_SLAVE, True), (1, "", False)])
+def test_only_an_unavailable_leader_is_looked_up_again(code, remark, is_repeated) -> None:
     brokers = {name: Mock(topic_configs=dict, subscription_groups=dict) for name in ("n0", "n2")}
-    refusal = RemoteError("refused", address="n0", code=code, remark="")
+    refusal = RemoteError("refused", address="n0", code=code, remark=remark)
     brokers["n0"].create_topic.side_effect = brokers["n0"].create_subscription_group.side_effect = refusal
     cluster: Any = SimpleNamespace(
         peer_set=SimpleNamespace(groups=(GROUP,)), nameservers=(), timeout_s=10, broker=brokers.__getitem__
     )
     for create in (create_topic, create_consumer_group):
         cluster.leader = Mock(side_effect=["n0", NoLeaderError("an election"), "n2"])
-        with nullcontext() if code == 14 else pytest.raises(RemoteError):
+        with nullcontext() if is_repeated else pytest.raises(RemoteError):
             create(cluster, "orders", wait=False)
-    assert brokers["n2"].create_topic.called == brokers["n2"].create_subscription_group.called == (code == 14)
+    assert brokers["n2"].create_topic.called == brokers["n2"].create_subscription_group.called == is_repeated
 
 
 def test_a_leader_that_answers_too_late_is_asked_again() -> None:

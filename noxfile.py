@@ -108,7 +108,7 @@ def on_all_cores() -> str:
 @stage(builds=distributions(SMOKE_VERSION), on_macos=True)
 def smoke(run: Run) -> None:
     """the failover tests, rmqkit run and rmqkit audit, on brokers as plain processes"""
-    tests = f"tests/cluster/test_readme.py {FAILOVER} tests/smoke"
+    tests = f"tests/cluster/test_readme.py {FAILOVER if run.all else KILLED_LEADER} tests/smoke"
     run.pytest("smoke tests", f"{BY_FILE} {tests} --rmq-backend process --rmq-version {SMOKE_VERSION}")
     if not machine.IS_LINUX:
         run_macos_tests(run)
@@ -142,7 +142,7 @@ def fixes(run: Run) -> None:
     run.pytest("fixes", f"{PARALLEL} tests/fixes --ignore {alone} {cluster}")
     run.pytest("a restart under the Java client", f"{TIMEOUT} {alone} {cluster}")
     # tests/fixes covers the fixes of the other bugs.
-    cases = "+fixes" if run.all else "+fixes and (never_rejoins or one_entry_per_second or open_transaction)"
+    cases = "+fixes" if run.all else "+fixes and one_entry_per_second"
     run.pytest("known bugs with the fixes", f"{PARALLEL} --all tests/brokers/known_bugs -k '{cases}'")
 
 

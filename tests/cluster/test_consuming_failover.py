@@ -62,6 +62,7 @@ def polled(healthy_cluster: Cluster, copied_topic: str, group: str) -> Iterator[
         yield consumer, polling
 
 
+@pytest.mark.long
 def test_every_acknowledged_message_is_consumed_across_a_leader_kill(
     healthy_cluster: Cluster, copied_topic: str, polled: tuple[GroupConsumer, PollingThread]
 ) -> None:

@@ -74,7 +74,9 @@ def test_a_drill_fails(healthy_cluster, repairs, monkeypatch, capsys, tmp_path, 
     assert ("consumer-lost" in output) == (world == EMPTY_LEADER)
 
 
-@pytest.mark.parametrize("world", [EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR])
+@pytest.mark.parametrize(
+    "world", [EMPTY_LEADER, *(pytest.param(each, marks=pytest.mark.long) for each in (HIDDEN_QUEUE, NO_SURVIVOR))]
+)
 def test_the_verdict_in_the_guide_to_fixtures_fails(healthy_cluster, copied_topic, repairs, tmp_path, world) -> None:
     section = (ROOT / "docs/fixtures.md").read_text("utf-8").partition("## Use other faults and get a verdict")[2]
     module = tmp_path / "example.py"

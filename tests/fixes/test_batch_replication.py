@@ -64,6 +64,7 @@ def test_a_follower_gets_the_leaders_bytes_in_the_form_that_it_knows(agents):
         assert_same_logs()
 
 
+@pytest.mark.long
 def test_a_follower_that_was_frozen_with_batches_under_way_counts_again(agents):
     with agents.start(NOW, timing="stock") as group:
         leader, frozen, other = group.roles()

@@ -168,6 +168,7 @@ def test_stopped_brokers_repair_whatever_part_of_their_stores_was_damaged(group)
             assert group.broker(peer).consumer_offsets()["Orders", "billing"] == {0: 7}
 
 
+@pytest.mark.long
 @failed_in_the_last_release("answers|it waits for the leader", WITH_RECORDS, config=SMALL_FILES)
 def test_a_broker_that_has_lost_the_end_of_its_log_helps_no_lagging_one_to_lead(group):
     leader, shortened, lagging = group.roles()
@@ -205,6 +206,7 @@ def test_old_files_that_were_deleted_on_all_brokers_count_as_expired(agents):
         eventually("nobody reports damage", lambda: not any(map(group.waits_because, group.peers)))
 
 
+@pytest.mark.long
 def test_a_message_that_is_damaged_everywhere_stops_only_its_own_queue(agents):
     with agents.start(NOW) as group:
         group.create("Orders", "Bills")

@@ -96,6 +96,7 @@ def test_the_group_goes_on_with_the_best_log_once_the_last_host_is_replaced(grou
     group.assert_all_have("Orders", old + group.send("Orders", "later"))
 
 
+@pytest.mark.long
 @failed_in_the_last_release("a replaced leader|helped to elect", timing="stock")
 def test_an_empty_broker_does_not_follow_a_leader_that_it_has_replaced(group):
     frozen, emptied, holder = group.roles()
@@ -120,6 +121,7 @@ def test_an_empty_broker_does_not_follow_a_leader_that_it_has_replaced(group):
     group.assert_all_have("Orders", old + new)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("has caught up")
 def test_an_idle_leader_refills_an_empty_follower(group):
     _, emptied, _ = group.roles()
@@ -142,6 +144,7 @@ def grants_vote(group, voter, candidate, term):
     return result == "ACCEPT"
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("agent", [NOW, pytest.param(FORGETFUL, marks=pytest.mark.long)])
 def test_a_refilled_broker_gives_no_second_vote_in_its_leaders_term(agents, agent):
@@ -302,6 +305,7 @@ def test_a_follower_drops_a_filler_that_its_leader_lacks(group):
     group.assert_all_have("Orders", sent)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("has caught up|has other messages", config=EXPIRING)
 def test_a_follower_adds_a_filler_that_its_leader_has(group):
     late, *others = group.peers

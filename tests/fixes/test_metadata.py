@@ -58,6 +58,7 @@ def test_a_topic_that_is_created_again_has_only_its_new_messages(group):
     assert offset_of(group, group.master(), "Orders") is None, "the old offset would skip new messages"
 
 
+@pytest.mark.long
 @failed_in_the_last_release("has the deleted")
 def test_a_deleted_group_does_not_return(group):
     master, follower, _ = group.roles()
@@ -91,6 +92,7 @@ def test_a_broker_that_returns_needs_no_nameserver(group):
     assert offset_of(group, returning, "Bills") == 7
 
 
+@pytest.mark.long
 @failed_in_the_last_release("has dropped")
 def test_a_slow_nameserver_drops_no_broker(group):
     (service,) = group.cluster.nameserver_services
@@ -185,6 +187,7 @@ def test_a_new_host_learns_the_ends_of_expired_queues(group):
     assert_leads_with_the_right_ends(group, replaced)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("end elsewhere", config=EXPIRING)
 def test_so_does_a_broker_that_was_away_for_longer_than_the_retention(group):
     _, absent, _ = group.roles()

@@ -74,6 +74,7 @@ def test_a_change_host_by_host_under_load_loses_nothing(agents, before, after, l
         assert verdict.status is VerdictStatus.PASSED, str(verdict)
 
 
+@pytest.mark.long
 def test_old_records_do_not_undo_what_was_changed_without_the_fixes(agents):
     with agents.start(NOW) as group:
         group.create("Before")

@@ -152,6 +152,7 @@ def test_an_interrupted_batch_hides_no_later_message(group):
         assert found == sent, f"{peer} hides acknowledged messages"
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_transactions_that_are_open_during_a_failover_are_resolved(agents):
     config = {"transactionCheckInterval": "1000", "transactionTimeOut": "1000", "transactionCheckMax": "1000"}
@@ -171,6 +172,7 @@ def test_transactions_that_are_open_during_a_failover_are_resolved(agents):
             eventually("all are resolved", lambda: set(group.read(new, "Payments")) == set(names), timeout_s=10)
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_a_group_with_full_disks_elects_a_master_for_its_consumers(agents):
     with agents.start(NOW, **OWN_DISKS) as group:

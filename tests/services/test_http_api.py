@@ -397,7 +397,7 @@ def test_every_java_example_fails_in_a_broken_world(examples: Path, broken_api: 
         assert re.search(rf'could not find the following element\(s\):\s+\["{order}"', output)
 
 
-@pytest.mark.parametrize("example", ["go", "testcontainers-go"])
+@pytest.mark.parametrize("example", ["go", pytest.param("testcontainers-go", marks=pytest.mark.long)])
 def test_every_go_example_fails_in_a_broken_world(broken_api: ApiServer, world: str, example: str) -> None:
     # Without a survivor, each further test would only wait for a broker.
     options = ("-run", "TestShipsANewOrder|TestShipping/ordinary") if world == NO_SURVIVOR else ()

@@ -94,6 +94,7 @@ def test_a_dledger_of_another_version_is_never_silently_replaced(repositories: R
     assert_fails(other, "needs DLedger 0.1, but master of", "is version 0.2-SNAPSHOT")
 
 
+@pytest.mark.long
 def test_a_release_number_is_downloaded_as_a_release(test_tag: Tag) -> None:
     built = build(test_tag("number"), target="fetch", VERSION="4.9.8")
     assert built.ok, built.output[-3000:]
@@ -102,6 +103,7 @@ def test_a_release_number_is_downloaded_as_a_release(test_tag: Tag) -> None:
     assert "note" not in facts
 
 
+@pytest.mark.long
 def test_a_release_without_sources_is_assembled_from_its_published_jars(test_tag: Tag) -> None:
     built = build(test_tag("jars"), target="compile", VERSION="4.9.7")
     assert built.ok, built.output[-3000:]

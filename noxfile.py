@@ -136,7 +136,7 @@ def simulator(run: Run) -> None:
 
 @stage(needs="dev docker jdk root", builds=[*distributions(FIXED_VERSION), *images(FIXED_VERSION)])
 def fixes(run: Run) -> None:
-    """every scenario of rmqkit's fixes; with --all, their negative controls and more orders of an upgrade"""
+    """the main scenarios of rmqkit's fixes; with --all, the others and their negative controls"""
     cluster = f"--rmq-backend process --rmq-version {FIXED_VERSION}"
     alone = "tests/fixes/test_unnoticed_restart.py"
     run.pytest("fixes", f"{PARALLEL} tests/fixes --ignore {alone} {cluster}")
@@ -230,11 +230,10 @@ def examples(run: Run) -> None:
 def platforms(run: Run) -> None:
     """plain processes on Linux, and in an imitation of macOS; with --all, under Wine"""
     run.pytest("plain processes", f"{BY_FILE} tests/platforms/linux")
+    run_macos_tests(run, "-p like_macos", env={"PYTHONPATH": str(ROOT / "tests/support")})
     if run.all:  # the stages smoke and fixes always fail over with plain processes
         tests = f"{FAILOVER} tests/cluster/test_network_faults.py tests/cluster/test_power_cut.py"
         run.pytest("failover tests on 4.9.8", f"{PARALLEL} {tests} --rmq-backend process --rmq-version 4.9.8")
-    run_macos_tests(run, "-p like_macos", env={"PYTHONPATH": str(ROOT / "tests/support")})
-    if run.all:
         test_under_wine(run)
 
 

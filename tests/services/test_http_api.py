@@ -210,7 +210,6 @@ def project(java_binding: None, tmp_path_factory: pytest.TempPathFactory) -> Pat
     return copy_project(Path(__file__).with_name("junit5"), tmp_path_factory.mktemp("junit"))
 
 
-@pytest.mark.long
 def test_junit_uses_the_api_in_its_environment(project: Path, api: ApiServer) -> None:
     options = ("-Dtest=LeftOpen*,PlainTest", "-Drmqkit.executable=absent")
     output = maven(project, "test", *options, succeeds=False, **api.environment())

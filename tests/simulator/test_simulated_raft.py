@@ -52,7 +52,9 @@ def test_no_seed_breaks_a_promise():
 def test_a_missing_fix_is_noticed(fix, violations, first):
     """``first`` only saves time. If a change of the code moves the violation, the search goes on to a later seed."""
     output, _ = simulate("--without", fix, "--first", first, "--seeds", 2000, exit_code=1)
-    assert re.match(rf"seed \d+: ({violations}): ", output), output
+    found = re.match(rf"seed (\d+): ({violations}): ", output)
+    assert found, output
+    simulate("--first", found[1], "--seeds", 1)  # fails if the fix is broken, which the first 100 seeds may miss
 
 
 def test_a_failing_seed_replays_and_prints_its_steps():

@@ -44,7 +44,7 @@ def distributions(*versions: str) -> list[str]:
     return [f"process:{version}" for version in versions]
 
 
-@stage(needs="dev jdk", on_macos=True)
+@stage(needs="dev jdk", on_macos=True, can_wait=True)
 def lint(run: Run) -> None:
     """ruff, import-linter, deptry, mypy, ShellCheck, the Java project, the reference and the site"""
     run.ruff()
@@ -126,7 +126,7 @@ def integration(run: Run) -> None:
     run.pytest("integration tests", f"{on_all_cores()} tests/integration")
 
 
-@stage(needs="jdk")
+@stage(needs="jdk", can_wait=True)
 def simulator(run: Run) -> None:
     """the fixed Raft under simulated faults, and without each of its fixes"""
     # The first run compiles it, which two workers must not do at once.

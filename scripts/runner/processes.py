@@ -19,6 +19,7 @@ PYTHON = BIN / "python"
 
 SET_UP_FAILED = 4
 INTERRUPTED = 130
+LOWEST_PRIORITY = 19
 
 _interrupted = threading.Event()
 _children: set[int] = set()
@@ -67,8 +68,12 @@ def execute(
     stdin: Path = Path(os.devnull),
     stdout: Path | None = None,
     log: Path | None = None,
+    when_idle: bool = False,
 ) -> int:
-    """Return the exit code of a command, or abort after a signal once it has ended. ``log`` gets both outputs."""
+    """Return the exit code of a command, or abort after a signal once it has ended. ``log`` gets both outputs.
+
+    With ``when_idle``, the command gets only the processor time that nothing else needs.
+    """
     if is_interrupted():
         raise Abort(step, INTERRUPTED)
     with ExitStack() as files:
@@ -79,9 +84,13 @@ def execute(
             stdin=files.enter_context(stdin.open()),
             stdout=files.enter_context(target.open("a")) if target else None,
             stderr=subprocess.STDOUT if log else None,
-            process_group=0,  # otherwise Ctrl-C would arrive twice, and the second one would abort the clean-up
+            # Either makes a process group. Otherwise Ctrl-C would arrive twice, and abort the clean-up.
+            process_group=None if when_idle else 0,
+            start_new_session=when_idle,
         )
     _children.add(child.pid)
+    if when_idle:
+        _lower_priority(child.pid)
     if is_interrupted():  # while the command was starting
         _interrupt_group(child.pid)
     code = child.wait()
@@ -89,6 +98,13 @@ def execute(
     if is_interrupted():
         raise Abort(step, INTERRUPTED)
     return code
+
+
+def _lower_priority(leader: int) -> None:
+    os.setpriority(os.PRIO_PGRP, leader, LOWEST_PRIORITY)
+    # Some kernels first share the processors among sessions, and every broker has its own session.
+    with suppress(OSError):
+        Path(f"/proc/{leader}/autogroup").write_text(str(LOWEST_PRIORITY))
 
 
 def clean_up(*command: str | Path, env: Mapping[str, str] | None = None) -> None:

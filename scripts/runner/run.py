@@ -1,4 +1,4 @@
-"""One run of ``scripts/test``: it counts checks and tests, builds in the background, and cleans up."""
+"""One run of ``scripts/test``: it counts checks and tests, works in the background, and cleans up."""
 
 import os
 import re
@@ -21,6 +21,7 @@ from scripts.runner.processes import BIN, INTERRUPTED, PYTHON, ROOT, Abort, exec
 
 PYTEST_WAS_INTERRUPTED = 2
 PYTEST_FOUND_NO_TESTS = 5
+BACKGROUND = "stages in the background"
 SLOW_FILE_S = 10
 """The summary lists the test files that take at least this long."""
 
@@ -41,6 +42,7 @@ class Run:
         self._failures: list[str] = []
         self._has_docker = False
         self._builds: Future[None] | None = None
+        self._background: Future[int] | None = None
         self._leftovers: Leftovers | None = None
 
     # ---- set-up ---
@@ -68,6 +70,31 @@ class Run:
         self._builds = None
         if self._leftovers is None:
             self._leftovers = Leftovers(docker=self._has_docker)
+
+    # ---- stages in the background ---
+
+    def start_in_background(self, stages: Sequence[str]) -> None:
+        """Let a second run do these stages while the tests of this one wait for their brokers."""
+        say(f"in the background: {' '.join(stages)}")
+        command = [str(PYTHON), "-m", "nox", "--", *stages, *(["--all"] if self.all else [])]
+        log = self.work / "background"
+        self._background = ThreadPoolExecutor(1).submit(execute, BACKGROUND, *command, log=log, when_idle=True)
+
+    def _wait_for_background(self) -> None:
+        if self._background is None:
+            return
+        say(BACKGROUND)
+        started_at = time.monotonic()
+        code = self._background.result()
+        self._background = None
+        self.durations_s["background"] = time.monotonic() - started_at
+        output = (self.work / "background").read_text(errors="replace")
+        print(textwrap.indent(output, "  | "), end="", flush=True)
+        counts = re.search(r"(?m)^(\d+) passed, (\d+) failed\s*\Z", output)
+        passed, failed = map(int, counts.groups()) if counts else (0, 0)
+        self._passed += passed
+        if code or not passed:
+            self._fail(f"{BACKGROUND} (exit code {code})", max(failed, 1))
 
     # ---- checks and tests ---
 
@@ -124,6 +151,7 @@ class Run:
             self._fail(f"{label} (nothing was tested)")
 
     def final_checks(self) -> None:
+        self._wait_for_background()
         if self._pytest_arguments and not self._has_matched:
             self._fail(f"no test matches {' '.join(self._pytest_arguments)}")
         if self.coverage:
@@ -142,10 +170,10 @@ class Run:
         """Clean up, print the summary and exit."""
         if abort is None and processes.is_interrupted():
             abort = Abort("the last checks", INTERRUPTED)
-        if self._builds is not None:
+        for work in filter(None, (self._builds, self._background)):
             if not processes.is_interrupted():
                 processes.interrupt()
-            self._builds.exception()
+            work.exception()
         machine.stop_engine(self.work / "engine")
         shutil.rmtree(self.work, ignore_errors=True)
         if abort is not None:

@@ -34,6 +34,7 @@ class Stage:
     builds_with_all: Sequence[str]
     on_macos: bool
     on_demand: bool
+    can_wait: bool
     function: Callable[[Run], None]
 
 
@@ -48,17 +49,19 @@ def stage(
     builds_with_all: Sequence[str] = (),
     on_macos: bool = False,
     on_demand: bool = False,
+    can_wait: bool = False,
 ) -> Callable[[Callable[[Run], None]], None]:
     """Register a function as a stage.
 
     ``needs`` has some of these words: dev (that dependency group), browser, databases, docker, jdk, go and root.
     ``builds`` are targets of ``machine.build``. Stages without ``on_macos`` use /proc, namespaces or the GNU tools.
     A stage ``on_demand`` belongs to another script: it is not listed, and runs only if it is named.
+    A stage that ``can_wait`` has no timeouts that matter, so a whole run does it in the background.
     """
 
     def register(function: Callable[[Run], None]) -> None:
         name, description = function.__name__, function.__doc__ or ""
-        this = Stage(name, description, needs.split(), builds, builds_with_all, on_macos, on_demand, function)
+        this = Stage(name, description, needs.split(), builds, builds_with_all, on_macos, on_demand, can_wait, function)
         STAGES.append(this)
 
         def run_stage(session: nox.Session) -> None:
@@ -104,6 +107,10 @@ def start(session: nox.Session) -> None:
         if is_default:
             with _measured(run, "ruff"):
                 run.ruff()
+        is_whole = machine.IS_LINUX and not (options.stages or options.pytest_arguments or options.coverage)
+        if is_whole and (waiting := [each.name for each in chosen if each.can_wait]):
+            run.start_in_background(waiting)
+            chosen = [each for each in chosen if not each.can_wait]
     for each in chosen:
         session.notify(each.name)
     session.notify("finish")

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.one_version]
 
 def upgrade(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Switch to an rmqkit with another entrypoint and launcher, which can neither fetch nor compile RocketMQ."""
-    files = shutil.copytree(images_dir() / "rocketmq", folder / "rocketmq")
+    files = shutil.copytree(images_dir() / "rocketmq", folder / "rocketmq", ignore=shutil.ignore_patterns("target"))
     (files / "runtime/rmq").write_text("#!/bin/sh\ngrep -ao Upgraded.class /usr/local/lib/rmq/launcher.jar\n")
     (files / "java/launcher/Upgraded.java").write_text("class Upgraded {}")
     for script in ("fetch.sh", "compile.sh"):  # Docker's cache has no result of these either

@@ -137,6 +137,37 @@ def test_a_run_reports_its_own_leftovers_and_not_those_of_another(tmp_path: Path
     assert "foreign" not in output
 
 
+TWO_STAGES = """
+import os, pathlib
+from scripts.runner import processes
+from scripts.runner.sessions import stage
+
+processes.LOWEST_PRIORITY = os.nice(0) + 1  # the real one would starve beside the other tests
+
+@stage(needs="nothing", can_wait=True)
+def patient(run):
+    pathlib.Path("priority").write_text(str(os.nice(0)))
+    run.check("first", "true")
+    run.check("second", "{}")
+
+@stage(needs="nothing")
+def urgent(run):
+    run.check("third", "true")
+"""
+
+
+@pytest.mark.parametrize(
+    ("program", "code", "last_line"), [("true", 0, "3 passed, 0 failed"), ("false", 1, "2 passed, 1 failed")]
+)
+def test_a_stage_in_the_background_counts(tmp_path: Path, program: str, code: int, last_line: str) -> None:
+    copy_runner(tmp_path, "")
+    (tmp_path / "noxfile.py").write_text(TWO_STAGES.format(program))
+    with run_nox(tmp_path, "--others") as nox:
+        output, _ = nox.communicate()
+    assert (nox.returncode, output.splitlines()[-1]) == (code, last_line)
+    assert (tmp_path / "priority").read_text() == str(os.nice(0) + 1)
+
+
 def test_plain_pytest_collects_every_test_file() -> None:
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=170, check=False)

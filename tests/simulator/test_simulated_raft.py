@@ -9,12 +9,13 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-pytestmark = pytest.mark.timeout(900)
+# A whole run gives these tests only the processor time that the others leave.
+pytestmark = pytest.mark.timeout(3600)
 
 
 def simulate(*options, exit_code=0):
     """Return the output, and the figures of its last line. The seeds end the search, and not the machine's speed."""
-    command = [ROOT / "scripts/simulate", "--seconds", "800", *map(str, options)]
+    command = [ROOT / "scripts/simulate", "--seconds", "3500", *map(str, options)]
     quick_start = os.environ | {"JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"}
     done = subprocess.run(command, env=quick_start, capture_output=True, text=True, check=False)
     assert done.returncode == exit_code, done.stdout[-3000:] + done.stderr[-3000:]

@@ -72,9 +72,14 @@ def build(
     return BuildResult(ok=done.returncode == 0, output=done.stdout + done.stderr)
 
 
+def copy_context(folder: Path) -> None:
+    """Leave out Maven's output, which the stage lint may be writing."""
+    shutil.copytree(CONTEXT, folder, ignore=shutil.ignore_patterns("target"))
+
+
 def context_with_host(folder: Path, base_url: str) -> Path:
     """Copy the build context to a folder, with git configured to find the default repositories at ``base_url``."""
-    shutil.copytree(CONTEXT, folder)
+    copy_context(folder)
     with (folder / "build" / "git-sources.sh").open("a", encoding="utf-8") as script:
         script.writelines(f"export {name}={value}\n" for name, value in redirect(base_url).items())
     return folder

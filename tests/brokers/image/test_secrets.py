@@ -8,7 +8,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import shutil
 import subprocess
 import tarfile
 import uuid
@@ -18,7 +17,7 @@ from pathlib import Path
 from typing import IO
 
 import pytest
-from image_builds import CONTEXT, base_and_secrets, build, docker
+from image_builds import base_and_secrets, build, copy_context, docker
 
 Tag = Callable[[str], str]
 PASSWORD = "rmqkit-password-of-a-mirror"
@@ -66,7 +65,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def context(tmp_path: Path) -> Path:
     """The image's build context, with minimal source trees for RocketMQ and DLedger."""
     folder = tmp_path / "context"
-    shutil.copytree(CONTEXT, folder)
+    copy_context(folder)
     for name, text in {
         "rocketmq/pom.xml": "<project/>",
         "rocketmq/store/pom.xml": DEPENDENCY,

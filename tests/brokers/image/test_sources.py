@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 from image_builds import (
-    CONTEXT,
     MARKER_DLEDGER,
     MARKER_ROCKETMQ,
     BuildResult,
     Repositories,
     build,
     build_info,
+    copy_context,
     docker,
     fetched,
 )
@@ -117,7 +117,7 @@ def test_a_local_checkout_is_built_without_contacting_a_repository(
     repositories: Repositories, test_tag: Tag, tmp_path: Path, target: str | None
 ) -> None:
     """Both trees are in the build context."""
-    shutil.copytree(CONTEXT, tmp_path / "context")
+    copy_context(tmp_path / "context")
     for name in ("rocketmq", "dledger"):
         docker("cp", f"{repositories.container}:/src/{name}", str(tmp_path / "context/checkout" / name))
     at = tmp_path / "context/checkout/dledger"
@@ -148,7 +148,7 @@ def test_the_build_fails_if_maven_substitutes_the_published_dledger(
     repositories: Repositories, test_tag: Tag, tmp_path: Path
 ) -> None:
     """The built jar is deleted between the two builds, so Maven silently downloads the published one."""
-    shutil.copytree(CONTEXT, tmp_path / "context")
+    copy_context(tmp_path / "context")
     script = tmp_path / "context/build/compile.sh"
     text = script.read_text()
     second = 'step "compiling RocketMQ"'

@@ -89,6 +89,7 @@ def test_a_timeout_is_also_tested_from_before_the_payment(shop: Shop) -> None:
     assert not shop.outcomes("desk")
 
 
+@pytest.mark.long
 def test_a_timeout_that_only_postpones_itself_is_not_followed(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "rmqkit.services.audit")
     shop.audit("postpones", shop.order, only=("postpones-*",))

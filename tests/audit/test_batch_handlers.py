@@ -51,6 +51,7 @@ def audit_batches(cluster: Cluster, service: list[str], *, orders: int, **databa
     return auditor.summary().assessment
 
 
+@pytest.mark.long
 def test_a_listener_that_drops_the_rest_of_a_batch_fails_and_is_reported_at_once(audit: Audit, caplog) -> None:
     caplog.set_level("INFO", "rmqkit.services.audit")
     assessment = audit(["returns-in-loop", "stops-at-duplicate", "stops-at-failure", "each", "together"], orders=3)

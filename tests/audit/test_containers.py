@@ -84,6 +84,7 @@ def web_server(port: int, *, delay_s: int = 0) -> dict[str, object]:
     }
 
 
+@pytest.mark.long
 def test_a_slow_service_is_awaited_and_killed_alone_and_nothing_stays(project: Project, port: int) -> None:
     app = web_server(port, delay_s=4) | {"depends_on": ["db", "mail"], "restart": "always"}
     project.write(app=app, db=SLEEP, mail=SLEEP | {"stop_signal": "SIGKILL"})

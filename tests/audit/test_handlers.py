@@ -116,9 +116,8 @@ def test_no_name_and_no_lucky_data_lets_a_wrong_handler_pass(check: Check, sqlit
     check(sqlite, expected, experiment=("redeliver",), ignore=("account.version",))
 
 
-@pytest.mark.parametrize(
-    ("kind", "experiments"), [("sqlite", ("redeliver",)), pytest.param("mysql", (), marks=pytest.mark.long)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "experiments"), [("sqlite", ("redeliver",)), ("mysql", ())])
 def test_a_correct_service_passes_with_the_printed_lines(
     audit: Audit, request: pytest.FixtureRequest, kind: str, experiments: tuple[str, ...]
 ) -> None:

@@ -99,6 +99,7 @@ def test_a_healthy_group_shows_members_and_lag_and_then_its_retries_and_dead_let
     assert f"rmqkit_consumer_dead_letters{{{labels}}} 1.0" in metrics
 
 
+@pytest.mark.long
 @pytest.mark.docker
 def test_java_members_with_different_tags_are_named(
     rmq_cluster: Cluster, rmq_admin: RmqAdmin, rmq_topic: str, rmq_make_consumer: MakeConsumer, shop: str

@@ -159,6 +159,7 @@ def test_an_image_and_a_version_are_not_confused(kind: type[RocketMQContainer | 
         kind(image="apache/rocketmq:5.3.2", version="4.9.8")
 
 
+@pytest.mark.long
 @pytest.mark.scenario
 def test_a_container_runs_an_image_with_the_official_layout(
     built_image: str, own_image: str, rmq_backend: DockerBackend

@@ -67,6 +67,7 @@ def every_driver(cluster: Cluster, topic: str) -> Iterator[list[DriverTraffic]]:
             sender.wait_acknowledged(50, timeout_s=75)
 
 
+@pytest.mark.long
 def test_every_driver_follows_the_leader_and_loses_no_acknowledged_message(
     healthy_cluster: Cluster,
     copied_topic: str,

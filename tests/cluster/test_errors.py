@@ -124,6 +124,7 @@ def test_a_missing_image_error_shows_the_build_command(spec: ClusterSpec) -> Non
     assert error.hint.endswith("rmqkit build 0.0.1")
 
 
+@pytest.mark.long
 def test_a_suite_with_builds_disabled_gets_the_same_error(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("def test_it(rmq_cluster):\n    pass\n")
     result = pytester.runpytest_subprocess("--rmq-version", "0.0.1", "--rmq-build", "never", timeout=60)
@@ -133,6 +134,7 @@ def test_a_suite_with_builds_disabled_gets_the_same_error(pytester: pytest.Pytes
     )
 
 
+@pytest.mark.long
 def test_a_broker_that_rejects_its_configuration_is_reported_with_its_log(spec: ClusterSpec) -> None:
     """A delay beyond Java's long makes a broker exit at startup (ScheduleMessageService.parseDelayLevel)."""
     error = start_error(spec.replace(config={**spec.config, "messageDelayLevel": f"{2**64}s"}), BrokerExitedError)
@@ -274,6 +276,7 @@ def broken(pytestconfig: pytest.Config, rmq_backend: DockerBackend, rmq_settings
         yield BrokenCluster(cluster, leader, died)
 
 
+@pytest.mark.long
 def test_a_crashed_broker_is_distinguished_from_a_killed_one(broken: BrokenCluster) -> None:
     with pytest.raises(BrokerExitedError) as caught:
         broken.cluster.check_alive()
@@ -281,6 +284,7 @@ def test_a_crashed_broker_is_distinguished_from_a_killed_one(broken: BrokenClust
     assert caught.value.details, "its last lines"
 
 
+@pytest.mark.long
 def test_without_a_quorum_there_is_no_leader_to_kill(broken: BrokenCluster) -> None:
     cluster = broken.cluster
 

@@ -35,7 +35,7 @@ OPTIONS = {
     "slow-disk": {"kib_per_s": 64},
     "clock-skew": {"by_s": 3600},
 }
-MARKS = {"power-cut": (pytest.mark.kills_broker, pytest.mark.long)}
+MARKS = {"power-cut": (pytest.mark.kills_broker, pytest.mark.long), "stop": (pytest.mark.long,)}
 CASES = [
     pytest.param(create_fault(kind, **OPTIONS.get(kind, {})), id=kind, marks=MARKS.get(kind, ()))
     for kind in all_faults(UnderTest.CLUSTER)

@@ -255,8 +255,8 @@ def test_it(rmq_cluster):
 
 @pytest.mark.parametrize(
     "interrupt",
-    [Command.ctrl_c, Command.terminate, pytest.param(Command.hang_up, marks=pytest.mark.long)],
-    ids=["ctrl-c", "sigterm", "sighup"],
+    [Command.terminate, *(pytest.param(each, marks=pytest.mark.long) for each in (Command.ctrl_c, Command.hang_up))],
+    ids=["sigterm", "ctrl-c", "sighup"],
 )
 def test_an_interrupted_test_run_removes_its_cluster(
     interrupt: Callable[[Command], None], version: str, tmp_path: Path

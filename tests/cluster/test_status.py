@@ -120,6 +120,7 @@ def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Stat
             assert "lost-at-power-failure" not in {warning["kind"] for warning in status(cluster)["warnings"]}
 
 
+@pytest.mark.long
 @pytest.mark.scenario
 def test_closed_brokers_and_routes_are_named(rmq_settings: Settings, status: Status) -> None:
     with start_cluster(settings=rmq_settings, mode="single", fixes=False) as cluster:

@@ -26,6 +26,7 @@ def has_said(group, peer, text):
     return any(text in line for line in group.cluster.logs(peer, tail=None))
 
 
+@pytest.mark.long
 def test_a_follower_gets_the_leaders_bytes_in_the_form_that_it_knows(agents):
     random = Random(1)
 

@@ -149,12 +149,11 @@ ROUNDS = [
 ]
 
 
-@failed_in_the_last_release("has all messages", WITH_RECORDS, config=SMALL_FILES)
-def test_stopped_brokers_repair_whatever_part_of_their_stores_was_damaged(group):
+def damage_stopped_brokers(group, rounds):
     group.create("Orders")
     sent = group.send("Orders", "order", 35, size=100_000)
     group.broker(group.master()).update_consumer_offset("Orders", 0, 7, consumer_group="billing")
-    for damages in ROUNDS:
+    for damages in rounds:
         group.catch_up()
         group.stop(*group.peers)
         for peer, damage in zip(group.peers, damages, strict=True):
@@ -166,6 +165,17 @@ def test_stopped_brokers_repair_whatever_part_of_their_stores_was_damaged(group)
         for peer in group.peers:
             assert "Orders" in group.broker(peer).topic_configs()
             assert group.broker(peer).consumer_offsets()["Orders", "billing"] == {0: 7}
+
+
+@failed_in_the_last_release("has all messages", WITH_RECORDS, config=SMALL_FILES)
+def test_stopped_brokers_repair_their_logs_queues_and_topics(group):
+    damage_stopped_brokers(group, ROUNDS[:2])
+
+
+@pytest.mark.long
+@failed_in_the_last_release("has all messages", WITH_RECORDS, config=SMALL_FILES)
+def test_stopped_brokers_repair_whatever_part_of_their_stores_was_damaged(group):
+    damage_stopped_brokers(group, ROUNDS)
 
 
 @pytest.mark.long
@@ -226,6 +236,7 @@ def test_a_message_that_is_damaged_everywhere_stops_only_its_own_queue(agents):
         assert read == orders[:2]
 
 
+@pytest.mark.long
 def test_expiry_is_no_damage(agents):
     with agents.start(NOW, config=EXPIRING) as group:
         _, emptied, _ = group.roles()

@@ -162,6 +162,7 @@ def test_a_refilled_broker_gives_no_second_vote_in_its_leaders_term(agents, agen
         assert ("not-known" in stored.read_text()) == (agent == NOW)
 
 
+@pytest.mark.long
 @failed_in_the_last_release("has deleted committed")
 def test_a_follower_keeps_committed_messages_that_its_leader_lacks(group):
     survivor, first, second = group.roles()
@@ -231,6 +232,7 @@ def test_a_master_has_committed_an_entry_of_its_own_term(group):
     assert committed_term == group.cluster.raft(master).term(other_peer_id=old_leader.id), "it is of an older term"
 
 
+@pytest.mark.long
 @failed_in_the_last_release("the damaged message", timing="stock")
 def test_a_torn_entry_before_an_intact_one_is_dropped(group):
     leader, first, second = group.roles()

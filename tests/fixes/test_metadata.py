@@ -185,6 +185,7 @@ def test_a_new_host_learns_the_ends_of_expired_queues(group):
     group.wipe(replaced)
     group.start(replaced)
     assert_leads_with_the_right_ends(group, replaced)
+    assert not any(int(group.broker(peer).config().get("rmqkitRepairs", 0)) for peer in group.peers)
 
 
 @pytest.mark.long
@@ -200,6 +201,7 @@ def retention(group):
     return {group.broker(peer).config()["fileReservedTime"] for peer in group.peers}
 
 
+@pytest.mark.long
 @failed_in_the_last_release("same retention", config=EXPIRING)
 def test_a_raised_retention_reaches_every_broker_and_lasts(group):
     master, follower, _ = group.roles()

@@ -217,6 +217,6 @@ test_a_follower_serves_through_the_master = scenario(
 test_a_follower_that_lacks_messages_shows_it = scenario(a_follower_that_lacks_messages_shows_it, store="limited:1g")
 test_failovers_store_nothing_twice = scenario(failovers_store_nothing_twice, config=PATIENT)
 test_a_crashed_broker_serves_early = scenario(a_crashed_broker_serves_before_it_has_loaded_its_store)
-test_a_stop_waits_only_for_clients = scenario(
-    a_stop_waits_only_for_clients, java_opts=f"{TEST_JAVA_OPTS} -Drmqkit.drainSeconds=600"
+test_a_stop_waits_only_for_clients = pytest.mark.long(
+    scenario(a_stop_waits_only_for_clients, java_opts=f"{TEST_JAVA_OPTS} -Drmqkit.drainSeconds=600")
 )

@@ -40,7 +40,7 @@ def change_metadata(group, name):
     ("before", "after", "leader_first"),
     [
         (WITH_RECORDS, NOW, False),
-        (NOW, WITH_RECORDS, True),
+        pytest.param(NOW, WITH_RECORDS, True, marks=pytest.mark.long),
         pytest.param(RELEASED, NOW, False, marks=pytest.mark.long),
         pytest.param(RELEASED, NOW, True, marks=pytest.mark.long),
         (NOW, OFF, False),
@@ -92,6 +92,7 @@ def test_old_records_do_not_undo_what_was_changed_without_the_fixes(agents):
             assert "StepWithout" in group.broker(peer).topic_configs()
 
 
+@pytest.mark.long
 def test_a_broker_that_gets_the_fixes_repairs_its_queues_and_learns_the_settings(agents):
     with agents.start(NOW) as group:
         master, late, _ = group.roles()

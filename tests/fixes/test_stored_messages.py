@@ -98,6 +98,7 @@ def assert_no_memory_error(group, leader):
         assert not group.has_logged(peer, "MemoryError"), f"{peer} has logged that it ran out of memory"
 
 
+@pytest.mark.long
 @failed_in_the_last_release("the leader ran out of memory: .*OutOfMemoryError: Java heap space", timing="stock")
 def test_a_follower_catches_up_on_large_messages_in_bounded_memory(group):
     leader, frozen, _ = group.roles()

@@ -74,7 +74,9 @@ def block_a_queue(group):
 
 @pytest.mark.parametrize("agent", [NOW, pytest.param(STUBBORN, marks=pytest.mark.long)])
 @pytest.mark.parametrize(
-    ("scenario", "options"), [(fill_the_disks, OWN_DISKS), (block_a_queue, {})], ids=["disk", "queue"]
+    ("scenario", "options"),
+    [(fill_the_disks, OWN_DISKS), pytest.param(block_a_queue, {}, marks=pytest.mark.long)],
+    ids=["disk", "queue"],
 )
 def test_a_leader_that_cannot_work_is_replaced_and_recovers(agents, agent, scenario, options):
     outcome = nullcontext() if agent == NOW else pytest.raises(WaitTimeoutError, match=r"is the master|no successor")

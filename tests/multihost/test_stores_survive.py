@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 FILE = Path(__file__).resolve().parents[2] / "compose" / "docker-compose.dledger.yml"
 
 
-@pytest.fixture(params=[pytest.param("installed", marks=pytest.mark.long), "newest"])
+@pytest.fixture(params=["installed", "newest"])
 def compose(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     """The command that runs Compose."""
     if request.param == "installed":
@@ -35,6 +35,7 @@ def compose(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     return [str(prefix / "bin" / "docker-compose")]
 
 
+@pytest.mark.long
 def test_messages_survive_another_version(compose: list[str], three_hosts: tuple[Host, ...], tmp_path: Path) -> None:
     host = three_hosts[0]
     host.reset()

@@ -132,6 +132,7 @@ def test_killed(rmq_service):
 """
 
 
+@pytest.mark.long
 def test_the_project_does_not_outlive_a_killed_pytest(compose_file, rmq_cluster):
     (compose_file.parent / "test_inner.py").write_text(KILLED)
     command = [sys.executable, "-m", "pytest", "--rmq-backend=process", f"--rmq-cluster={rmq_cluster.name}"]

@@ -77,9 +77,8 @@ def test_waits_end_and_reports_are_true(clock: str, tmp_path: Path, rmq_cluster:
     assert "before this test" not in output
 
 
-@pytest.mark.parametrize(
-    "clock", [FREEZEGUN, pytest.param(TIME_MACHINE, marks=pytest.mark.long)], ids=["freezegun", "time-machine"]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("clock", [FREEZEGUN, TIME_MACHINE], ids=["freezegun", "time-machine"])
 def test_a_cluster_starts_and_fails_over(clock: str, tmp_path: Path, rmq_version: str, rmq_settings: Settings) -> None:
     options = (f"--rmq-version={rmq_version}", f"--rmq-backend={rmq_settings.backend}")
     assert "1 passed, 3 deselected in" in run(tmp_path, clock, *options, "-k", "failover")

@@ -312,7 +312,8 @@ def test_a_timer_that_was_made_due_arrives_at_once_and_not_again(sandbox: Sandbo
         assert sorted(shop.handled()) == ["early", "late", "on-time"]
 
 
-@pytest.mark.parametrize("language", ["java", pytest.param("go", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("language", ["java", "go"])
 def test_a_client_with_its_defaults_sends_every_type_to_a_new_topic(
     sandbox: Sandbox, tmp_path: Path, language: str
 ) -> None:

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.cluster
     "options",
     [
         {"backend": "process", "version": "4.9.8", "mode": "single", "groups": 2, "nameservers": 2},
-        {"backend": "docker", "version": "store_with_dledger", "mode": "dledger"},
+        pytest.param({"backend": "docker", "version": "store_with_dledger", "mode": "dledger"}, marks=pytest.mark.long),
         pytest.param({"backend": "process", "version": "4.9.8", "mode": "master-slave"}, marks=pytest.mark.long),
         pytest.param({"backend": "docker", "version": "5.5.1", "mode": "controller"}, marks=pytest.mark.long),
     ],

@@ -91,6 +91,7 @@ def test_a_failure_without_a_client_is_not_accepted() -> None:
     assert not Path("rmqkit-accepted.txt").exists()
 
 
+@pytest.mark.long
 def test_a_hang_fails_with_the_end_of_its_output() -> None:
     out = run("--faults all --time-limit 2", "echo waiting; sleep 600", expect=1)
     assert out.startswith("FAILED: your tests fail without a fault")

@@ -240,6 +240,7 @@ def bridge() -> Iterator[str]:
     LOCAL.run("network", "rm", name, doing="remove the network")
 
 
+@pytest.mark.long
 def test_a_container_on_a_bridge_network_is_hit_killed_and_stopped(run: Run, bridge: str) -> None:
     run(CONTAINER, "--rmq-advertise=docker", code=0, NETWORK=bridge)
     assert not LOCAL.run("ps", "-aq", f"--filter=network={bridge}", doing="list containers")
@@ -472,13 +473,14 @@ def test_the_example_passes_under_every_fault_that_hits_it(run: Run) -> None:
     assert " 3 passed" in run(BILLING, "-k", "charged_once", "--rmq-faults=all", "--rmq-mode=single", code=0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mistake", "test", "finding"),
     [
         ("message-id", "new-id", r"3 of 3 keys handled more than once.*\[duplicate-send-new-id\].*a business key"),
-        pytest.param("early-ack", "crash", r"20 keys missing.*committed by.*1 \(killed\)", marks=pytest.mark.long),
-        pytest.param("unclean-shutdown", "release", r"20 keys missing.*cancelled order", marks=pytest.mark.long),
-        pytest.param("swallowed-failure", "database", r"3 keys missing.*could not charge", marks=pytest.mark.long),
+        ("early-ack", "crash", r"20 keys missing.*committed by.*1 \(killed\)"),
+        ("unclean-shutdown", "release", r"20 keys missing.*cancelled order"),
+        ("swallowed-failure", "database", r"3 keys missing.*could not charge"),
     ],
     ids=lambda value: value if " " not in value else "found",
 )

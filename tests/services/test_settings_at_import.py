@@ -71,6 +71,7 @@ def project(pytester: pytest.Pytester, rmq_version: str) -> None:
     )
 
 
+@pytest.mark.long
 def test_each_worker_has_its_own_address_before_the_import(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess("-n", "2", "--dist", "each", timeout=400).assert_outcomes(passed=2)
     words = [word for path in pytester.path.glob("used-*") for word in path.read_text().split()]

@@ -32,7 +32,7 @@ def test_the_election_waits_only_if_nothing_else_makes_the_outage(senders, timin
 
 
 @pytest.mark.parametrize(
-    ("timing", "outage_s", "delay_s"), [("fast", None, 0), ("fast and stock", None, 0), ("fast", 7, 6), ("stock", 7, 0)]
+    ("timing", "outage_s", "delay_s"), [("fast", None, 0), ("fast and stock", 7, 6), ("fast", 7, 6), ("stock", 7, 0)]
 )
 def test_a_deployment_keeps_its_own_outage_unless_the_test_asks_for_a_longer_one(timing, outage_s, delay_s):
     assert getattr(choose_kill(Senders.FREE, timing, outage_s, is_deployed=True), "delay_s", 0) == delay_s

@@ -86,15 +86,20 @@ class Run:
         say(BACKGROUND)
         started_at = time.monotonic()
         code = self._background.result()
-        self._background = None
         self.durations_s["background"] = time.monotonic() - started_at
-        output = (self.work / "background").read_text(errors="replace")
-        print(textwrap.indent(output, "  | "), end="", flush=True)
+        output = self._show_background()
         counts = re.search(r"(?m)^(\d+) passed, (\d+) failed\s*\Z", output)
         passed, failed = map(int, counts.groups()) if counts else (0, 0)
         self._passed += passed
         if code or not passed:
             self._fail(f"{BACKGROUND} (exit code {code})", max(failed, 1))
+
+    def _show_background(self) -> str:
+        self._background = None
+        log = self.work / "background"
+        output = log.read_text(errors="replace") if log.exists() else ""
+        print(textwrap.indent(output, "  | "), end="", flush=True)
+        return output
 
     # ---- checks and tests ---
 
@@ -174,6 +179,8 @@ class Run:
             if not processes.is_interrupted():
                 processes.interrupt()
             work.exception()
+        if self._background is not None:
+            self._show_background()
         machine.stop_engine(self.work / "engine")
         shutil.rmtree(self.work, ignore_errors=True)
         if abort is not None:

@@ -1,4 +1,4 @@
-"""The official Java client notices no restart of the leader. It waits only 3 s, so nothing may run beside this test."""
+"""The official Java client notices no restart of the leader. It waits only 3 s, so no other cluster may run."""
 
 import json
 import subprocess

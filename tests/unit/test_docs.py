@@ -203,6 +203,7 @@ def variables() -> set[str]:
     """Every variable ``RMQ_…`` and ``RMQKIT_…`` that the Compose files, the image, a script or the package reads."""
     sources = [*(ROOT / "compose").glob("*.yml"), *(ROOT / "bindings").rglob("*.java")]
     sources += [*(ROOT / "images").rglob("*"), *(ROOT / "scripts").rglob("*")]
+    sources = [path for path in sources if "target" not in path.relative_to(ROOT).parts]  # lint may be writing there
     text = "\n".join(path.read_text(encoding="utf-8", errors="replace") for path in sources if path.is_file())
     settings = {f"RMQKIT_{name.removesuffix('_s').upper()}" for name in Settings.__dataclass_fields__}
     for path in (ROOT / "rmqkit").rglob("*.py"):

@@ -74,6 +74,7 @@ def until(condition: Callable[[], bool], label: str, timeout_s: float) -> None:
     wait_until(lambda: condition() or Pending("not yet"), label=label, timeout_s=timeout_s)
 
 
+@pytest.mark.long
 def test_handlers_get_messages_from_a_file_and_a_restart_exposes_their_memory(shop: Shop) -> None:
     shop.port = 0
     Path("messages.jsonl").write_text(f'{{"topic": "{shop.name}", "body": "order 1"}}\n')

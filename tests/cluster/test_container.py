@@ -121,6 +121,7 @@ def test_message_faults_hit_the_clients_of_a_container(rmq_version: str) -> None
             pass
 
 
+@pytest.mark.long
 @pytest.mark.proxy
 @pytest.mark.scenario
 def test_grpc_clients_use_a_container_with_a_proxy(rmq_version: str) -> None:

@@ -107,6 +107,7 @@ def test_a_port_conflict_is_reported_before_anything_starts(spec: ClusterSpec) -
     assert f"ss -ltnp 'sport = :{port}'" in error.hint
 
 
+@pytest.mark.long
 def test_a_last_moment_port_conflict_is_reported_as_a_compose_failure(
     spec: ClusterSpec, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -142,6 +143,7 @@ def test_a_broker_that_rejects_its_configuration_is_reported_with_its_log(spec: 
     assert any("parseDelayLevel exception" in line for line in error.details)
 
 
+@pytest.mark.long
 def test_a_start_timeout_names_the_condition_and_every_view(spec: ClusterSpec) -> None:
     """A cluster that never became ready is removed, even if it was meant to be kept."""
     error = start_error(spec, NotReadyError, timeout_s=0.5, keep=True)

@@ -334,6 +334,7 @@ def kill_during_start(drill: Command) -> None:
     wait_until(group_is_empty, label="Compose has ended", timeout_s=60)
 
 
+@pytest.mark.long
 def test_leftovers_of_a_killed_owner_can_be_removed_by_hand(drill: Command) -> None:
     kill_during_start(drill)
     rmqkit("down", "--stale")

@@ -46,7 +46,7 @@ CAUSES = {
 }
 
 
-@pytest.mark.parametrize("world", [EMPTY_LEADER, HIDDEN_QUEUE, NO_SURVIVOR])
+@pytest.mark.parametrize("world", [EMPTY_LEADER, HIDDEN_QUEUE, pytest.param(NO_SURVIVOR, marks=pytest.mark.long)])
 def test_a_drill_fails(healthy_cluster, repairs, monkeypatch, capsys, tmp_path, world) -> None:
     """The group that skips shares the failover of the empty leader."""
     inject_all = execution._inject_all
@@ -171,6 +171,7 @@ def test_the_shop_of_the_tutorial_fails(run_shop, world, tests, count, cause) ->
     assert [bool(re.search(cause, report)) for report in reports] == [True] * count
 
 
+@pytest.mark.long
 def test_the_first_test_of_the_guide_finds_a_double_charge_and_nothing_else(run_shop) -> None:
     output = run_shop("test_guide.py", mistake="message-id")
     assert " 1 failed, 2 passed" in output.splitlines()[-1]

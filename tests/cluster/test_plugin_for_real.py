@@ -146,6 +146,7 @@ def test_a_fresh_cluster_is_private_to_one_test_and_removed_even_if_broken(
     assert rmq_cluster.status(timeout_s=10).healthy
 
 
+@pytest.mark.long
 def test_a_cluster_that_does_not_start_saves_its_logs(
     pytester: pytest.Pytester, rmq_version: str, rmq_settings: Settings
 ) -> None:

@@ -21,6 +21,7 @@ from rmqkit.history import History
 pytestmark = [pytest.mark.cluster, pytest.mark.one_version, pytest.mark.scenario]
 
 
+@pytest.mark.long
 def test_a_slave_has_every_acknowledged_message_and_does_not_take_over(rmq_version: str, rmq_backend: Launcher) -> None:
     with reserve_block(local_ports_needed(peers=2)) as block:
         spec = ClusterSpec.local(

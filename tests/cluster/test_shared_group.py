@@ -86,6 +86,7 @@ def wait_shared(*shares: Callable[[], list[int]], timeout_s: float) -> None:
     wait_until(shared, label="each queue has exactly one owner", timeout_s=timeout_s, interval_s=0.05)
 
 
+@pytest.mark.long
 def test_java_and_built_in_members_share_eight_queues_also_after_one_is_killed(
     healthy_cluster: Cluster, rmq_topic: str, rmq_producer: RmqProducer, group: str, child: Child
 ) -> None:

@@ -110,6 +110,7 @@ def test_a_topic_that_a_failover_brings_back_is_named_until_it_is_deleted_again(
         assert status(cluster, "--wait")["healthy"]
 
 
+@pytest.mark.long
 def test_a_warning_follows_the_live_setting(rmq_settings: Settings, status: Status) -> None:
     with start_cluster(settings=rmq_settings, mode="single", fixes=False) as cluster:
         found = status(cluster, "--wait")

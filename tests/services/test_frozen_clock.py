@@ -68,7 +68,9 @@ def run(folder: Path, clock: str, *options: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("clock", [FREEZEGUN, TIME_MACHINE], ids=["freezegun", "time-machine"])
+@pytest.mark.parametrize(
+    "clock", [FREEZEGUN, pytest.param(TIME_MACHINE, marks=pytest.mark.long)], ids=["freezegun", "time-machine"]
+)
 def test_waits_end_and_reports_are_true(clock: str, tmp_path: Path, rmq_cluster: Cluster) -> None:
     output = run(tmp_path, clock, f"--rmq-cluster={rmq_cluster.name}", "-k", "not failover")
     assert "1 failed, 2 passed, 1 deselected in" in output

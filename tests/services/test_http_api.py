@@ -265,6 +265,7 @@ def run_with_container(folder: Path, command: str, *, mistake: str) -> str:
     return output
 
 
+@pytest.mark.long
 def test_spring_with_testcontainers_finds_a_double_charge(examples: Path) -> None:
     output = run_with_container(examples / "testcontainers-java", "mvn -B test", mistake="not-idempotent")
     assert "Tests run: 2, Failures: 1, Errors: 0, Skipped: 0" in output

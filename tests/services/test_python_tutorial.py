@@ -27,6 +27,7 @@ def test_the_shop_passes_until_it_charges_a_duplicate(pytester: pytest.Pytester)
     result.stdout.fnmatch_lines(["*AssertionError: * keys handled more than once: 'order-*"])
 
 
+@pytest.mark.long
 def test_the_worker_on_the_deployed_cluster_passes_until_it_answers_first(pytester: pytest.Pytester) -> None:
     *_, worker, test = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
     ini, _, deployed = re.findall(r"```ini\n(.*?)```", PAGE, flags=re.DOTALL)

@@ -106,6 +106,7 @@ def test_an_override_that_comes_too_late_is_refused(pytester: pytest.Pytester) -
     result.stdout.fnmatch_lines(["*rmq_namesrv_env starts the cluster before conftest files*"])
 
 
+@pytest.mark.long
 def test_under_rmqkit_run_the_fixtures_use_its_cluster_and_see_its_faults(pytester, rmq_version) -> None:
     rmqkit = [sys.executable, "-m", "rmqkit", "run", "--json", f"--version={rmq_version}", "--backend=process"]
     command = [sys.executable, "-m", "pytest", "-o", "rmq_version=no-such-version"]

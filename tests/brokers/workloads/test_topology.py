@@ -93,6 +93,7 @@ def test_fixtures_locate_and_load_tell_two_groups_apart(tmp_path: Path) -> None:
     assert load["consumed"]["missing"] == 0
 
 
+@pytest.mark.long
 def test_a_run_waits_until_its_workload_has_reached_each_group(tmp_path: Path) -> None:
     """The first eight messages have keys of one group."""
     cluster = "--version 4.9.8 --backend process --mode single --groups 2"

@@ -175,11 +175,12 @@ class Run:
         """Clean up, print the summary and exit."""
         if abort is None and processes.is_interrupted():
             abort = Abort("the last checks", INTERRUPTED)
-        for work in filter(None, (self._builds, self._background)):
-            if not processes.is_interrupted():
-                processes.interrupt()
-            work.exception()
+        if (self._builds or self._background) and not processes.is_interrupted():
+            processes.interrupt()
+        if self._builds is not None:
+            self._builds.exception()
         if self._background is not None:
+            self._background.exception()
             self._show_background()
         machine.stop_engine(self.work / "engine")
         shutil.rmtree(self.work, ignore_errors=True)

@@ -33,6 +33,7 @@ def test_no_seed_breaks_a_promise():
     ("fix", "violations", "first"),
     [
         ("ForgottenVote", "two-leaders", 208),
+        ("ForgottenVote.NoSecondVote", "two-leaders", 234),
         ("EmptyVoter.Abstain", "lost-entry", 140),
         ("UnsyncedFiles", "two-leaders|lost-entry|ambiguous-entry|false-alarm", 1),
         ("IgnoredSyncFlush.FollowerAnswersAfterFlush", "not-synced", 312),
